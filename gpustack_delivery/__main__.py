@@ -11,8 +11,9 @@ import sys
 from collections.abc import Sequence
 from importlib.metadata import version
 
+from gpustack_delivery.causes import OF_COMMAND, with_remedy
 from gpustack_delivery.cli.commands import COMMANDS, PROGRAM, load
-from gpustack_delivery.errors import ConfigurationFault, DeliveryError
+from gpustack_delivery.errors import ConfigurationFault, DeliveryError, HubFault
 from gpustack_delivery.terminal import Parser, guard_streams, one_line
 
 
@@ -32,6 +33,8 @@ def main(argv: Sequence[str] | None = None, program: str = PROGRAM) -> int:
         return status
     except ConfigurationFault as fault:
         return _report_error(f"{program} {name}", str(fault), 2)
+    except HubFault as fault:
+        return _report_error(f"{program} {name}", with_remedy(fault.with_host(), OF_COMMAND), 1)
     except DeliveryError as error:
         return _report_error(f"{program} {name}", str(error), 1)
     except KeyboardInterrupt:

@@ -126,7 +126,16 @@ class HubFault(Fault):
     """
 
     host: str = ""
-    """The host that gave no response. Not in the message, since a bucket's may name a tenant."""
+    """The host that failed or refused. Not in the message, since a bucket's may name a tenant."""
+
+    def at(self, host: str) -> HubFault:
+        """Name the host, and return the fault."""
+        self.host = host
+        return self
+
+    def with_host(self) -> str:
+        """Return the message for the one who named the source."""
+        return f"asking {self.host}: {self}" if self.host else str(self)
 
     def __init__(
         self,

@@ -10,6 +10,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+from gpustack_delivery.causes import OF_COMMAND, with_remedy
 from gpustack_delivery.cli.revisions import (
     Revision,
     add_source_arguments,
@@ -96,7 +97,8 @@ def run(args: argparse.Namespace) -> int:
             download.show(Stage.READY, download.summary(manifest))
     except AttemptFault as fault:
         detail = f" ({fault.detail})" if fault.detail else ""
-        raise HostFault(f"{fault}{detail}; what has arrived is kept for the next run") from fault
+        why = with_remedy(f"{fault}{detail}", OF_COMMAND)
+        raise HostFault(f"{why}; what has arrived is kept for the next run") from fault
     except OSError as error:
         raise HostFault(f"{folder} cannot be written: {error.strerror or error}") from error
     print_manifest(manifest, args, revision=revision.commit)

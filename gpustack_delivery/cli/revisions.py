@@ -225,7 +225,8 @@ def _list_repository(args: argparse.Namespace, *, folders: bool) -> Revision:
         return _list(kind, access, repository, revision or kind.default_revision, token, args)
     except HubFault as fault:
         why = f" ({fault.detail.rpartition('>')[2]})" if fault.detail else ""
-        location = f"{redacted_url(access.endpoint(kind))} {repository}"
+        endpoint = redacted_url(access.endpoint(kind))
+        location = f"{endpoint if fault.host in endpoint else fault.host} {repository}"
         # A mistyped folder looks like a repository without an owner, such as gpt2.
         hint = (
             _NOT_A_FOLDER.format(args.source) if could_be_folder and "/" not in repository else ""

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from typing import Final
 from urllib.parse import urlsplit
 
+from gpustack_delivery.causes import AT_CONTENT_HOST
 from gpustack_delivery.download.locations import FileLocation
 from gpustack_delivery.download.responses import (
     RangeRequest,
@@ -79,14 +80,16 @@ class Origin:
             return _checked(stream, wanted, self._clock.now(), requests.host)
         except TransportFault as fault:
             stalled = wanted.open_request.aborted
-            failure = lost(fault, fault.redirected_to or requests.host, stalled=stalled)
+            failure = lost(fault, requests.host, stalled=stalled)
         except RetryableFailure as refusal:
             if refusal.refuses_ranges and wanted.failures:
                 self._without_ranges.add(entry.path)
             failure = refusal.at(requests.host)
         except AttemptFault as fault:
             failure = fault
-            fault.detail = f"host={requests.host}" if requests.host else ""
+            if requests.host:
+                message = f"{fault} {AT_CONTENT_HOST}"
+                failure = AttemptFault(fault.reason, message, detail=f"host={requests.host}")
         failure.detail = f"url={redacted_url(url)} {failure.detail}".rstrip()
         raise failure
 

@@ -9,6 +9,7 @@ from contextlib import closing
 from dataclasses import dataclass
 from typing import Final
 
+from gpustack_delivery.causes import Cause
 from gpustack_delivery.download.limits import Bandwidth
 from gpustack_delivery.download.plan import RunningRequest
 from gpustack_delivery.download.responses import lost, mismatch
@@ -109,7 +110,7 @@ class Reading:
         if body.whole and body.stream.delimited and not request.wanted.open_request.aborted:
             found, size = request.read_bytes, request.wanted.entry.size_bytes
             return mismatch(f"the source's file has {found} bytes in place of {size}")
-        return TransportFault("a body shorter than its range")
+        return TransportFault(Cause.CUT_SHORT)
 
     def _hold(self) -> float:
         """Stop the request's timers: it now waits for the node, not for its source."""

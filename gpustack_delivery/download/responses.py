@@ -24,13 +24,13 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
+from gpustack_delivery.causes import AT_CONTENT_HOST, Cause, denial, is_web_page, with_status_hint
 from gpustack_delivery.errors import AttemptFault, FailureReason
 from gpustack_delivery.net.rate_limits import requested_pause
 from gpustack_delivery.net.transport import (
     CredentialFault,
     RateLimited,
     TransportFault,
-    with_status_hint,
 )
 
 LONGEST_RETRY_AFTER_SECONDS: Final = 600.0
@@ -39,10 +39,6 @@ LONGEST_RETRY_AFTER_SECONDS: Final = 600.0
 _CONTENT_RANGE: Final = re.compile(r"bytes (\d{1,19})-(\d{1,19})/(\d{1,19}|\*)")
 CONTENT: Final = frozenset({200, 206})
 _DENIED: Final = frozenset({401, 403, 404})
-_ELSEWHERE: Final = (
-    "at the host that the hub redirects to (the plugin's log names it; firewall and proxy must "
-    "allow it)"
-)
 NO_RANGES: Final = frozenset({400, 416, 501})
 
 
@@ -69,11 +65,11 @@ class RetryableFailure(Exception):
         self.retry_after_seconds = min(retry_after_seconds, LONGEST_RETRY_AFTER_SECONDS)
         self.detail = detail
 
-    def at(self, host: str) -> RetryableFailure:
+    def at(self, host: str, where: str = AT_CONTENT_HOST) -> RetryableFailure:
         """Return a copy that blames the host which the hub has redirected to, if there is one."""
         message, detail = str(self), self.detail
         if host:
-            message, detail = f"{message} {_ELSEWHERE}", f"host={host} {detail}".rstrip()
+            message, detail = f"{message} {where}", f"host={host} {detail}".rstrip()
         return RetryableFailure(message, self.retry_after_seconds, detail=detail)
 
     def final(self) -> AttemptFault:
@@ -138,9 +134,9 @@ def failure_of(
 ) -> RetryableFailure | AttemptFault:
     """Return what a status without content means; the arguments are as in `RangeRequest`."""
     if status in _DENIED and redirected:
-        return RetryableFailure(f"a refusal, HTTP {status}")
+        return RetryableFailure(f"{Cause.BLOCKED}, HTTP {status}")
     if status in _DENIED:
-        return AttemptFault(FailureReason.ACCESS_DENIED, f"HTTP {status}")
+        return AttemptFault(FailureReason.ACCESS_DENIED, denial(f"HTTP {status}", headers))
     message = with_status_hint(status, f"HTTP {status}")
     pause = requested_pause(headers, now)
     return RetryableFailure(message, pause, refuses_ranges=status in NO_RANGES)
@@ -153,8 +149,10 @@ def lost(
     if isinstance(fault, CredentialFault):
         return AttemptFault(FailureReason.ACCESS_DENIED, str(fault))
     pause = fault.seconds if isinstance(fault, RateLimited) else 0.0
-    message = "a timeout" if stalled else str(fault)
-    return RetryableFailure(message, pause, detail=fault.detail).at(host)
+    message = Cause.TIMEOUT if stalled else str(fault)
+    return RetryableFailure(message, pause, detail=fault.detail).at(
+        fault.redirected_to or host, fault.where
+    )
 
 
 def mismatch(message: str) -> AttemptFault:
@@ -174,7 +172,6 @@ def _check_whole(headers: Mapping[str, str], size: int) -> ContentRange:
     # Compared as text: it may exceed the digit limit of int().
     other = declared.isdecimal() and declared.lstrip("0") != str(size)
     if other and "Transfer-Encoding" not in headers:
-        kind = headers.get("Content-Type", "").partition(";")[0].strip().lower()
-        what = "a web page" if kind == "text/html" else "an answer"
+        what = Cause.WEB_PAGE if is_web_page(headers) else "an answer"
         raise mismatch(f"{what} of {declared[:20]} bytes came in place of a file of {size}")
     return ContentRange(0, whole=True)

@@ -12,6 +12,7 @@ from contextlib import closing
 from dataclasses import dataclass
 from typing import Final
 
+from gpustack_delivery.causes import Cause
 from gpustack_delivery.download.cancellation import Cancellation
 from gpustack_delivery.download.limits import TransferAborted
 from gpustack_delivery.download.responses import RetryableFailure, lost
@@ -84,6 +85,6 @@ def _read(body: Body, wanted: Wanted) -> bytes:
     view, filled = memoryview(bytearray(wanted.end - first)), 0
     while filled < len(view):
         if not (count := body.stream.read_into(view[filled:])):
-            raise TransportFault("a body shorter than its range")
+            raise TransportFault(Cause.CUT_SHORT)
         filled += count
     return bytes(view[wanted.start - first :])

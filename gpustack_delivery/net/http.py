@@ -20,6 +20,7 @@ from urllib.parse import urlsplit
 import urllib3
 from urllib3.exceptions import HTTPError
 
+from gpustack_delivery.causes import Cause
 from gpustack_delivery.net.body_reader import BodyReader
 from gpustack_delivery.net.deadlines import deadline_in
 from gpustack_delivery.net.open_requests import OpenRequest, released, tracked_by
@@ -100,7 +101,7 @@ class ResponseStream:
                 count = self._reader.read_into(view[: self._remaining])
                 if self._remaining is not None:
                     if count == 0:
-                        raise TransportFault("a body that ended early")
+                        raise TransportFault(Cause.CUT_SHORT)
                     self._remaining -= count
         return count
 
@@ -202,7 +203,9 @@ class Http:
                         continue
                     if not (follow and chain.follow(status, found.get("Location"))):
                         body = _read_body(response.raw, limit_bytes) if limit_bytes else b""
-                        return HttpResponse(status, found, body, chain.url, pause)
+                        return HttpResponse(
+                            status, found, body, chain.url, pause, not chain.trusted
+                        )
 
     def stream(
         self,

@@ -13,6 +13,7 @@ from collections.abc import Mapping
 from typing import Final
 from urllib.parse import SplitResult, quote, urljoin, urlsplit
 
+from gpustack_delivery.causes import Cause
 from gpustack_delivery.net.signing import Credential, signer_of
 from gpustack_delivery.net.transport import USER_AGENT
 from gpustack_delivery.vocabulary.sources import HOST_ALIASES
@@ -69,7 +70,7 @@ class RedirectChain:
         if status not in _STATUSES or not location:
             return False
         if self._redirects == MAX_REDIRECTS:
-            raise RedirectRefused("too many redirects")
+            raise RedirectRefused(Cause.REDIRECT_LOOP)
         self._redirects += 1
         target = _resolve(self.url, location)
         if self._signer and not self._signer.may_follow(target):

@@ -9,14 +9,16 @@ from __future__ import annotations
 import ssl
 from typing import Final
 
-_CAUSES: Final = {
-    9: "a certificate that is not valid yet: compare the clocks",
-    10: "a certificate that has expired",
-    62: "a certificate for another name",
-    64: "a certificate for another address",
+from gpustack_delivery.causes import Cause
+
+_CAUSES: Final[dict[int, str]] = {
+    9: Cause.NOT_YET_VALID,
+    10: Cause.EXPIRED,
+    62: f"{Cause.OTHER_NAME} name",
+    64: f"{Cause.OTHER_NAME} address",
     # OpenSSL's code depends on how much of the chain the server sent, and on whether a CA of the
     # same name is known.
-    **dict.fromkeys((2, 7, 18, 19, 20, 21, 30), "a certificate of an unknown authority"),
+    **dict.fromkeys((2, 7, 18, 19, 20, 21, 30), Cause.UNKNOWN_AUTHORITY),
 }
 
 
@@ -29,4 +31,4 @@ def relax_verification(context: ssl.SSLContext) -> ssl.SSLContext:
 
 def certificate_fault(error: ssl.SSLCertVerificationError) -> str:
     """Return why a certificate was rejected, without any name or address."""
-    return _CAUSES.get(error.verify_code, "a certificate that is not trusted")
+    return _CAUSES.get(error.verify_code, Cause.UNTRUSTED)

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import errno
 import re
-import socket
 import ssl
 from base64 import b64encode
 from collections.abc import Iterator, Mapping
@@ -18,6 +17,7 @@ from functools import lru_cache
 from typing import Final
 from urllib.parse import unquote, urlsplit
 
+from gpustack_delivery.causes import AT_CONTENT_HOST, Cause, with_status_hint
 from gpustack_delivery.errors import ConfigurationFault, Fault
 from gpustack_delivery.httpd.pem import read_certificates
 from gpustack_delivery.net.open_requests import TlsSocket
@@ -26,24 +26,13 @@ from gpustack_delivery.net.tls import certificate_fault, relax_verification
 USER_AGENT: Final = "gpustack-operator"
 
 
-_STATUS_HINTS: Final = {
-    402: "the account must pay first, or has used up what it may download",
-    405: "the server does not know this call",
-    429: "the rate limit is used up",
-    501: "the server does not know this call",
-}
-
-
-def with_status_hint(status: int, message: str) -> str:
-    """Prefix a message with the meaning of its status code, if that is not obvious."""
-    return ", ".join(filter(None, (_STATUS_HINTS.get(status), message)))
-
-
 class TransportFault(Fault):
     """No usable response arrived; the message names no host, URL or tenant."""
 
     redirected_to = ""
-    """The host that failed, if a redirect has led away from the one that was asked."""
+    """The host that failed, if a redirect or a login has led away from the one that was asked."""
+    where = AT_CONTENT_HOST
+    """What that host is to the source."""
 
 
 class RateLimited(TransportFault):
@@ -74,7 +63,8 @@ class CredentialFault(TransportFault):
 class HttpResponse:
     """A buffered response, with case-insensitive headers and the final URL after redirects.
 
-    `pause_seconds` is how long the server asks clients to wait before the next request.
+    `pause_seconds` is how long the server asks clients to wait before the next request, and
+    `left_origin` whether a redirect on the way led to another host, which ends the credential.
     """
 
     status: int
@@ -82,6 +72,7 @@ class HttpResponse:
     body: bytes
     url: str
     pause_seconds: float = 0.0
+    left_origin: bool = False
 
 
 def proxy_headers(proxy: str) -> dict[str, str]:
@@ -124,24 +115,17 @@ def transport_fault(error: Exception) -> TransportFault:
         (cause for cause in causes if isinstance(cause, ssl.SSLCertVerificationError)), None
     )
     codes = [
-        errno.errorcode.get(cause.errno or 0, "") for cause in causes if isinstance(cause, OSError)
+        errno.errorcode.get(cause.errno or 0, "")
+        for cause in causes
+        if isinstance(cause, OSError) and not isinstance(cause, ssl.SSLError)  # OpenSSL's own codes
     ]
-    if not _TIMEOUTS.isdisjoint(names):
-        summary = "a timeout"
-    elif refused is not None:
+    summary: str = next((_SIGNS[sign] for sign in _SIGNS if sign in names + codes), Cause.BROKEN)
+    if refused is not None:
         summary = certificate_fault(refused)
-    elif "SSLError" in names:
-        summary = "a TLS failure"
-    elif any(isinstance(cause, socket.gaierror) for cause in causes):
-        summary = "a host name that cannot be resolved"
-    elif any(isinstance(cause, ConnectionRefusedError) for cause in causes):
-        summary = "a connection that was refused"
-    else:
-        summary = "a connection failure"
     if "ProxyError" in names:
         refusals = filter(None, (_REFUSED_TUNNEL.match(str(cause)) for cause in causes))
         tunnel = next(refusals, None)
-        summary = f"the proxy answered HTTP {tunnel[1]}" if tunnel else f"the proxy: {summary}"
+        summary = f"{Cause.PROXY_ANSWER} HTTP {tunnel[1]}" if tunnel else f"{Cause.PROXY} {summary}"
     kind = TransportFault if _TIMEOUTS.isdisjoint(names) else TooSlow
     return kind(summary, detail=" ".join([">".join(names), *filter(None, codes)]))
 
@@ -150,6 +134,17 @@ def transport_fault(error: Exception) -> TransportFault:
 _REFUSED_TUNNEL: Final = re.compile(r"Tunnel connection failed: (\d{3})\b")
 # Compared by name, because urllib3's error for a refused connection subclasses its timeout.
 _TIMEOUTS: Final = frozenset({"TimeoutError", "ReadTimeoutError", "ConnectTimeoutError"})
+# Names of errors and of errno codes; the first that is found decides.
+_SIGNS: Final = {
+    **dict.fromkeys(_TIMEOUTS, Cause.TIMEOUT),
+    "SSLError": Cause.TLS,
+    "gaierror": Cause.DNS,
+    "ConnectionRefusedError": Cause.REFUSED,
+    "ENETUNREACH": Cause.NO_ROUTE,
+    "EHOSTUNREACH": Cause.NO_ROUTE,
+    "ECONNRESET": Cause.RESET,
+    "IncompleteRead": Cause.CUT_SHORT,
+}
 
 
 def _causes(error: BaseException) -> Iterator[BaseException]:

@@ -2,9 +2,15 @@
 
 from __future__ import annotations
 
+import re
+from typing import Final
+
 from gpustack_delivery.decisions.node.access import REFUSAL
 from gpustack_delivery.errors import AttemptFault, FailureReason, HubFault, ResolutionReason
 from gpustack_delivery.vocabulary.sources import HubKind
+
+# A file or folder as `ascii` writes it, perhaps cut short.
+_QUOTED_NAME: Final = re.compile(r""" (['"])(?:\\.|(?!\1).)*\1?""")
 
 
 class Withheld(AttemptFault):
@@ -42,6 +48,6 @@ def listing_fault(fault: HubFault, summary: str) -> AttemptFault:
         return AttemptFault(FailureReason.INTEGRITY_MISMATCH, message, detail=str(fault))
     # Any other reason means that the commit does not have the resolved files.
     reason = reasons.get(fault.reason, FailureReason.INTEGRITY_MISMATCH)
-    return AttemptFault(
-        reason, summary or str(fault), detail=fault.detail, pause_seconds=fault.pause_seconds
-    )
+    message = summary or _QUOTED_NAME.sub(" (see the plugin's log)", str(fault))
+    detail = f"{fault.with_host()} {fault.detail}".rstrip()
+    return AttemptFault(reason, message, detail=detail, pause_seconds=fault.pause_seconds)

@@ -42,7 +42,7 @@ def advertised_commit(http: Http, repository: str, revision: str, token: Token |
     except HubFault as fault:
         raise unavailable(
             f"git: {fault}", answered=fault.answered, pause_seconds=fault.pause_seconds
-        ) from fault
+        ).at(fault.host) from fault
     if response.status != 200:
         lacking = response.status in {404, 405, 501}
         hint = ", no list of refs: a mirror without it needs a full commit as revision"

@@ -9,13 +9,14 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import replace
 from typing import Any, Final
 from urllib.parse import quote, unquote, urlsplit
 
+from gpustack_delivery.causes import AT_CONTENT_HOST, Cause, denial, is_web_page, with_status_hint
 from gpustack_delivery.decisions.endpoints import NamedEndpoint, read_endpoints
 from gpustack_delivery.errors import ConfigurationFault, HubFault, ResolutionReason
 from gpustack_delivery.net.http import (
@@ -29,12 +30,12 @@ from gpustack_delivery.net.http import (
 from gpustack_delivery.net.open_requests import current_request, tracked_by
 from gpustack_delivery.net.redirects import RedirectChain, RedirectRefused
 from gpustack_delivery.net.signing import Credential
-from gpustack_delivery.net.transport import BodyTooLarge, with_status_hint
+from gpustack_delivery.net.transport import BodyTooLarge
+from gpustack_delivery.redaction import Token
 from gpustack_delivery.vocabulary.manifest import ManifestEntry
 from gpustack_delivery.vocabulary.sources import HubKind
 
 MAX_ENTRIES: Final = 100_000
-INACCESSIBLE: Final = "the repository does not exist or is not accessible with this credential"
 _REQUESTS_AT_ONCE: Final = 8
 _NO_HEAD: Final = frozenset({400, 404, 405, 406, 500, 501})
 _LOGIN_PAGE: Final = re.compile(
@@ -43,6 +44,7 @@ _LOGIN_PAGE: Final = re.compile(
     re.IGNORECASE,
 )
 _OF_A_FILE: Final = ("X-Repo-Commit", "X-Linked-Etag", "X-Linked-Size")
+_PAGES: Final = (".html", ".htm")
 _COMMIT: Final = re.compile(r"[0-9a-f]{40}")
 
 
@@ -93,12 +95,16 @@ def _as_hub_faults(url: str) -> Iterator[None]:
         yield
     except CredentialFault as fault:
         raise HubFault(ResolutionReason.ACCESS_DENIED, str(fault)) from fault
-    except RateLimited as fault:
-        raise unavailable(str(fault), pause_seconds=fault.seconds) from fault
     except TransportFault as fault:
-        silence = unavailable(str(fault), detail=fault.detail, answered=False)
-        silence.host = fault.redirected_to or urlsplit(url).netloc.rpartition("@")[2]
-        raise silence from fault
+        pause = fault.seconds if isinstance(fault, RateLimited) else 0.0
+        message = f"{fault} {fault.where}" if fault.redirected_to else str(fault)
+        answered = isinstance(fault, RateLimited)
+        failure = unavailable(message, detail=fault.detail, answered=answered, pause_seconds=pause)
+        raise failure.at(fault.redirected_to or _host(url)) from fault
+
+
+def _host(url: str) -> str:
+    return urlsplit(url).netloc.rpartition("@")[2]
 
 
 @contextmanager
@@ -153,10 +159,12 @@ def get_file(http: Http, url: str, token: Credential) -> bytes:
     """
     response = call(http, "GET", url, token)
     status_text = f"HTTP {response.status}"
-    if response.status in {401, 403}:
-        raise HubFault(ResolutionReason.ACCESS_DENIED, f"{INACCESSIBLE}, {status_text}")
+    if response.status in {401, 403} and not response.left_origin:
+        raise denied(response, status_text)
     if response.status != 200:
         raise unexpected_response(response, status_text)
+    if is_web_page(response.headers) and not url.lower().endswith(_PAGES):
+        raise no_proof(response, Cause.WEB_PAGE)
     return response.body
 
 
@@ -187,22 +195,21 @@ def ask_for_file(http: Http, url: str, token: Credential) -> HttpResponse:
     if response.status >= 400 or any(name in headers for name in _OF_A_FILE):
         return response
     if response.status < 300:
-        is_page = headers.get("Content-Type", "").lower().startswith("text/html")
-        if is_page and not url.lower().endswith((".html", ".htm")):
-            raise _no_proof("a web page")
+        if is_web_page(headers) and not url.lower().endswith(_PAGES):
+            raise no_proof(response, Cause.WEB_PAGE)
     elif not headers.get("Location"):
-        raise _no_proof(f"HTTP {response.status}, which leads nowhere")
+        raise no_proof(response, f"HTTP {response.status}, which leads nowhere")
     # A content host may repeat the file's path, whatever words are in it.
     elif _LOGIN_PAGE.match(headers["Location"]) and not _LOGIN_PAGE.match(unquote(url)):
-        raise _no_proof("a redirect to a login page")
+        raise no_proof(response, "a redirect to a login page")
     return response
 
 
-def _no_proof(answer: str) -> HubFault:
-    return unavailable(
-        f"the request for a file was answered with {answer}; a proxy or a gateway may have "
-        "answered in the hub's place"
-    )
+def no_proof(response: HttpResponse, answer: str) -> HubFault:
+    """Return the fault for an answer about a file that neither grants nor denies it."""
+    where = f" {AT_CONTENT_HOST}" if response.left_origin else ""
+    message = f"the request for a file was answered with {answer}{where}; {Cause.STAND_IN}"
+    return unavailable(message).at(_host(response.url))
 
 
 def head_on_hub(http: Http, url: str, token: Credential) -> HttpResponse:
@@ -232,7 +239,8 @@ def decode(response: HttpResponse, shape: type) -> Any:
     except (ValueError, RecursionError):
         value = None
     if not isinstance(value, shape):
-        raise unavailable("the hub's answer cannot be read; a proxy may have answered in its place")
+        what = f"is {Cause.WEB_PAGE}" if is_web_page(response.headers) else "cannot be read"
+        raise unavailable(f"the hub's answer {what}; {Cause.STAND_IN}").at(_host(response.url))
     return value
 
 
@@ -265,11 +273,43 @@ def unexpected_response(response: HttpResponse, status_text: str) -> HubFault:
     Args:
         status_text: the status, and the hub's own code if it has one.
     """
-    return unavailable(
-        with_status_hint(response.status, status_text),
-        answered=response.status < 500,
-        pause_seconds=response.pause_seconds,
+    message = with_status_hint(response.status, status_text)
+    if response.left_origin:
+        blocked = f"{Cause.BLOCKED}, " if response.status in {401, 403, 404} else ""
+        message = f"{blocked}{message} {AT_CONTENT_HOST}"
+    fault = unavailable(
+        message, answered=response.status < 500, pause_seconds=response.pause_seconds
     )
+    return fault.at(_host(response.url))
+
+
+def denied(response: HttpResponse, status_text: str, why: str = Cause.INACCESSIBLE) -> HubFault:
+    """Return an `AccessDenied` fault; `status_text` as in `unexpected_response`."""
+    message = denial(status_text, response.headers, why)
+    if response.left_origin:
+        message += f", {Cause.CREDENTIAL_DROPPED}"
+    return HubFault(ResolutionReason.ACCESS_DENIED, message).at(_host(response.url))
+
+
+def refusal_of(response: HttpResponse, status_text: str = "") -> HubFault:
+    """Return what a status other than a success means, where no code of the hub says more."""
+    status_text = status_text or f"HTTP {response.status}"
+    if response.status in {401, 403, 404}:
+        return denied(response, status_text)
+    return unexpected_response(response, status_text)
+
+
+def accepts_token(http: Http, url: str, token: Token, *, rejections: Container[int]) -> bool:
+    """Ask a hub who a token is; True unless it answers with one of `rejections`."""
+    try:
+        response = call(http, "GET", url, token, follow=False)
+    except HubFault as fault:
+        if isinstance(fault.__cause__, CredentialFault):
+            return False
+        raise
+    if response.status >= 300 and response.status not in rejections:
+        raise refusal_of(response)
+    return response.status < 300
 
 
 def invalid(message: str) -> HubFault:

@@ -22,22 +22,24 @@ from typing import Final
 from urllib.parse import quote
 
 from gpustack_delivery.decisions.addresses import is_repository
-from gpustack_delivery.errors import HubFault, ResolutionReason
-from gpustack_delivery.net.http import CredentialFault, Http, HttpResponse
+from gpustack_delivery.errors import HubFault
+from gpustack_delivery.net.http import Http, HttpResponse
 from gpustack_delivery.net.signing import signer_of
 from gpustack_delivery.ports import Hub, Signer
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.sources.hub_api import (
-    INACCESSIBLE,
+    accepts_token,
     ask_for_file,
     call,
     checked_endpoint,
     decode,
+    denied,
     escaped_repository,
     get_file,
     head_file,
     head_on_hub,
     is_commit,
+    refusal_of,
     revision_not_found,
     unavailable,
     unexpected_response,
@@ -138,17 +140,7 @@ class HuggingFace(Hub):
 
     def accepts(self, token: Token) -> bool:
         """Return whether the token is valid."""
-        try:
-            response = self._get(f"{self._endpoint}/api/whoami-v2", token)
-        except HubFault as fault:
-            if isinstance(fault.__cause__, CredentialFault):
-                return False
-            raise
-        if response.status == 401:
-            return False
-        if not 200 <= response.status < 300:
-            raise _refusal(response)
-        return True
+        return accepts_token(self._http, f"{self._endpoint}/api/whoami-v2", token, rejections={401})
 
     def read_file(
         self, repository: str, commit: str, entry: ManifestEntry, token: Token | None
@@ -322,14 +314,8 @@ def _successful(response: HttpResponse) -> HttpResponse:
 
 def _refusal(response: HttpResponse) -> HubFault:
     code = response.headers.get("X-Error-Code", "")
-    status_text = f"HTTP {response.status}"
     if response.status == 404 and code == "RevisionNotFound":
         return revision_not_found()
-    if code == "GatedRepo":
-        return HubFault(
-            ResolutionReason.ACCESS_DENIED,
-            f"the repository is gated and this credential has no access, {status_text}",
-        )
-    if response.status in {401, 403, 404}:
-        return HubFault(ResolutionReason.ACCESS_DENIED, f"{INACCESSIBLE}, {status_text}")
-    return unexpected_response(response, status_text)
+    return (
+        denied(response, f"HTTP {response.status}") if code == "GatedRepo" else refusal_of(response)
+    )

@@ -11,6 +11,7 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
+from gpustack_delivery.causes import Cause
 from gpustack_delivery.errors import HubFault, ResolutionReason
 from gpustack_delivery.sources.hub_api import invalid, unavailable
 from gpustack_delivery.sources.listing import Tree
@@ -87,7 +88,7 @@ def read_entry(item: Any) -> ManifestEntry | None:
         if lfs["oid"] == _MASKED:
             raise HubFault(
                 ResolutionReason.ACCESS_DENIED,
-                "the repository is gated: its listing hides the digests",
+                f"{Cause.GATED}: its listing hides the digests",
             )
         if lfs["size"] != size:
             raise invalid(f"the tree gives {path!a:.200} two sizes")

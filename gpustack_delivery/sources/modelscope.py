@@ -21,24 +21,25 @@ from typing import Any, Final
 from urllib.parse import urlencode
 
 from gpustack_delivery.errors import HubFault, ResolutionReason
-from gpustack_delivery.net.http import CredentialFault, Http, HttpResponse
+from gpustack_delivery.net.http import Http, HttpResponse
 from gpustack_delivery.net.signing import Bearer
 from gpustack_delivery.ports import Hub, Signer
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.sources.git_refs import advertised_commit
 from gpustack_delivery.sources.hub_api import (
-    INACCESSIBLE,
+    accepts_token,
     ask_for_file,
     call,
     checked_endpoint,
     decode,
+    denied,
     escaped_repository,
     get_file,
     invalid,
     is_commit,
+    refusal_of,
     revision_not_found,
     unavailable,
-    unexpected_response,
 )
 from gpustack_delivery.sources.listing import Tree, guarded_path
 from gpustack_delivery.vocabulary.manifest import ManifestEntry
@@ -99,7 +100,9 @@ class ModelScope(Hub):
             except HubFault as fault:
                 if folder and fault.reason is ResolutionReason.ACCESS_DENIED:
                     # Not a denial: an earlier request with this credential succeeded.
-                    raise unavailable(f"a folder cannot be listed: {fault}") from None
+                    raise unavailable(f"a folder cannot be listed: {fault}").at(
+                        fault.host
+                    ) from None
                 raise
             if len(items) >= PAGE_ENTRIES:
                 raise unavailable(f"a directory has {PAGE_ENTRIES} entries or more")
@@ -125,18 +128,8 @@ class ModelScope(Hub):
 
     def accepts(self, token: Token) -> bool:
         """Return whether the token is valid."""
-        try:
-            url = f"{self._endpoint}/openapi/v1/users/me"
-            response = call(self._http, "GET", url, token, follow=False)
-        except HubFault as fault:
-            if isinstance(fault.__cause__, CredentialFault):
-                return False
-            raise
-        if response.status in {401, 403}:
-            return False
-        if response.status != 200:
-            raise unexpected_response(response, f"HTTP {response.status}")
-        return True
+        url = f"{self._endpoint}/openapi/v1/users/me"
+        return accepts_token(self._http, url, token, rejections={401, 403})
 
     def read_file(
         self, repository: str, commit: str, entry: ManifestEntry, token: Token | None
@@ -213,9 +206,7 @@ def _refusal(response: HttpResponse) -> HubFault:
     status_text = f"HTTP {response.status}, code {code}" if code else f"HTTP {response.status}"
     if code == _NO_REVISION:
         return revision_not_found()
-    if code in _NO_ACCESS or response.status in {401, 403, 404}:
-        return HubFault(ResolutionReason.ACCESS_DENIED, f"{INACCESSIBLE}, {status_text}")
-    return unexpected_response(response, status_text)
+    return (denied if code in _NO_ACCESS else refusal_of)(response, status_text)
 
 
 def _kind(item: Any) -> str:

@@ -18,12 +18,12 @@ from collections.abc import Iterator, Sequence
 from typing import Any, Final
 from urllib.parse import urljoin
 
+from gpustack_delivery.causes import Cause, is_web_page
 from gpustack_delivery.errors import HubFault, ResolutionReason
 from gpustack_delivery.net.http import Http, HttpResponse
 from gpustack_delivery.ports import Hub
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.sources.hub_api import (
-    INACCESSIBLE,
     ask_for_file,
     call,
     decode,
@@ -31,9 +31,10 @@ from gpustack_delivery.sources.hub_api import (
     get_file,
     invalid,
     named_endpoint,
+    no_proof,
+    refusal_of,
     revision_not_found,
     unavailable,
-    unexpected_response,
     within_limit,
 )
 from gpustack_delivery.sources.oci_login import RegistryLogin
@@ -174,8 +175,10 @@ class Registries(Hub):
             )
         if response.status != 200:
             raise _refusal(response)
+        if is_web_page(response.headers):
+            raise no_proof(response, Cause.WEB_PAGE)
         if is_digest(revision) and _digest(response) != revision:
-            raise unavailable("the registry sends another manifest than the digest names")
+            raise no_proof(response, "another manifest than the digest names")
         return response
 
     def _referrers(self, repository: str, commit: str, token: Token | None) -> list[str]:
@@ -236,9 +239,5 @@ def _entry(layer: Any, registry: str) -> ManifestEntry:
 
 
 def _refusal(response: HttpResponse) -> HubFault:
-    status_text = f"HTTP {response.status}"
-    if response.status == 404 and b"MANIFEST_UNKNOWN" in response.body:
-        return revision_not_found()
-    if response.status in {401, 403, 404}:
-        return HubFault(ResolutionReason.ACCESS_DENIED, f"{INACCESSIBLE}, {status_text}")
-    return unexpected_response(response, status_text)
+    unknown = response.status == 404 and b"MANIFEST_UNKNOWN" in response.body
+    return revision_not_found() if unknown else refusal_of(response)

@@ -15,8 +15,9 @@ from fnmatch import fnmatchcase
 from typing import Final
 from urllib.parse import urlencode, urlsplit
 
+from gpustack_delivery.causes import Cause, is_web_page
 from gpustack_delivery.decisions.endpoints import NamedEndpoint
-from gpustack_delivery.net.http import Http, TransportFault
+from gpustack_delivery.net.http import Http, RateLimited, TransportFault
 from gpustack_delivery.net.signing import header_value
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.vocabulary.settings import OCI_REGISTRIES
@@ -88,9 +89,21 @@ class RegistryLogin:
             raise TransportFault(self.out_of_bounds(realm, "token service"))
         service = {"service": challenge["service"]} if "service" in challenge else {}
         url = realm + ("&" if "?" in realm else "?") + urlencode({**service, "scope": self._scope})
+        try:
+            return self._ask_for_token(url)
+        except TransportFault as fault:
+            fault.redirected_to, fault.where = (
+                urlsplit(url).netloc,
+                "at the registry's token service",
+            )
+            raise
+
+    def _ask_for_token(self, url: str) -> tuple[str, Token] | None:
         response = self._http.call(
             "GET", url, headers=_header(self._basic()), follow=False, limit_bytes=_TOKEN_BYTES
         )
+        if response.status == 429:
+            raise RateLimited(response.pause_seconds)
         if response.status in {401, 403, 404}:
             return None
         try:
@@ -99,7 +112,8 @@ class RegistryLogin:
         except (ValueError, KeyError, AttributeError, RecursionError):
             token = None
         if not isinstance(token, str):
-            raise TransportFault(f"the registry's token service gave none, HTTP {response.status}")
+            what = Cause.WEB_PAGE if is_web_page(response.headers) else "an answer without a token"
+            raise TransportFault(f"{what}, HTTP {response.status}")
         return "Bearer", Token(token)
 
 

@@ -14,6 +14,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from gpustack_delivery.causes import Cause, is_web_page
 from gpustack_delivery.net.http import BODY_LIMIT_BYTES, Http
 from gpustack_delivery.ports import Hub, Signer
 from gpustack_delivery.redaction import Token
@@ -29,7 +30,7 @@ from gpustack_delivery.sources.hub_api import (
     for_each,
     invalid,
     named_endpoint,
-    unavailable,
+    no_proof,
     within_limit,
 )
 from gpustack_delivery.sources.s3_api import BucketFolder, StoredObject, error_code
@@ -112,10 +113,7 @@ class Buckets(Hub):
             if response.status not in {200, 206}:
                 raise bucket.refusal(response, f"the object {entry.path!a:.200}")
             if len(response.body) not in {1, entry.size_bytes}:  # some servers ignore the range
-                raise unavailable(
-                    f"the answer for {entry.path!a:.200} is not that object; a proxy or a gateway "
-                    "may have answered in the server's place"
-                )
+                raise no_proof(response, "something other than the object")
 
         for_each(read, [entry for entry in files if entry.size_bytes])
 
@@ -158,6 +156,8 @@ def _checksum_file(bucket: BucketFolder) -> tuple[str, bytes]:
     for name in CHECKSUM_FILES:
         with within_limit(name, BODY_LIMIT_BYTES):
             response = bucket.get(name)
+        if response.status == 200 and is_web_page(response.headers):
+            raise no_proof(response, Cause.WEB_PAGE)
         if response.status == 200:
             return name, response.body
         # A narrow policy may deny a key that is missing, too.

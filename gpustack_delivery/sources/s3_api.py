@@ -25,12 +25,20 @@ from botocore.auth import S3SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import ReadOnlyCredentials
 
+from gpustack_delivery.causes import Cause
 from gpustack_delivery.decisions.endpoints import NamedEndpoint
 from gpustack_delivery.errors import HubFault, ResolutionReason
 from gpustack_delivery.net.http import Http, HttpResponse
 from gpustack_delivery.net.signing import header_value
 from gpustack_delivery.redaction import Token
-from gpustack_delivery.sources.hub_api import MAX_ENTRIES, call, unavailable, unexpected_response
+from gpustack_delivery.sources.hub_api import (
+    MAX_ENTRIES,
+    call,
+    denied,
+    no_proof,
+    unavailable,
+    unexpected_response,
+)
 from gpustack_delivery.vocabulary.settings import S3_ENDPOINTS
 from gpustack_delivery.vocabulary.sources.buckets import REGION, Folder
 
@@ -174,6 +182,8 @@ class BucketFolder:
             return unavailable(
                 f"this machine's clock and the server's differ too much; set them, {status_text}"
             )
+        if response.status in {302, 303} and not code:  # S3 itself says 301 or 307
+            return no_proof(response, f"a redirect, {status_text}")
         if code in _ELSEWHERE or 300 <= response.status < 400:
             stated = response.headers.get("X-Amz-Bucket-Region") or _xml(response).findtext(
                 "Region"
@@ -186,8 +196,8 @@ class BucketFolder:
             )
         if code in _WRONG_KEYS or response.status in {401, 403, 404}:
             how = "with this key" if self.signer.key else "without a key"
-            why = _WRONG_KEYS.get(code, f"{what} does not exist or cannot be read {how}")
-            return HubFault(ResolutionReason.ACCESS_DENIED, f"{why}, {status_text}")
+            why = _WRONG_KEYS.get(code, f"{what} {Cause.UNREADABLE} {how}")
+            return denied(response, status_text, why)
         return unexpected_response(response, status_text)
 
 
@@ -207,7 +217,7 @@ def _xml(response: HttpResponse) -> ElementTree.Element:
 
 
 def _contents(page: ElementTree.Element) -> Iterator[tuple[str, StoredObject]]:
-    unreadable = "the bucket's listing cannot be read; the endpoint may be a console or a proxy"
+    unreadable = f"the bucket's listing cannot be read; {Cause.STAND_IN}, or it may be a console"
     if not page.tag.endswith("ListBucketResult"):
         raise unavailable(unreadable)
     escaped = page.findtext("{*}EncodingType") == "url"

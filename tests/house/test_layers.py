@@ -13,7 +13,7 @@ import pytest
 from tests.house.tree import PACKAGES, SourceFile, imports, parse, sources
 
 LAYERS: Final[tuple[frozenset[str], ...]] = (
-    frozenset({"errors"}),
+    frozenset({"causes", "errors"}),
     frozenset({"vocabulary"}),
     frozenset({"signatures"}),
     frozenset({"decisions"}),

@@ -12,6 +12,7 @@ from functools import partial
 from typing import Final
 from urllib.parse import urlsplit
 
+from gpustack_delivery.causes import OF_ARTIFACT, Cause, Reader, is_web_page, remedy
 from gpustack_delivery.cli.doctor.finding import Finding, Problem, check
 from gpustack_delivery.decisions.endpoints import read_endpoints
 from gpustack_delivery.errors import ApiFault, HubFault, ResolutionReason
@@ -70,8 +71,14 @@ def _server(kube: Kube, namespace: str, access: HubAccess, url: str) -> str:
         except TransportFault as fault:
             why = str(fault)
     if why:
-        raise Problem(f"{url} does not answer {via}: {why}", _CHECK_THE_WAY)
+        raise _no_answer(url, via, why)
     return f"{url} answers {via}"
+
+
+def _no_answer(url: str, via: str, why: str) -> Problem:
+    return Problem(
+        f"{url} does not answer {via}: {why}", remedy(why, OF_ARTIFACT) or _CHECK_THE_WAY
+    )
 
 
 def _hub(
@@ -89,11 +96,8 @@ def _hub(
             # This repository does not exist: a refusal shows that the hub is reachable.
             hub.resolve("gpustack/doctor", "main", None)
         except HubFault as fault:
-            if fault.reason is ResolutionReason.SOURCE_UNAVAILABLE:
-                raise Problem(
-                    f"{endpoint} does not answer {via}: {fault}",
-                    _CHECK_THE_WAY,
-                ) from None
+            if fault.reason is ResolutionReason.SOURCE_UNAVAILABLE or Cause.WEB_PAGE in str(fault):
+                raise _no_answer(endpoint, via, str(fault)) from None
         return f"{endpoint} answers {via}{_files(http, hub, kind, artifacts)}"
 
 
@@ -122,12 +126,14 @@ def _first_byte(http: Http, url: str, signer: Signer | None) -> str:
         host, token = urlsplit(found).netloc, signer if found == url else unsigned(signer)
         response = http.call("GET", found, token=token, headers=_FIRST_BYTE, limit_bytes=0)
         why = "" if response.status < 300 else f"HTTP {response.status}"
+        if not why and is_web_page(response.headers):
+            why = Cause.WEB_PAGE
     except TransportFault as fault:
         why = str(fault)
     if why:
         raise Problem(
             f"the hub answers, but {host}, which has its files, does not send them: {why}",
-            f"let the node reach {host} too",
+            remedy(why, Reader(host=host)) or f"let the node reach {host} too",
         )
     return f", and {host} sends files"
 

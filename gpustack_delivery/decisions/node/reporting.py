@@ -15,6 +15,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
+from gpustack_delivery.causes import OF_NODE, with_remedy
 from gpustack_delivery.errors import FailureReason
 from gpustack_delivery.vocabulary.conditions import FALSE, TRUE, Condition, Conditions, assign, find
 from gpustack_delivery.vocabulary.node_store import (
@@ -73,7 +74,8 @@ class ReportFacts:
 
 
 def failure_message(reason: FailureReason, detail: str) -> str:
-    """Return the public text of a failure: what its reason means, and a tenant-free detail."""
+    """Return the public text of a failure: its reason's meaning, a tenant-free detail, a remedy."""
+    detail = with_remedy(detail, OF_NODE)
     return f"{REASON_DESCRIPTIONS[reason]}: {detail}" if detail else REASON_DESCRIPTIONS[reason]
 
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import logging
 
+from gpustack_delivery.causes import OF_ARTIFACT, with_remedy
 from gpustack_delivery.decisions.artifacts.needed_files import describe_patterns
 from gpustack_delivery.decisions.artifacts.outcomes import (
     Outcome,
@@ -151,13 +152,19 @@ class ArtifactSources:
                     outcome = _query_hub(hub, artifact, source, action, token, check=check)
                 except HubFault as fault:
                     name = "/".join(artifact.metadata.key)
-                    _log.info("artifact %s: %s: %s %s", name, fault.reason, fault, fault.detail)
-                    outcome = _failure(fault)
+                    _log.info(
+                        "artifact %s: %s: %s %s",
+                        name,
+                        fault.reason,
+                        fault.with_host(),
+                        fault.detail,
+                    )
+                    outcome = step_failure(fault)
                 if token is not None and (renewed or action is ResolutionAction.RESOLVE):
                     self._check_token(hub, artifact.metadata, token)
                 return outcome
         except HubFault as fault:
-            return _failure(fault)
+            return step_failure(fault)
         except (ConfigurationFault, ApiFault) as fault:
             # The client could not be configured, so no request was sent.
             return StepFailure(ResolutionReason.SOURCE_UNAVAILABLE, str(fault), from_hub=False)
@@ -202,8 +209,9 @@ class ArtifactSources:
         return SecretLookup(Metadata.from_wire(secret).resource_version), token
 
 
-def _failure(fault: HubFault) -> StepFailure:
-    message = f"asking {fault.host}: {fault}" if fault.host else str(fault)
+def step_failure(fault: HubFault) -> StepFailure:
+    """Return a hub's failure as the artifact's conditions say it."""
+    message = with_remedy(fault.with_host(), OF_ARTIFACT)
     return StepFailure(
         fault.reason, message, answered=fault.answered, pause_seconds=fault.pause_seconds
     )

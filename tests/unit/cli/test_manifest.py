@@ -149,6 +149,7 @@ def test_an_unreachable_hub_is_named(capsys: pytest.CaptureFixture[str]) -> None
         assert run(["org/model", "--endpoint", endpoint]) == 1
     message = (
         f"{endpoint} org/model: a connection that was refused (ConnectionRefusedError ECONNREFUSED)"
+        "; let firewall and proxy allow that host, and check --endpoint and HTTPS_PROXY"
     )
     assert capsys.readouterr().err == f"gpustack-delivery manifest: {message}\n"
 
@@ -217,6 +218,7 @@ def test_a_name_without_a_slash_may_be_a_mistyped_folder(
     hub.down()
     assert run(arguments) == 1
     message = f"https://huggingface.co gpt2: HTTP 503{added}"
+    message += "; if it persists, tell whoever runs that host"
     assert capsys.readouterr().err == f"gpustack-delivery manifest: {message}\n"
 
 

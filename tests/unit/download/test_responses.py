@@ -52,7 +52,8 @@ def test_refusal_is_not_retried(serve: Serve, status: int) -> None:
     """One request, then AccessDenied with the status as its detail."""
     engine, origin = serve(lambda seen, wire: wire.respond(status, b"no"))
     fault = engine.fetch_fault(entry("f", CONTENT))
-    assert (fault.reason, str(fault)) == (FailureReason.ACCESS_DENIED, f"HTTP {status}")
+    assert fault.reason is FailureReason.ACCESS_DENIED
+    assert str(fault).endswith(f"HTTP {status}")
     assert len(origin.seen) == 1
 
 

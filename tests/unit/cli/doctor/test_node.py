@@ -21,7 +21,10 @@ from tests.unit.cli.doctor.test_cluster import arguments, run_doctor
 from tests.unit.fakes import refusing_address
 from tests.unit.installed.installation import API, NAMESPACE, Installation, installed
 
-SETTINGS = "; check the endpoint, proxy and CA bundle Settings, and the node's egress rules"
+SETTINGS = (
+    "; let firewall and proxy allow that host, and check the endpoint Setting and the proxy "
+    "Settings"
+)
 
 
 class DoctorOnNode:
@@ -212,7 +215,7 @@ def test_an_unreachable_download_host(
     findings = doctor_on_node.findings(capsys)["hub"]
     installation.hub.start_content_host()
     assert findings.startswith("the hub answers, but 127.0.0.2:")
-    assert "does not send them: a connection that was refused; let the node reach " in findings
+    assert "a connection that was refused; let firewall and proxy allow 127.0.0.2:" in findings
 
 
 def test_hub_connectivity_through_a_proxy(

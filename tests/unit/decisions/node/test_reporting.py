@@ -132,7 +132,7 @@ def test_saturation_is_a_condition() -> None:
 def test_every_reason_has_a_meaning(reason: FailureReason) -> None:
     """With or without a detail."""
     assert failure_message(reason, "") == REASON_DESCRIPTIONS[reason]
-    assert failure_message(reason, "HTTP 503") == f"{REASON_DESCRIPTIONS[reason]}: HTTP 503"
+    assert failure_message(reason, "HTTP 418") == f"{REASON_DESCRIPTIONS[reason]}: HTTP 418"
 
 
 def running(received: int, stored: int = 0, size: int = 1000) -> NodeStoreStatus:
@@ -193,5 +193,6 @@ def test_a_backoff_names_reason_meaning_and_next_attempt() -> None:
     text = backoff_message("sha256:" + "ab" * 32, FailureReason.SOURCE_UNAVAILABLE, message, 0.0)
     assert text == (
         "materializing sha256:abababababab failed, SourceUnavailable: no source delivered the "
-        "content: HTTP 503; next attempt at 1970-01-01T00:00:00Z"
+        "content: HTTP 503; if it persists, tell whoever runs the host that the plugin's log "
+        "names; next attempt at 1970-01-01T00:00:00Z"
     )

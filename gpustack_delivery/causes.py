@@ -1,0 +1,139 @@
+"""The words for why a request to a source failed, and what each reader can do about it.
+
+A cause names no host, file or tenant, so that it may stand in any message. Its remedy is added
+last, where the reader is known: a condition, a node's status and a command each have their own
+words for the endpoint, the proxy and the credential.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import asdict, dataclass
+from enum import StrEnum
+from typing import Final
+
+
+class Cause(StrEnum):
+    """Part of a message. Of several in one message, the first one here has the remedy."""
+
+    PROXY_LOGIN = "HTTP 407"
+    PROXY_ANSWER = "the proxy answered"
+    UNKNOWN_AUTHORITY = "a certificate of an unknown authority"
+    UNTRUSTED = "a certificate that is not trusted"
+    EXPIRED = "a certificate that has expired"
+    NOT_YET_VALID = "a certificate that is not valid yet"
+    OTHER_NAME = "a certificate for another"
+    PROXY = "the proxy:"
+    TLS = "a TLS failure"
+    DNS = "a host name that cannot be resolved"
+    REFUSED = "a connection that was refused"
+    NO_ROUTE = "no route to the host"
+    TIMEOUT = "a timeout"
+    RESET = "a connection that was reset"
+    CUT_SHORT = "a body that ended early"
+    BROKEN = "a connection failure"
+    REDIRECT_LOOP = "too many redirects"
+    RATE_LIMIT = "the rate limit is used up"
+    UNKNOWN_CALL = "the server does not know this call"
+    SERVER_ERROR = "HTTP 5"
+    BLOCKED = "a refusal"
+    CREDENTIAL_DROPPED = "after a redirect to another host, which gets no credential"
+    WEB_PAGE = "a web page"
+    STAND_IN = "a proxy or a gateway may have answered in the server's place"
+    GATED = "the repository is gated"
+    INACCESSIBLE = "the repository does not exist or is not accessible with this credential"
+    UNREADABLE = "does not exist or cannot be read"
+    WRONG_CONTENT = "a file's content does not have its"
+
+
+@dataclass(frozen=True, slots=True)
+class Reader:
+    """What one kind of reader calls the things that a remedy names."""
+
+    host: str = "that host"
+    endpoint: str = "the endpoint Setting"
+    proxy: str = "the proxy Settings"
+    ca: str = "the Setting model-artifact-ca-bundle"
+    credential: str = "the credential in secretRef"
+
+
+OF_ARTIFACT: Final = Reader()
+OF_NODE: Final = Reader(
+    host="the host that the plugin's log names", credential="the credential in nodePublishSecretRef"
+)
+OF_COMMAND: Final = Reader(
+    endpoint="--endpoint", proxy="HTTPS_PROXY", ca="--ca-file", credential="your login"
+)
+
+_ALLOW: Final = "let firewall and proxy allow {host}"
+_THE_WAY: Final = _ALLOW + ", and check {endpoint} and {proxy}"
+_ON_THE_WAY: Final = "if it persists, check what cuts the connections to {host}"
+_MAY_READ: Final = "check its name, and that {credential} may read it"
+_REMEDIES: Final = {
+    Cause.PROXY_LOGIN: "the proxy wants a login: put it in HTTPS_PROXY, or exempt this machine",
+    Cause.PROXY_ANSWER: "check that the proxy allows and reaches {host}",
+    Cause.UNKNOWN_AUTHORITY: "give the CA of the server, or of a proxy that opens TLS, in {ca}",
+    Cause.UNTRUSTED: "check the certificate of {host}, and the CAs in {ca}",
+    Cause.EXPIRED: "check this machine's clock, or have the certificate renewed",
+    Cause.NOT_YET_VALID: "check this machine's clock",
+    Cause.OTHER_NAME: "use a name that the certificate has in {endpoint} and {proxy}",
+    Cause.PROXY: "check {proxy}, and that the proxy runs",
+    Cause.TLS: "check that {host} serves https there, and that no firewall cuts the handshake",
+    Cause.DNS: "check {endpoint} and this machine's DNS; behind a proxy, check {proxy}",
+    Cause.REFUSED: _THE_WAY,
+    Cause.NO_ROUTE: _THE_WAY,
+    Cause.TIMEOUT: _THE_WAY,
+    Cause.RESET: _ON_THE_WAY,
+    Cause.CUT_SHORT: _ON_THE_WAY,
+    Cause.BROKEN: _ON_THE_WAY,
+    Cause.REDIRECT_LOOP: "check {endpoint}, and the redirects of {host}",
+    Cause.RATE_LIMIT: "wait, or use a login that has a higher limit",
+    Cause.UNKNOWN_CALL: "check {endpoint}",
+    Cause.SERVER_ERROR: "if it persists, tell whoever runs {host}",
+    Cause.BLOCKED: _ALLOW,
+    Cause.CREDENTIAL_DROPPED: "name {host} in {endpoint}, or let the mirror log in there itself",
+    Cause.WEB_PAGE: _THE_WAY,
+    Cause.STAND_IN: _THE_WAY,
+    Cause.GATED: "accept its terms on the hub, with the account of {credential}",
+    Cause.INACCESSIBLE: _MAY_READ,
+    Cause.UNREADABLE: _MAY_READ,
+    Cause.WRONG_CONTENT: "if it persists, repair the mirror or the cache that sends the file",
+}
+_STATUS_HINTS: Final = {
+    402: "the account must pay first, or has used up what it may download",
+    405: Cause.UNKNOWN_CALL,
+    429: Cause.RATE_LIMIT,
+    451: "the server withholds it for legal reasons",
+    501: Cause.UNKNOWN_CALL,
+}
+AT_CONTENT_HOST: Final = "at the host that the hub redirects to"
+
+
+def with_status_hint(status: int, message: str) -> str:
+    """Prefix a message with the meaning of its status code, if that is not obvious."""
+    return ", ".join(filter(None, (_STATUS_HINTS.get(status), message)))
+
+
+def is_web_page(headers: Mapping[str, str]) -> bool:
+    """Say whether a response declares itself as HTML."""
+    return headers.get("Content-Type", "").lower().startswith("text/html")
+
+
+def denial(status_text: str, headers: Mapping[str, str], why: str = Cause.INACCESSIBLE) -> str:
+    """Word a 401, 403 or 404. A firewall's is a web page, without the hub's error code."""
+    code = headers.get("X-Error-Code")
+    if code == "GatedRepo":
+        return f"{Cause.GATED} and this credential has no access, {status_text}"
+    page = f" with {Cause.WEB_PAGE}" if is_web_page(headers) and not code else ""
+    return f"{why}, {status_text}{page}"
+
+
+def remedy(message: str, reader: Reader) -> str:
+    """Return what to do about a message's cause; "" if it has none of these."""
+    cause = next((cause for cause in Cause if cause in message), None)
+    return "" if cause is None else _REMEDIES[cause].format_map(asdict(reader))
+
+
+def with_remedy(message: str, reader: Reader) -> str:
+    """Return a message, followed by its remedy."""
+    return "; ".join(filter(None, (message, remedy(message, reader))))

@@ -1,0 +1,183 @@
+"""One failure has one cause and one remedy, whichever party fails and whenever it is asked."""
+
+from __future__ import annotations
+
+import socket
+import struct
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing
+from dataclasses import dataclass
+
+import pytest
+
+from gpustack_delivery.causes import AT_CONTENT_HOST, OF_ARTIFACT, Cause, remedy
+from gpustack_delivery.decisions.node.reporting import failure_message
+from gpustack_delivery.download.origin import Origin as Download
+from gpustack_delivery.download.responses import RetryableFailure
+from gpustack_delivery.download.source import Wanted
+from gpustack_delivery.errors import AttemptFault, HubFault
+from gpustack_delivery.host.linux import SystemClock
+from gpustack_delivery.net.http import Http
+from gpustack_delivery.node.delivery_faults import listing_fault
+from gpustack_delivery.ports import Hub
+from gpustack_delivery.sources.hub_api import unavailable
+from gpustack_delivery.sources.huggingface import HuggingFace
+from gpustack_delivery.sources.modelscope import ModelScope
+from gpustack_delivery.sources.oci import Registries
+from gpustack_delivery.sources.s3 import Buckets
+from gpustack_delivery.vocabulary.manifest import ManifestEntry
+from gpustack_delivery.worker.controllers.artifact_sources import step_failure
+from tests.unit.fakes import refusing_address
+from tests.unit.origin import (
+    HANG_UP,
+    Handler,
+    Origin,
+    ReceivedRequest,
+    ResponseWriter,
+    tls_context_and_ca,
+)
+
+COMMIT = "a" * 40
+FILE = ManifestEntry("canary.bin", 100, "sha256:" + "b" * 64)
+REPOSITORY = "canary/model"
+PAGE = {"Content_Type": "text/html"}
+
+
+def answering(status: int, **headers: str) -> Handler:
+    """Return a handler with one answer, whose body must not be quoted."""
+    return lambda _seen, wire: wire.respond(status, b"<p>canary", **headers)
+
+
+def resetting(_seen: ReceivedRequest, wire: ResponseWriter) -> str:
+    """Close with a TCP reset."""
+    wire._sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+    return HANG_UP
+
+
+def serving(handler: Handler, *, tls: bool = False) -> Callable[[ExitStack], str]:
+    """Return what starts a server and gives its URL."""
+    return lambda stack: (
+        stack.enter_context(Origin(handler, tls_context_and_ca()[0] if tls else None)).url
+    )
+
+
+FAILURES: dict[Cause, Callable[[ExitStack], str]] = {
+    Cause.REFUSED: lambda stack: f"http://{stack.enter_context(refusing_address())}",
+    Cause.RESET: serving(resetting),
+    Cause.UNKNOWN_AUTHORITY: serving(answering(200), tls=True),
+    Cause.PROXY_LOGIN: serving(answering(407)),
+    Cause.RATE_LIMIT: serving(answering(429, Retry_After="3000")),
+    Cause.SERVER_ERROR: serving(answering(503, **PAGE)),
+    Cause.WEB_PAGE: serving(answering(200, **PAGE)),
+}
+OF_A_HUB = {
+    Cause.INACCESSIBLE: serving(answering(401)),
+    Cause.GATED: serving(answering(403, X_Error_Code="GatedRepo", **PAGE)),
+    Cause.WEB_PAGE: serving(answering(403, **PAGE)),
+    Cause.REDIRECT_LOOP: serving(lambda seen, wire: wire.respond(302, Location=seen.target)),
+}
+CASES = [
+    *(
+        (party, cause, start)
+        for party in ("Hugging Face", "ModelScope", "S3", "OCI", "token service", "content host")
+        for cause, start in FAILURES.items()
+    ),
+    *((party, *case) for party in ("Hugging Face", "OCI") for case in OF_A_HUB.items()),
+    ("S3", Cause.UNREADABLE, serving(answering(403))),
+    ("content host", Cause.BLOCKED, serving(answering(403))),
+]
+
+
+@dataclass
+class Asked:
+    """A source of which one party fails."""
+
+    http: Http
+    hub: Hub
+    repository: str = REPOSITORY
+    commit: str = COMMIT
+
+    def requests(self, party: str) -> Iterator[Callable[[], object]]:
+        """Yield the worker's requests, of which a node makes the listing too."""
+        hub, repository, commit = self.hub, self.repository, self.commit
+        if party == "content host":
+            yield lambda: hub.read_file(repository, commit, FILE, None)
+            return
+        yield lambda: hub.resolve(repository, "main", None)
+        yield lambda: hub.probe(repository, commit, None)
+        yield lambda: hub.list_tree(repository, commit, None)
+
+    def download(self) -> AttemptFault:
+        """Return how a node's request for a file ends."""
+        hub, repository = self.hub, self.repository
+        url, signer = hub.file_url(repository, self.commit, FILE), hub.signer(repository, None)
+        with pytest.raises((AttemptFault, RetryableFailure)) as caught:
+            Download(self.http, SystemClock(), lambda _: url, lambda: signer).open(
+                Wanted(FILE, 0, FILE.size_bytes)
+            )
+        failure = caught.value
+        return failure if isinstance(failure, AttemptFault) else failure.final()  # type: ignore[attr-defined]
+
+
+def source(party: str, url: str, stack: ExitStack) -> Asked:
+    """Return a source in which `url` plays the party."""
+    http, options = stack.enter_context(closing(Http(environment={}))), ""
+    if party == "content host":
+        url = serving(answering(302, Location=f"{url}/blob?signature=canary"))(stack)
+    if party == "token service":
+        url = serving(answering(401, WWW_Authenticate=f'Bearer realm="{url}/token"'))(stack)
+        options = " host=127.0.0.1:*"
+    if party == "S3":
+        return Asked(http, Buckets(f"lake={url}", http), f"lake/{REPOSITORY}")
+    if party in {"OCI", "token service"}:
+        repository = f"{url.partition('//')[2]}/{REPOSITORY}"
+        return Asked(http, Registries(url + options, http), repository, FILE.digest)
+    return Asked(http, (ModelScope if party == "ModelScope" else HuggingFace)(url, http))
+
+
+@pytest.mark.parametrize(
+    ("party", "cause", "start"), CASES, ids=[f"{party}-{cause.name}" for party, cause, _ in CASES]
+)
+def test_each_reader_gets_cause_and_remedy(
+    party: str, cause: Cause, start: Callable[[ExitStack], str]
+) -> None:
+    """The host is in the artifact's condition and the plugin's log, but not in a node's status."""
+    with ExitStack() as stack:
+        url = start(stack)
+        asked, on_node = source(party, url, stack), []
+        for request in asked.requests(party):
+            with pytest.raises(HubFault) as caught:
+                request()
+            condition = step_failure(caught.value).message
+            host = "127.0.0.1" if party == "content host" else url.partition("//")[2]
+            assert condition.startswith(f"asking {host}")
+            assert cause in condition
+            assert condition.endswith(f"; {remedy(cause, OF_ARTIFACT)}")
+            assert (AT_CONTENT_HOST in condition) == (party == "content host")
+            assert "canary" not in condition
+            on_node.append(listing_fault(caught.value, ""))
+        if cause is not Cause.UNREADABLE:  # a download words a denial alike for all kinds
+            on_node.append(asked.download())
+    for fault in on_node:
+        status = failure_message(fault.reason, str(fault))
+        assert cause in status
+        assert ("token service" in status) == (party == "token service")
+        assert not any(word in status for word in ("canary", "127.0.0.1"))
+        assert "127.0.0.1" in fault.detail
+        assert "signature" not in fault.detail
+
+
+def test_every_cause_has_its_own_remedy() -> None:
+    """No cause's words hold those of an earlier one."""
+    for cause in Cause:
+        assert next(other for other in Cause if other in cause) is cause
+        assert remedy(cause, OF_ARTIFACT)
+
+
+@pytest.mark.parametrize("path", ["canary", "it's canary", "a \"b' canary", "canary" * 99])
+def test_a_nodes_status_names_no_file(path: str) -> None:
+    """It names no tenant; the plugin's log has the name."""
+    fault = listing_fault(unavailable(f"the hub's folder {path!a:.200} is empty"), "")
+    assert str(fault).startswith("the hub's folder (see the plugin's log)")
+    assert "canary" not in str(fault)
+    assert "canary" in fault.detail
