@@ -127,7 +127,7 @@ class _Download:
                 text = self._delay or "downloading"
                 self.show(Stage.WAITING, text, ingest.held_bytes(), total_bytes)
             transfer.finish()
-            self._received_bytes = transfer.stats(None).received_bytes
+            self._received_bytes = transfer.received_bytes
         self._seconds = self._clock.monotonic() - began
 
     def show(self, stage: Stage, text: str, done_bytes: int = 0, total_bytes: int = 0) -> None:

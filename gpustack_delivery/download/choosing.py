@@ -25,10 +25,10 @@ STALL_SECONDS: Final = 30.0
 LONGEST_PATIENCE_SECONDS: Final = 600.0
 """The wait for an answer doubles with each try: a mirror may fetch or scan a whole file first."""
 
-REQUEST_SECONDS: Final = 4.0
+REQUEST_SECONDS: Final = 1.0
 REQUEST_LATENCIES: Final = 20
 LONGEST_REQUEST_PIECES: Final = 128
-"""A request lasts long beside its first byte, yet soon frees its stream for other downloads."""
+"""A request lasts long beside its first byte, and no longer: peers wait for what runs ahead."""
 
 LATE_SECONDS: Final = 2.0
 LATE_FACTOR: Final = 4
@@ -148,7 +148,7 @@ class Chooser:
             plan = self.plans[entry] = FilePlan(entry, offset)
             return self._take(offer, plan, plan.gaps[0], room, leading=True)
         for plan in sorted(self.plans.values(), key=lambda plan: len(plan.requests)):
-            for gap in plan.gaps if plan.ranged else ():
+            for gap in plan.gaps if _may_run_ahead(offer, plan) else ():
                 if self._may_take(offer, plan, gap, room.now):
                     return self._take(offer, plan, gap, room, leading=False)
         return None
@@ -167,7 +167,8 @@ class Chooser:
     ) -> RunningRequest | None:
         start, end = gap.start, min(gap.end, offer.available(plan.entry))
         if end - start > self._piece:
-            pieces = max(1, self._length(offer, room, leading=leading) // self._piece)
+            length = self._length(offer, room, plan.entry, leading=leading)
+            pieces = max(1, length // self._piece)
             end = min(end, (start // self._piece + pieces) * self._piece)
         if end <= start or (not leading and end - start > room.free_bytes()):
             return None
@@ -180,9 +181,10 @@ class Chooser:
         plan.take(gap, request)
         return request
 
-    def _length(self, offer: Offer, room: Room, *, leading: bool) -> int:
+    def _length(self, offer: Offer, room: Room, entry: ManifestEntry, *, leading: bool) -> int:
         """Return the bytes that suit the source's speed, and that the node has memory for."""
-        length = AHEAD_PIECES * self._piece
+        # A large file begins with one piece, which tells the speed.
+        length = (1 if self._is_large(entry.size_bytes) else AHEAD_PIECES) * self._piece
         if offer.bytes_per_second:
             seconds = max(REQUEST_SECONDS, REQUEST_LATENCIES * offer.latency_seconds)
             length = int(offer.bytes_per_second * seconds)
@@ -202,3 +204,9 @@ class Chooser:
 
     def _is_large(self, size_bytes: int) -> bool:
         return size_bytes > AHEAD_PIECES * self._piece
+
+
+def _may_run_ahead(offer: Offer, plan: FilePlan) -> bool:
+    """Keep to one request at a peer that lacks the file's end: bytes ahead delay each hop."""
+    whole = offer.available(plan.entry) == plan.entry.size_bytes
+    return plan.ranged and (whole or all(other.offer is not offer for other in plan.requests))

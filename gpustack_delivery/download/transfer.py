@@ -18,7 +18,6 @@ import random
 import threading
 from collections.abc import Callable, Iterator, Sequence, Set
 from contextlib import AbstractContextManager, contextmanager
-from dataclasses import dataclass
 from math import inf
 from typing import Final, Protocol
 
@@ -57,14 +56,6 @@ class Listener(Protocol):
         """Note a long wait that ends at a monotonic time, or when bytes arrive again."""
 
 
-@dataclass(frozen=True, slots=True)
-class SourceStats:
-    """What a source has sent, and the speed of one of its streams; 0 while that is unknown."""
-
-    received_bytes: int
-    bytes_per_second: float
-
-
 def pause_message(why: str, until: float) -> str:
     """Return the text for a pause that a source has asked for, until seconds since the epoch."""
     return f"waiting until {format_time(until)} as the source asks: {why}"
@@ -95,6 +86,7 @@ class Transfer:
         self.ingest = ingest
         self.manifest = ingest.manifest
         self.listener = listener
+        self.received_bytes = 0  # from all sources, hashed or not
         self.requests: list[RunningRequest] = []
         self.chooser = Chooser(ingest)
         self._clock = clock
@@ -167,13 +159,6 @@ class Transfer:
         with self._changed:
             failures, self._failures = self._failures, {}
         return failures
-
-    def stats(self, peer: Source | None) -> SourceStats:
-        """Return the figures of a peer, or of the origin for None."""
-        offer = self._origin if peer is None else self._offers.get(id(peer))
-        if offer is None:
-            return SourceStats(0, 0.0)
-        return SourceStats(offer.received_bytes, offer.bytes_per_second)
 
     def finish(self) -> None:
         """Take what is left from the origin, and return when the ingest is complete.
@@ -259,6 +244,7 @@ class Transfer:
         with self._changed:
             request.plan.senders[request.offer] += size_bytes
             request.offer.received_bytes += size_bytes
+            self.received_bytes += size_bytes
             if seconds is not None:
                 request.offer.measure(size_bytes, seconds)
 

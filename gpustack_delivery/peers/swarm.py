@@ -174,6 +174,7 @@ class Swarm:
             now=now,
             size_bytes=transfer.manifest.size_bytes,
             held_bytes=transfer.held_bytes,
+            received_bytes=transfer.received_bytes,
             has_hub=transfer.has_origin,
             ring=neighbours.ring,
             ready=neighbours.ready(),

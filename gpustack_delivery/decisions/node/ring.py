@@ -91,6 +91,7 @@ class View:
     """What a node knows at one moment.
 
     Args:
+        received_bytes: counts those too that wait for a slow source's before they can be hashed.
         ring: the other nodes that download the tree, backwards from this one.
         ready: the nodes that have it and have not failed, in the order of `spread`.
         see: gives what a node last said; None if it has failed or does not download the tree.
@@ -104,6 +105,7 @@ class View:
     now: float
     size_bytes: int
     held_bytes: int
+    received_bytes: int
     has_hub: bool
     ring: Sequence[str]
     ready: Sequence[str]
@@ -233,9 +235,9 @@ def measure(course: Course, view: View) -> Course:
     passed = {node: until for node, until in course.passed.items() if until > view.now}
     source = _see(course, view, course.sources.followed)
     course = replace(course, passed=passed)
-    if course.marks and course.marks[-1].own == view.held_bytes and not course.between:
+    if course.marks and course.marks[-1].own == view.received_bytes and not course.between:
         return course  # a trickle is measured from drop to drop
-    mark = Mark(view.now, view.held_bytes, source.held_bytes if source else 0)
+    mark = Mark(view.now, view.received_bytes, source.held_bytes if source else 0)
     course = replace(course, marks=(*course.marks[-2:], mark))
     if len(course.marks) < 3:
         return course

@@ -10,6 +10,7 @@ import pytest
 from gpustack_delivery.download.responses import ContentRange, RangeRequest, check_response
 from gpustack_delivery.errors import FailureReason
 from tests.unit.download.harness import (
+    PIECE,
     SEGMENT,
     Serve,
     entry,
@@ -88,7 +89,7 @@ def test_one_failure_is_survived(serve: Serve, status: int) -> None:
     failed: list[int] = []
 
     def handler(seen: ReceivedRequest, wire: ResponseWriter) -> None:
-        if seen.byte_range[0] == SEGMENT * 2 and not failed:
+        if seen.byte_range[0] == PIECE and not failed:
             failed.append(status)
             wire.respond(status)
         else:
@@ -97,7 +98,8 @@ def test_one_failure_is_survived(serve: Serve, status: int) -> None:
     engine, origin = serve(handler)
     engine.fetch(entry("f", CONTENT))
     assert engine.content("f") == CONTENT
-    assert len(origin.seen) == 7
+    starts = [seen.byte_range[0] for seen in origin.seen]
+    assert (starts.count(PIECE), len(starts)) == (2, len(set(starts)) + 1)
 
 
 @pytest.mark.parametrize(
@@ -245,7 +247,7 @@ def test_short_body_is_resumed_at_its_last_byte(serve: Serve, way: str) -> None:
 
     def handler(seen: ReceivedRequest, wire: ResponseWriter) -> object:
         first, last = seen.byte_range
-        if first % SEGMENT or first in cut:
+        if first % PIECE or first in cut:
             wire.respond_range(seen, CONTENT)
             return None
         cut.add(first)
@@ -265,7 +267,7 @@ def test_short_body_is_resumed_at_its_last_byte(serve: Serve, way: str) -> None:
     assert engine.content("f") == CONTENT
     assert engine.received_bytes == len(CONTENT)
     starts = {seen.byte_range[0] for seen in origin.seen}
-    assert {0, 77, SEGMENT, SEGMENT + 77} <= starts
+    assert {0, 77, PIECE, PIECE + 77} <= starts
 
 
 @pytest.mark.parametrize("at", [0, SEGMENT * 3 + 1, len(CONTENT) - 1])

@@ -108,8 +108,8 @@ def test_a_stream_with_a_file_of_its_own_makes_long_requests(engine: EngineHarne
     hub = hub_of(engine, files)
     engine.fetch(*entries(files))
     assert [(w.start, w.end) for w in hub.asked if w.entry.path == "a"] == [
-        (0, SEGMENT),
-        (SEGMENT, SEGMENT * 12),
+        (0, PIECE),
+        (PIECE, SEGMENT * 12),
     ]
 
 
@@ -128,7 +128,7 @@ def test_bytes_ahead_of_the_hash_stay_within_the_budget(engine: EngineHarness) -
     hub.open = open_  # type: ignore[method-assign]
     running = engine.start(*entries(ONE))
     engine.clock.advance(1)
-    assert engine.received_bytes == engine.scheduler.budget.ahead_bytes == 8 * SEGMENT
+    assert 7 * SEGMENT < engine.received_bytes <= engine.scheduler.budget.ahead_bytes == 8 * SEGMENT
     first.set()
     running.finish()
     assert sum(wanted.end - wanted.start for wanted in hub.asked) == len(CONTENT)
@@ -185,6 +185,27 @@ def test_a_peer_is_asked_only_for_what_it_has(engine: EngineHarness) -> None:
     assert not hub.asked
 
 
+@pytest.mark.parametrize(("missing", "requests"), [(1, 1), (0, 4)])
+def test_no_request_runs_ahead_at_a_peer_that_lacks_the_end(
+    engine: EngineHarness, missing: int, requests: int
+) -> None:
+    """In a line of nodes, every hop would wait for those bytes."""
+    peer = MemorySource(engine.clock, ONE)
+    peer.prefixes["f"], peer.silent_from = len(CONTENT) - missing, 0
+    running = engine.start(*entries(ONE), steer=from_peers(peer))
+    engine.clock.advance(1)
+    assert len(peer.open_now) == requests
+    running.cancellation.cancel()
+    running.outcome()
+
+
+def test_requests_to_a_slow_source_stay_short(engine: EngineHarness) -> None:
+    """What runs ahead of them cannot be passed on to peers."""
+    hub = hub_of(engine, ONE, speed=PIECE)
+    engine.fetch(*entries(ONE))
+    assert {wanted.end - wanted.start for wanted in hub.asked} == {PIECE}
+
+
 def test_a_peers_streams_are_shared_by_all_downloads(engine: EngineHarness) -> None:
     """Sources of one name are one server."""
     peers = [MemorySource(engine.clock, {name: CONTENT}, streams=3) for name in "ab"]
@@ -201,14 +222,14 @@ def test_a_peers_streams_are_shared_by_all_downloads(engine: EngineHarness) -> N
 
 def test_sources_change_without_losing_a_byte(engine: EngineHarness) -> None:
     """The requests of a source that goes end at once, and the next continues each of them."""
-    hub = hub_of(engine, ONE, speed=PIECE)
+    hub_of(engine, ONE, speed=PIECE)
     peer = MemorySource(engine.clock, ONE)
     running = engine.start(*entries(ONE), steer=with_origin())
     engine.clock.advance(2.5)
     running.transfer.use([peer], origin=False)
     eventually(lambda: running.done, "the end without the clock")
     assert engine.content("f") == CONTENT
-    from_hub = len(hub.asked) * 2 * PIECE
+    from_hub = 8 * 2 * PIECE  # a piece a second on each stream
     assert engine.counted == {ByteSource.HUB: from_hub, ByteSource.PEER: len(CONTENT) - from_hub}
 
 

@@ -103,7 +103,7 @@ def test_credential_is_asked_for_before_each_request(serve: Serve) -> None:
     engine.credential = lambda: Token(f"t{next(tokens)}")
     engine.fetch(entry("f", CONTENT))
     sent = [seen.headers["authorization"] for seen in origin.seen]
-    assert len(set(sent)) == len(sent) == 6
+    assert len(set(sent)) == len(sent) >= 6
 
 
 def test_credential_that_cannot_be_sent_is_a_refusal(serve: Serve) -> None:

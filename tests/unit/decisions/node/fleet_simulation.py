@@ -174,6 +174,7 @@ class Fleet:
             now=self.now,
             size_bytes=self.size,
             held_bytes=node.held,
+            received_bytes=node.held,
             has_hub=True,
             ring=node.ring,
             ready=[name for name in node.ready if self._alive(self._by_name[name])],

@@ -139,7 +139,7 @@ def test_an_outage_of_the_api_server_costs_no_copy(down: tuple[float, float]) ->
 def view(*others: Neighbour, **changed: Any) -> View:
     """Return the view of a node that has a tenth of the tree, with others that download it."""
     known = {other.node: other for other in others}
-    made = View("own", 0, 1000, 100, True, [*known], [], known.get, 1, lambda: True)  # noqa: FBT003
+    made = View("own", 0, 1000, 100, 100, True, [*known], [], known.get, 1, lambda: True)  # noqa: FBT003
     return replace(made, **changed)
 
 
