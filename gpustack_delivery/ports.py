@@ -15,6 +15,7 @@ from typing import Protocol
 
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.vocabulary.manifest import ManifestEntry
+from gpustack_delivery.vocabulary.patterns import FileSelection
 from gpustack_delivery.vocabulary.resources import Json, Resource
 
 
@@ -215,13 +216,13 @@ class Hub(Protocol):
         """Return the commit that a revision names now: a name that will never mean other files."""
 
     def list_tree(
-        self, repository: str, commit: str, token: Token | None
+        self,
+        repository: str,
+        commit: str,
+        token: Token | None,
+        selection: FileSelection | None = None,
     ) -> tuple[ManifestEntry, ...]:
-        """Return every file at a commit, unfiltered and in no promised order."""
-
-    def unlisted(self, repository: str) -> tuple[str, ...]:
-        """Return the files that the last `list_tree` saw and left out, for want of a digest."""
-        return ()
+        """Return the files at a commit that a selection takes, or all, in no promised order."""
 
     def prove(
         self, repository: str, commit: str, files: Sequence[ManifestEntry], token: Token | None

@@ -21,7 +21,7 @@ from gpustack_delivery.sources.hub_environment import read_authorities, read_end
 from gpustack_delivery.terminal import Progress
 from gpustack_delivery.vocabulary.manifest import Manifest
 from gpustack_delivery.vocabulary.node_store import HubAccess
-from gpustack_delivery.vocabulary.patterns import Patterns
+from gpustack_delivery.vocabulary.patterns import FileSelection, Patterns
 from gpustack_delivery.vocabulary.resources import Json
 from gpustack_delivery.vocabulary.settings import HUGGING_FACE_ENDPOINT, MODEL_SCOPE_ENDPOINT
 from gpustack_delivery.vocabulary.sources import HubKind
@@ -117,15 +117,16 @@ def open_repository(selection: Selection, hub: RemoteHub) -> Model:
     access = HubAccess(
         hugging_face_endpoint=hub.endpoint, model_scope_endpoint=MODEL_SCOPE_ENDPOINT.default
     )
+    taken = FileSelection(selection.patterns)
     try:
         with open_hub(_KIND, access, hub.ca_pem) as client:
             commit = client.resolve(selection.repository, selection.revision, hub.token)
             client.probe(selection.repository, commit, hub.token)
-            listed = client.list_tree(selection.repository, commit, hub.token)
+            listed = client.list_tree(selection.repository, commit, hub.token, taken)
     except HubFault as fault:
         raise _explained(fault, selection, hub) from None
-    manifest = Manifest.of(selection.patterns.filter(listed))
-    note = describe_patterns(selection.patterns, [entry.path for entry in listed])
+    manifest = Manifest.of(listed)
+    note = describe_patterns(selection.patterns, taken.paths)
     if not manifest.entries:
         raise ConfigurationFault(f"{selection} holds no file that the patterns keep. {note}")
     return Model(selection, manifest, hub, note)
@@ -151,7 +152,7 @@ def open_folder(path: Path, patterns: Patterns) -> Model:
                 f"--model-dir: {entry.path!r} is a pointer of Git LFS and not the file itself: "
                 "run `git lfs pull` in the folder"
             )
-    paths = list_folder(path, _KIND)
+    paths = list_folder(path, _KIND, patterns)
     if not paths:
         raise ConfigurationFault(f"--model-dir: {str(path)!r} holds no file")
     note = describe_patterns(patterns, paths)

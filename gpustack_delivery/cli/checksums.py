@@ -99,11 +99,11 @@ def _of_folder(folder: Path) -> dict[str, str]:
 def _of_bucket(found: UrlSource, ca_pem: str) -> dict[str, str]:
     with closing(Http(ca_pem=ca_pem)) as http:
         bucket = Buckets(found.access.s3_endpoints, http).open(found.source.repository, found.token)
-        objects = bucket.objects()
+        objects = bucket.objects(lambda _path: True)
         paths = objects.keys() - CHECKSUM_FILES
         total_bytes = sum(objects[path].size_bytes for path in paths)
         digests = _hash_all(paths, total_bytes, lambda path: bucket.read(path, objects[path]))
-        if bucket.objects() != objects:
+        if bucket.objects(lambda _path: True) != objects:
             raise HostFault("the folder changed while it was read; wait until its upload has ended")
     return digests
 

@@ -61,10 +61,11 @@ def run(args: argparse.Namespace) -> int:
         folder, kind, patterns = Path(args.source), hub_kind(args), patterns_of(args)
         with Progress("hashing") as progress:
             entries = tuple(read_folder(folder, patterns, kind, on_progress=progress.show))
-        manifest = select(args, entries, list_folder(folder, kind))
+        manifest = select(args, entries, list_folder(folder, kind, patterns))
         for doubt in doubts(folder, [entry.path for entry in entries], kind):
             sys.stderr.write(f"warning: {one_line(doubt)}\n")
     else:
-        manifest = select(args, list_revision(args, folders=True).entries)
+        revision = list_revision(args, folders=True)
+        manifest = select(args, revision.entries, revision.paths)
     print_manifest(manifest, args, lines=args.lines)
     return 0

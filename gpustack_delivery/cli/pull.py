@@ -81,7 +81,7 @@ def run(args: argparse.Namespace) -> int:
     logging.getLogger("gpustack_delivery").addHandler(logging.NullHandler())
     folder = _folder(args.folder, medium=args.medium)
     revision = list_revision(args, folders=False)
-    manifest = select(args, revision.entries)
+    manifest = select(args, revision.entries, revision.paths)
     if args.expected_digest not in {None, manifest.digest}:
         raise HostFault(f"the files of {args.source} make {manifest.digest}, another digest")
     clock = SystemClock()

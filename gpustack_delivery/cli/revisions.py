@@ -34,7 +34,7 @@ from gpustack_delivery.terminal import (
 )
 from gpustack_delivery.vocabulary.manifest import Manifest, ManifestEntry
 from gpustack_delivery.vocabulary.node_store import HubAccess
-from gpustack_delivery.vocabulary.patterns import Patterns
+from gpustack_delivery.vocabulary.patterns import FileSelection, Patterns
 from gpustack_delivery.vocabulary.settings import HUGGING_FACE_ENDPOINT, MODEL_SCOPE_ENDPOINT
 from gpustack_delivery.vocabulary.sources import HubKind
 from gpustack_delivery.worker.hubs import open_hub
@@ -50,7 +50,7 @@ _NOT_A_FOLDER: Final = "; {!r} is not a local folder, so it was treated as a rep
 
 @dataclass(frozen=True, slots=True)
 class Revision:
-    """A source at one commit, all its files, and how they are requested."""
+    """A source at one commit, its selected files, the paths seen, and how they are requested."""
 
     kind: HubKind
     access: HubAccess
@@ -58,6 +58,7 @@ class Revision:
     commit: str
     token: Token | None
     entries: tuple[ManifestEntry, ...]
+    paths: Sequence[str]
 
 
 def add_source_arguments(parser: argparse.ArgumentParser) -> None:
@@ -129,15 +130,14 @@ def list_revision(args: argparse.Namespace, *, folders: bool) -> Revision:
 
 
 def select(
-    args: argparse.Namespace, entries: Sequence[ManifestEntry], paths: Sequence[str] = ()
+    args: argparse.Namespace, entries: Sequence[ManifestEntry], paths: Sequence[str]
 ) -> Manifest:
-    """Return the manifest of what the patterns keep, and warn of those that match no path."""
-    patterns = patterns_of(args)
-    if unused := describe_patterns(patterns, paths or [entry.path for entry in entries]):
+    """Return the manifest of the selected files, and warn of patterns that match no path."""
+    if unused := describe_patterns(patterns_of(args), paths):
         sys.stderr.write(f"{one_line(unused)}\n")
-    if not (kept := patterns.filter(entries)):
+    if not entries:
         raise ConfigurationFault(f"{args.source!r} holds no file that the patterns keep")
-    return Manifest.of(kept)
+    return Manifest.of(entries)
 
 
 def print_manifest(
@@ -176,11 +176,12 @@ def _list(
     token: Token | None,
     args: argparse.Namespace,
 ) -> Revision:
+    selection = FileSelection(patterns_of(args))
     with open_hub(kind, access, read_ca_file(args.ca_file)) as hub:
         commit = hub.resolve(repository, revision, token)
-        entries = hub.list_tree(repository, commit, token)
-        check_complete(hub.unlisted(repository), patterns_of(args))
-    return Revision(kind, access, repository, commit, token, entries)
+        entries = hub.list_tree(repository, commit, token, selection)
+    check_complete(selection.unlisted)
+    return Revision(kind, access, repository, commit, token, entries, selection.paths)
 
 
 def _exists(source: str) -> bool:

@@ -57,6 +57,7 @@ from gpustack_delivery.store.partials import Workspace
 from gpustack_delivery.vocabulary.audience import Audience
 from gpustack_delivery.vocabulary.manifest import Manifest
 from gpustack_delivery.vocabulary.node_store import ByteSource
+from gpustack_delivery.vocabulary.patterns import FileSelection
 
 _LISTING_TRIES: Final = 6
 _ENDS_ATTEMPT: Final = frozenset({FailureReason.CANCELED, FailureReason.INSUFFICIENT_CAPACITY})
@@ -240,8 +241,9 @@ class Delivery:
             cancellation.attached(open_request.abort),
         ):
             try:
-                found = hub.list_tree(repository, commit, self.attempt.credential(self.grant))
-                manifest = Manifest.of(self.grant.patterns.filter(found))
+                token = self.attempt.credential(self.grant)
+                found = hub.list_tree(repository, commit, token, FileSelection(self.grant.patterns))
+                manifest = Manifest.of(found)
             except HubFault as fault:
                 if cancellation.requested:
                     raise AttemptFault(FailureReason.CANCELED) from fault

@@ -16,8 +16,8 @@ from typing import Final
 from unicodedata import normalize
 
 from gpustack_delivery.errors import HubFault
-from gpustack_delivery.sources.hub_api import MAX_ENTRIES, invalid, too_large
-from gpustack_delivery.vocabulary.patterns import Patterns
+from gpustack_delivery.sources.hub_api import invalid
+from gpustack_delivery.vocabulary.patterns import EVERYTHING, Patterns
 
 SUMS: Final = "SHA256SUMS"
 SIGNATURE: Final = "model.sig"
@@ -38,36 +38,44 @@ _OUTSIDE: Final = re.compile(r"^[/\\]|^[A-Za-z]:[/\\]|(?:^|[/\\])\.\.(?:[/\\]|$)
 _HERE: Final = re.compile(r"^(?:\.[/\\])+")
 
 
-def read_checksums(name: str, content: bytes) -> dict[str, str]:
+def read_checksums(name: str, content: bytes, patterns: Patterns = EVERYTHING) -> dict[str, str]:
     """Return the SHA-256, in lowercase hex, of each path that one of `CHECKSUM_FILES` names.
 
+    Args:
+        patterns: what is said of the paths that they leave out may be wrong.
+
     Raises:
-        HubFault: `InvalidManifest` or `ManifestTooLarge`.
+        HubFault: `InvalidManifest`.
     """
     found: dict[str, str] = {}
     for written, digest in _signed(content) if name == SIGNATURE else _summed(content):
         path = _HERE.sub("", written)
-        if _OUTSIDE.search(path):
+        if _OUTSIDE.search(path) and is_wanted(path, patterns):
             raise _wrong(name, f"names {path!a:.200}, which is no path below its own folder")
         if path == name:  # `sha256sum * > SHA256SUMS` lists its own output, half written
             continue
-        if found.setdefault(path, digest.lower()) != digest.lower():
+        if found.setdefault(path, digest.lower()) != digest.lower() and is_wanted(path, patterns):
             raise _wrong(name, f"gives {path!a:.200} two digests")
-        if len(found) > MAX_ENTRIES:
-            raise too_large()
     if not found:
         raise _wrong(name, "names no file")
     return found
 
 
 def stored_path(path: str, stored: Container[str]) -> str:
-    """Return how a listed path is stored, "" if not at all.
+    """Return how a listed path is stored, "" if not at all."""
+    return next((one for one in _spellings(path) if one in stored), "")
 
-    Windows writes backslashes, and macOS and the programs that upload differ in Unicode's forms.
-    """
-    spellings = (path, path.replace("\\", "/"))
-    forms = (normalize(form, one) for one in spellings for form in ("NFC", "NFD"))
-    return next((one for one in (*spellings, *forms) if one in stored), "")
+
+def _spellings(path: str) -> tuple[str, ...]:
+    """Windows writes backslashes, and macOS and uploading programs differ in Unicode's forms."""
+    both = (path, path.replace("\\", "/"))
+    return (*both, *(normalize(form, one) for one in both for form in ("NFC", "NFD")))
+
+
+def is_wanted(path: str, patterns: Patterns) -> bool:
+    """Say whether a listed path is selected, in whichever form it would be stored."""
+    spellings = _spellings(path)
+    return any(map(patterns.keeps, spellings)) and not any(map(patterns.ignores, spellings))
 
 
 def needs_checksum(path: str) -> bool:
@@ -79,13 +87,13 @@ def needs_checksum(path: str) -> bool:
     return not (hidden or path.startswith(CHECKSUM_FILES))
 
 
-def check_complete(unlisted: Iterable[str], patterns: Patterns) -> None:
+def check_complete(unlisted: Iterable[str]) -> None:
     """Refuse a checksum file that leaves out a wanted object: it may have been cut short.
 
     Raises:
         HubFault: `InvalidManifest`.
     """
-    if wanted := list(filter(patterns.keeps, unlisted)):
+    if wanted := list(filter(needs_checksum, unlisted)):
         raise invalid(
             f"the checksum file leaves out {len(wanted)} of the objects, such as "
             f"{min(wanted)!a:.200}: write it anew, or add a pattern that ignores them"

@@ -23,7 +23,7 @@ from gpustack_delivery.host.hashing import Hashing
 from gpustack_delivery.sources.folder_checks import check_folder
 from gpustack_delivery.sources.git_attributes import ATTRIBUTES, LargeFiles
 from gpustack_delivery.vocabulary.manifest import ManifestEntry
-from gpustack_delivery.vocabulary.patterns import Patterns
+from gpustack_delivery.vocabulary.patterns import EVERYTHING, Patterns
 from gpustack_delivery.vocabulary.sources import HubKind
 
 _CHUNK_BYTES: Final = 2**20
@@ -70,9 +70,9 @@ def read_folder(
         check_folder(folder)
     except OSError as error:
         raise _unreadable(str(folder), error) from None
-    listed = list_folder(folder, hub)
+    listed = list_folder(folder, hub, patterns)
     by_git = hub is HubKind.HUGGING_FACE
-    large = _large_files(folder, listed) if by_git else EVERY_FILE
+    large = _large_files(folder, listed, patterns) if by_git else EVERY_FILE
     hashing = Hashing()
     paths = [path for path in listed if patterns.keeps(path)]
     total_bytes, done_bytes = sum(_size(folder / path) for path in paths), 0
@@ -88,15 +88,18 @@ def read_folder(
         yield _entry(folder / path, path, recorded or by_rules, hashing, read)
 
 
-def list_folder(folder: Path, hub: HubKind) -> list[str]:
-    """Return the paths that `read_folder` chooses from."""
-    return list(_walk(folder, "", hub.record.client_files | {_LOST_AND_FOUND}))
+def list_folder(folder: Path, hub: HubKind, patterns: Patterns = EVERYTHING) -> list[str]:
+    """Return the paths that `read_folder` chooses from; a folder left out may be unreadable."""
+    return list(_walk(folder, "", hub.record.client_files | {_LOST_AND_FOUND}, patterns))
 
 
-def _large_files(folder: Path, paths: Sequence[str]) -> LargeFiles:
+def _large_files(folder: Path, paths: Sequence[str], patterns: Patterns) -> LargeFiles:
     texts = {}
     for path in paths:
-        if path.rpartition("/")[2] == ATTRIBUTES and (folder / path).is_file():
+        above, _, name = path.rpartition("/")
+        if name != ATTRIBUTES or (above and not patterns.may_keep_below(above)):
+            continue
+        if (folder / path).is_file():
             try:
                 data = (folder / path).read_bytes()
             except OSError as error:
@@ -123,18 +126,21 @@ def _recorded_algorithm(folder: Path, path: str) -> str:
     return _ALGORITHMS.get(len(found), "") if re.fullmatch("[0-9a-f]+", found) else ""
 
 
-def _walk(folder: Path, prefix: str, skipped: Set[str]) -> Iterator[str]:
+def _walk(folder: Path, prefix: str, skipped: Set[str], patterns: Patterns) -> Iterator[str]:
     try:
         with os.scandir(folder / prefix) as found:
             entries = sorted(found, key=lambda entry: entry.name)
     except OSError as error:
+        if prefix and not patterns.may_keep_below(prefix):
+            yield f"{prefix}/"
+            return
         raise _unreadable(prefix or str(folder), error) from None
     for entry in entries:
         path = f"{prefix}/{entry.name}" if prefix else entry.name
         if path in skipped:
             continue
         if entry.is_dir(follow_symlinks=False):
-            yield from _walk(folder, path, skipped)
+            yield from _walk(folder, path, skipped, patterns)
         else:
             yield path
 

@@ -35,7 +35,6 @@ from gpustack_delivery.redaction import Token
 from gpustack_delivery.vocabulary.manifest import ManifestEntry
 from gpustack_delivery.vocabulary.sources import HubKind
 
-MAX_ENTRIES: Final = 100_000
 _REQUESTS_AT_ONCE: Final = 8
 _NO_HEAD: Final = frozenset({400, 404, 405, 406, 500, 501})
 _LOGIN_PAGE: Final = re.compile(
@@ -315,13 +314,6 @@ def accepts_token(http: Http, url: str, token: Token, *, rejections: Container[i
 def invalid(message: str) -> HubFault:
     """Return an `InvalidManifest` fault."""
     return HubFault(ResolutionReason.INVALID_MANIFEST, message)
-
-
-def too_large() -> HubFault:
-    """Return a `ManifestTooLarge` fault."""
-    return HubFault(
-        ResolutionReason.MANIFEST_TOO_LARGE, f"the repository has over {MAX_ENTRIES} entries"
-    )
 
 
 def revision_not_found() -> HubFault:

@@ -18,6 +18,7 @@ Rules: AR-HF-01, AR-HF-02, AR-HF-03, NS-DL-03, NS-DL-10, NS-FR-02.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from typing import Final
 from urllib.parse import quote
 
@@ -25,6 +26,7 @@ from gpustack_delivery.decisions.addresses import is_repository
 from gpustack_delivery.errors import HubFault
 from gpustack_delivery.net.http import Http, HttpResponse
 from gpustack_delivery.net.signing import signer_of
+from gpustack_delivery.net.transport import BodyTooLarge
 from gpustack_delivery.ports import Hub, Signer
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.sources.hub_api import (
@@ -46,14 +48,15 @@ from gpustack_delivery.sources.hub_api import (
 )
 from gpustack_delivery.sources.huggingface_entries import (
     add_entry,
-    read_entry,
     read_head,
+    read_path,
     read_sibling,
     siblings,
 )
-from gpustack_delivery.sources.listing import Tree, guarded_path
+from gpustack_delivery.sources.listing import Tree, guarded_path, search_paths
 from gpustack_delivery.sources.next_page import API, next_page
 from gpustack_delivery.vocabulary.manifest import ManifestEntry
+from gpustack_delivery.vocabulary.patterns import FileSelection
 
 _BAD_REQUEST: Final = frozenset({400, 422})
 _UNIMPLEMENTED: Final = _BAD_REQUEST | {204, 404, 405, 410, 501}
@@ -81,7 +84,7 @@ class HuggingFace(Hub):
 
     def resolve(self, repository: str, revision: str, token: Token | None) -> str:
         """Return the commit that a branch, tag or commit names now."""
-        response = self._get(self._api(repository, "revision", revision), token)
+        response = self._details(self._api(repository, "revision", revision), token)
         of_revision = not _lacks_endpoint(response, b"{")
         if not of_revision:
             url = f"{self._endpoint}{API}{escaped_repository(repository)}"
@@ -98,10 +101,14 @@ class HuggingFace(Hub):
         return self._commit_of_file(repository, revision, min(names, default=""), token)
 
     def list_tree(
-        self, repository: str, commit: str, token: Token | None
+        self,
+        repository: str,
+        commit: str,
+        token: Token | None,
+        selection: FileSelection | None = None,
     ) -> tuple[ManifestEntry, ...]:
-        """Return every file at a commit, from all pages of the recursive listing."""
-        tree = Tree()
+        """Return the selected files at a commit, from all pages of the recursive listing."""
+        tree = Tree(selection or FileSelection())
         for folder in tree.to_list():
             try:
                 self._list_folder(tree, self._tree(repository, commit, folder), folder, token)
@@ -110,8 +117,10 @@ class HuggingFace(Hub):
                     raise unavailable(
                         f"the hub names folders but does not list them: {missing}"
                     ) from None
-                return self._list_by_revision(repository, commit, token, str(missing))
-        self._check_complete(commit, tree.files)
+                return self._list_by_revision(
+                    repository, commit, token, tree.selection, str(missing)
+                )
+        self._check_complete(commit, tree)
         return tuple(tree.files)
 
     def prove(
@@ -131,7 +140,7 @@ class HuggingFace(Hub):
         root = self._get(self._tree(repository, commit, ""), token)
         path = guarded_path(
             self._root_paths(root, repository, commit, token),
-            lambda: (entry.path for entry in self.list_tree(repository, commit, token)),
+            lambda: search_paths(partial(self.list_tree, repository, commit, token)),
         )
         # A former name redirects to the new one, and that says nothing about the token.
         listed = root.url.removeprefix(self._endpoint + API).removesuffix(f"/tree/{commit}")
@@ -198,18 +207,18 @@ class HuggingFace(Hub):
             url = next_page(self._endpoint, response)
 
     def _list_by_revision(
-        self, repository: str, commit: str, token: Token | None, why: str
+        self, repository: str, commit: str, token: Token | None, selection: FileSelection, why: str
     ) -> tuple[ManifestEntry, ...]:
         """List files from the revision's details, for hubs without `tree`."""
         url = self._api(repository, "revision", commit) + "?blobs=true"
         details = decode(_successful(self._get_with_optional_query(url, token)), dict)
-        files = {name: read_sibling(item) for name, item in siblings(details)}
+        files = dict(siblings(details))
         whole = files and len(files) == len(details["siblings"])
         if details.get("sha") != commit or not whole:
             raise unavailable(f"the hub does not know the call that lists files (tree): {why}")
         return tuple(
-            entry or self._file_of_head(repository, commit, name, token)
-            for name, entry in files.items()
+            read_sibling(files[name]) or self._file_of_head(repository, commit, name, token)
+            for name in list(filter(selection.takes, files))
         )
 
     def _file_of_head(
@@ -227,13 +236,14 @@ class HuggingFace(Hub):
             )
         return entry
 
-    def _check_complete(self, commit: str, files: list[ManifestEntry]) -> None:
+    def _check_complete(self, commit: str, tree: Tree) -> None:
         """Reject a listing that is a proper subset of the files that `resolve` saw.
 
         That happens when a proxy drops the `Link` header, leaving only the first page.
         """
-        named_at, names = self._revision_files
-        listed = {entry.path for entry in files}
+        named_at, named = self._revision_files
+        names = set(filter(tree.selection.wants, named))
+        listed = {entry.path for entry in tree.files}
         if named_at == commit and listed < names:
             missing = names - listed
             raise unavailable(
@@ -271,7 +281,16 @@ class HuggingFace(Hub):
             )
             return list(dict(siblings(decode(_successful(response), dict))))
         page = decode(_successful(response), list)
-        return [entry.path for item in page if (entry := read_entry(item)) is not None]
+        return [path for path, is_folder in map(read_path, page) if not is_folder]
+
+    def _details(self, url: str, token: Token | None) -> HttpResponse:
+        """GET a revision's details, without the names of its files if those are too many."""
+        try:
+            return self._get(url, token)
+        except HubFault as fault:
+            if not isinstance(fault.__cause__, BodyTooLarge):
+                raise
+        return self._get(f"{url}?expand=sha&expand=gated", token)
 
     def _get_with_optional_query(self, url: str, token: Token | None) -> HttpResponse:
         """GET a URL; after a 400 or 422, retry without the query."""

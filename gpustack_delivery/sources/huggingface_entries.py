@@ -17,6 +17,7 @@ from gpustack_delivery.sources.hub_api import invalid, unavailable
 from gpustack_delivery.sources.listing import Tree
 from gpustack_delivery.vocabulary.manifest import ManifestEntry
 
+_UNREADABLE: Final = "the hub's tree cannot be read"
 _MASKED: Final = "*" * 64
 _SIZE: Final = re.compile(r"[0-9]{1,19}")
 _ETAG: Final = re.compile(r'(?:W/)?"?([0-9a-f]{40}|[0-9a-f]{64})"?')
@@ -43,7 +44,7 @@ def read_sibling(item: Mapping[str, Any]) -> ManifestEntry | None:
             file["lfs"] = {"oid": large["sha256"], "size": large["size"]}
     except (TypeError, KeyError):
         return None
-    return read_entry(file)
+    return _read_file(file)
 
 
 def read_head(path: str, headers: Mapping[str, str]) -> ManifestEntry | None:
@@ -61,37 +62,38 @@ def read_head(path: str, headers: Mapping[str, str]) -> ManifestEntry | None:
 
 def add_entry(tree: Tree, item: Any, folder: str) -> None:
     """Add one entry of a listing to a tree."""
-    entry = read_entry(item)
-    if entry is not None:
-        tree.add_file(entry, folder)
-    elif isinstance(path := item.get("path"), str) and path:
+    path, is_folder = read_path(item)
+    if not is_folder:
+        tree.add_file(path, folder, lambda: _read_file(item))
+    elif path:
         tree.add_folder(path, folder)
     else:
-        raise unavailable("the hub's tree cannot be read")
+        raise unavailable(_UNREADABLE)
 
 
-def read_entry(item: Any) -> ManifestEntry | None:
-    """Read one entry of a tree; None for a directory."""
+def read_path(item: Any) -> tuple[str, bool]:
+    """Return the path of a tree's entry, and whether it is a directory."""
+    if not (isinstance(item, dict) and "type" in item and isinstance(item.get("path"), str)):
+        raise unavailable(_UNREADABLE)
+    if isinstance(lfs := item.get("lfs"), dict) and lfs.get("oid") == _MASKED:
+        raise HubFault(
+            ResolutionReason.ACCESS_DENIED, f"{Cause.GATED}: its listing hides the digests"
+        )
+    return item["path"], item["type"] == "directory"
+
+
+def _read_file(item: Any) -> ManifestEntry:
+    path, _ = read_path(item)
+    if item["type"] != "file":
+        raise invalid(f"{path!a:.200} is neither file nor directory: {item['type']!a:.40}")
     try:
-        kind = item["type"]
-        if kind == "directory":
-            return None
-        path, size, lfs = item["path"], item["size"], item.get("lfs")
-        if kind != "file":
-            raise invalid(
-                f"the tree holds an entry that is neither file nor directory: {kind!r:.40}"
-            )
-        if not isinstance(path, str) or type(size) is not int:
+        size, lfs = item["size"], item.get("lfs")
+        if type(size) is not int:
             raise TypeError
         if lfs is None:
             return ManifestEntry(path, size, f"gitsha1:{item['oid']}")
-        if lfs["oid"] == _MASKED:
-            raise HubFault(
-                ResolutionReason.ACCESS_DENIED,
-                f"{Cause.GATED}: its listing hides the digests",
-            )
         if lfs["size"] != size:
             raise invalid(f"the tree gives {path!a:.200} two sizes")
         return ManifestEntry(path, size, f"sha256:{lfs['oid']}")
-    except (TypeError, KeyError, AttributeError):
-        raise unavailable("the hub's tree cannot be read") from None
+    except (TypeError, KeyError):
+        raise unavailable(_UNREADABLE) from None

@@ -11,8 +11,9 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
 from gpustack_delivery.errors import HubFault, ResolutionReason
-from gpustack_delivery.sources.hub_api import MAX_ENTRIES, too_large, unavailable
+from gpustack_delivery.sources.hub_api import unavailable
 from gpustack_delivery.vocabulary.manifest import ManifestEntry
+from gpustack_delivery.vocabulary.patterns import FileSelection, check_walked
 
 # What a gated repository may show to everybody.
 _MODEL_CARD: Final = re.compile(
@@ -22,26 +23,30 @@ _MODEL_CARD: Final = re.compile(
 
 
 class Tree:
-    """Files and folders of one commit, from any number of listings."""
+    """The selected files of one commit, from any number of listings."""
 
-    def __init__(self) -> None:
+    def __init__(self, selection: FileSelection) -> None:
+        self.selection = selection
         self.files: list[ManifestEntry] = []
-        self._folders: set[str] = set()
+        self._unopened: set[str] = set()
         self._populated: set[str] = set()
         self._counted = 0
 
     def to_list(self) -> Iterator[str]:
-        """Yield the root (""), then every folder that has no known entries yet.
+        """Yield the root (""), then every folder that may matter and has no known entries yet.
 
         Raises:
             HubFault: the caller listed a folder and found nothing in it.
         """
         yield ""
-        while waiting := sorted(self._folders - self._populated):
+        while waiting := sorted(self._unopened):
             for folder in waiting:
-                if folder not in self._populated:  # an earlier listing may have included it
-                    yield folder
-                if folder not in self._populated:
+                # An earlier listing may have included it.
+                if folder not in self._unopened or not self.selection.enters(folder):
+                    self._unopened.discard(folder)
+                    continue
+                yield folder
+                if folder in self._unopened:
                     raise unavailable(
                         f"the hub names the folder {folder!a:.200} but lists no file in it"
                     )
@@ -53,18 +58,19 @@ class Tree:
             HubFault: `ManifestTooLarge`.
         """
         self._counted += max(1, entries)
-        if self._counted > MAX_ENTRIES:
-            raise too_large()
+        check_walked(self._counted)
 
-    def add_file(self, entry: ManifestEntry, listed: str) -> None:
-        """Add a file from the listing of the folder `listed`."""
-        self._mark_ancestors(entry.path, listed)
-        self.files.append(entry)
+    def add_file(self, path: str, listed: str, read: Callable[[], ManifestEntry]) -> None:
+        """Add a file from the listing of the folder `listed`; its entry is read if it is taken."""
+        self._mark_ancestors(path, listed)
+        if self.selection.takes(path):
+            self.files.append(read())
 
     def add_folder(self, path: str, listed: str) -> None:
         """Add a folder from the listing of the folder `listed`."""
         self._mark_ancestors(path, listed)
-        self._folders.add(path)
+        if path not in self._populated:
+            self._unopened.add(path)
 
     def _mark_ancestors(self, path: str, listed: str) -> None:
         if listed and not path.startswith(f"{listed}/"):
@@ -73,6 +79,28 @@ class Tree:
             if path in self._populated:
                 break
             self._populated.add(path)
+            self._unopened.discard(path)
+
+
+class _Search(FileSelection):
+    """Takes no file, and keeps the one path that `guarded_path` would choose."""
+
+    def wants(self, path: str) -> bool:
+        return False
+
+    def takes(self, path: str) -> bool:
+        self.paths = [min(*self.paths, path, key=_card_last) if self.paths else path]
+        return False
+
+    def enters(self, folder: str) -> bool:
+        return all(map(_MODEL_CARD.fullmatch, self.paths))
+
+
+def search_paths(list_tree: Callable[[FileSelection], object]) -> list[str]:
+    """Return enough paths for `guarded_path`, of a repository of any size and with any entries."""
+    search = _Search()
+    list_tree(search)
+    return search.paths
 
 
 def guarded_path(at_root: Iterable[str], everywhere: Callable[[], Iterable[str]]) -> str:
@@ -89,4 +117,8 @@ def guarded_path(at_root: Iterable[str], everywhere: Callable[[], Iterable[str]]
     paths = [path for path in at_root if not _MODEL_CARD.fullmatch(path)] or list(everywhere())
     if not paths:
         raise HubFault(ResolutionReason.EMPTY_MANIFEST, "the commit holds no file")
-    return min(paths, key=lambda path: (bool(_MODEL_CARD.fullmatch(path)), path))
+    return min(paths, key=_card_last)
+
+
+def _card_last(path: str) -> tuple[bool, str]:
+    return bool(_MODEL_CARD.fullmatch(path)), path

@@ -17,6 +17,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Mapping
+from functools import partial
 from typing import Any, Final
 from urllib.parse import urlencode
 
@@ -41,8 +42,9 @@ from gpustack_delivery.sources.hub_api import (
     revision_not_found,
     unavailable,
 )
-from gpustack_delivery.sources.listing import Tree, guarded_path
+from gpustack_delivery.sources.listing import Tree, guarded_path, search_paths
 from gpustack_delivery.vocabulary.manifest import ManifestEntry
+from gpustack_delivery.vocabulary.patterns import FileSelection
 
 PAGE_ENTRIES: Final = 3000
 """The hub truncates listings at this size; such a tree is listed directory by directory."""
@@ -88,10 +90,14 @@ class ModelScope(Hub):
         return str(commit)
 
     def list_tree(
-        self, repository: str, commit: str, token: Token | None
+        self,
+        repository: str,
+        commit: str,
+        token: Token | None,
+        selection: FileSelection | None = None,
     ) -> tuple[ManifestEntry, ...]:
-        """Return every file at a commit, directory by directory if the listing is truncated."""
-        tree = Tree()
+        """Return the selected files, directory by directory if the listing is truncated."""
+        tree = Tree(selection or FileSelection())
         for folder in tree.to_list():
             try:
                 items = self._items(repository, commit, token, folder, recursive=True)
@@ -105,13 +111,17 @@ class ModelScope(Hub):
                     ) from None
                 raise
             if len(items) >= PAGE_ENTRIES:
-                raise unavailable(f"a directory has {PAGE_ENTRIES} entries or more")
+                remedy = f": ignore {folder + '/'!a:.200} with a pattern" if folder else ""
+                raise unavailable(
+                    f"a directory has {PAGE_ENTRIES} entries or more, where the hub's listing "
+                    f"ends{remedy}"
+                )
             tree.count(len(items))
             for item in items:
                 if _kind(item) == "tree":
                     tree.add_folder(_path(item), folder)
                 else:
-                    tree.add_file(_entry(item), folder)
+                    tree.add_file(_path(item), folder, partial(_entry, item))
         return tuple(tree.files)
 
     def probe(self, repository: str, commit: str, token: Token | None) -> None:
@@ -119,7 +129,7 @@ class ModelScope(Hub):
         items = self._items(repository, commit, token, "", recursive=False)
         path = guarded_path(
             (_path(item) for item in items if _kind(item) == "blob"),
-            lambda: (entry.path for entry in self.list_tree(repository, commit, token)),
+            lambda: search_paths(partial(self.list_tree, repository, commit, token)),
         )
         url = self._file_url(repository, commit, path)
         response = ask_for_file(self._http, url, self.signer(repository, token))
@@ -209,14 +219,10 @@ def _refusal(response: HttpResponse) -> HubFault:
     return (denied if code in _NO_ACCESS else refusal_of)(response, status_text)
 
 
-def _kind(item: Any) -> str:
-    """Return `tree` or `blob`; anything else cannot be delivered."""
-    kind = item.get("Type") if isinstance(item, dict) else None
-    if kind not in ("tree", "blob"):  # not a set: `kind` may be unhashable
-        raise invalid(
-            f"the listing holds an entry that is neither file nor directory: {kind!a:.40}"
-        )
-    return str(kind)
+def _kind(item: Any) -> object:
+    if not isinstance(item, dict):
+        raise invalid("the listing holds an entry that is neither file nor directory")
+    return item.get("Type")
 
 
 def _path(item: Any) -> str:
@@ -228,6 +234,8 @@ def _path(item: Any) -> str:
 
 def _entry(item: Any) -> ManifestEntry:
     path, size, digest = _path(item), item.get("Size"), item.get("Sha256")
+    if _kind(item) != "blob":
+        raise invalid(f"{path!a:.200} is neither file nor directory: {_kind(item)!a:.40}")
     if type(size) is not int:
         raise unavailable("the hub's listing cannot be read")
     if not isinstance(digest, str) or _SHA256.fullmatch(digest) is None:

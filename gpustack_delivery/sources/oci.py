@@ -39,6 +39,7 @@ from gpustack_delivery.sources.hub_api import (
 )
 from gpustack_delivery.sources.oci_login import RegistryLogin
 from gpustack_delivery.vocabulary.manifest import ManifestEntry, is_digest, scoped_digest
+from gpustack_delivery.vocabulary.patterns import FileSelection
 from gpustack_delivery.vocabulary.sources import HubKind
 from gpustack_delivery.vocabulary.sources.registries import REPOSITORY, REVISION
 
@@ -58,6 +59,7 @@ _IMAGE_CONFIGS: Final = (
 )
 _MODEL_PATH: Final = "org.cncf.model.filepath"
 _TITLE: Final = "org.opencontainers.image.title"
+_PACKED_FOLDER: Final = "io.deis.oras.content.unpack"
 _ORAS_FILE: Final = "application/vnd.oci.image.layer.v1.tar"  # no archive, if it has a title
 _ARCHIVE: Final = re.compile(r"[.+](?:tar|gzip|zstd)$")
 _BUNDLE: Final = "application/vnd.dev.sigstore.bundle"
@@ -86,9 +88,13 @@ class Registries(Hub):
         return _digest(self.manifest(repository, revision, token))
 
     def list_tree(
-        self, repository: str, commit: str, token: Token | None
+        self,
+        repository: str,
+        commit: str,
+        token: Token | None,
+        selection: FileSelection | None = None,
     ) -> tuple[ManifestEntry, ...]:
-        """Return a manifest's layers."""
+        """Return a manifest's selected layers."""
         manifest = decode(self.manifest(repository, commit, token), dict)
         config, layers = manifest.get("config"), manifest.get("layers")
         if "manifests" in manifest:
@@ -100,7 +106,8 @@ class Registries(Hub):
             raise invalid(f"the reference names an image; use the source `image`, or {_REPACK}")
         if not isinstance(layers, list):
             raise invalid(f"the manifest has no layers; {_REPACK}")
-        return tuple(_entry(layer, repository.partition("/")[0]) for layer in layers)
+        registry, selection = repository.partition("/")[0], selection or FileSelection()
+        return tuple(_entry(layer, registry) for layer in layers if _is_taken(layer, selection))
 
     def prove(
         self, repository: str, commit: str, files: Sequence[ManifestEntry], token: Token | None
@@ -217,6 +224,16 @@ def _digests(descriptors: Any, media_type: str = "") -> list[str]:
     ]
 
 
+def _is_taken(layer: Any, selection: FileSelection) -> bool:
+    notes = layer.get("annotations") if isinstance(layer, dict) else None
+    notes = notes if isinstance(notes, dict) else {}
+    path = str(notes.get(_MODEL_PATH) or notes.get(_TITLE) or "").removeprefix("./")
+    # A packed folder may hold files that the patterns keep, although they do not keep its name.
+    if notes.get(_PACKED_FOLDER) == "true" and not selection.patterns.ignores(path):
+        return selection.enters(path)
+    return selection.takes(path)
+
+
 def _entry(layer: Any, registry: str) -> ManifestEntry:
     try:
         notes, size, digest = layer.get("annotations") or {}, layer["size"], layer["digest"]
@@ -230,8 +247,8 @@ def _entry(layer: Any, registry: str) -> ManifestEntry:
         raise invalid("the manifest has a layer without a type, a size or a SHA-256")
     if not path:
         raise invalid(f"the manifest has a layer that names no file; {_REPACK}")
-    if packed or notes.get("io.deis.oras.content.unpack") == "true":
-        raise invalid(f"the layer {path!a:.200} is an archive; {_REPACK}")
+    if packed or notes.get(_PACKED_FOLDER) == "true":
+        raise invalid(f"the layer {path!a:.200} is an archive; {_REPACK}; or ignore it")
     if layer.get("urls"):
         raise invalid(f"the layer {path!a:.200} lies outside the registry; {_REPACK}")
     scoped = scoped_digest(digest.removeprefix("sha256:"), (HubKind.OCI.value, registry))

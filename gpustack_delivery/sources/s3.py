@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import Final
 
 from gpustack_delivery.causes import Cause, is_web_page
@@ -22,7 +21,7 @@ from gpustack_delivery.sources.checksums import (
     CHECKSUM_FILES,
     REMEDY,
     SIGNATURE,
-    needs_checksum,
+    is_wanted,
     read_checksums,
     stored_path,
 )
@@ -35,17 +34,12 @@ from gpustack_delivery.sources.hub_api import (
 )
 from gpustack_delivery.sources.s3_api import BucketFolder, StoredObject, error_code
 from gpustack_delivery.vocabulary.manifest import ManifestEntry, scoped_digest
+from gpustack_delivery.vocabulary.patterns import FileSelection
 from gpustack_delivery.vocabulary.sources import HubKind
 from gpustack_delivery.vocabulary.sources.buckets import Folder
 
 # Not a HEAD, which needs no right to decrypt and succeeds for an archived object.
 _FIRST_BYTE: Final = {"Range": "bytes=0-0", "Accept-Encoding": "identity"}
-
-
-@dataclass(frozen=True, slots=True)
-class _Listing:
-    repository: str
-    unlisted: tuple[str, ...]
 
 
 class Buckets(Hub):
@@ -59,7 +53,6 @@ class Buckets(Hub):
     def __init__(self, endpoints: str, http: Http) -> None:
         self._endpoints = endpoints
         self._http = http
-        self._last = _Listing("", ())
 
     def open(self, repository: str, token: Token | None) -> BucketFolder:
         """Return a repository's folder; no request is made.
@@ -79,28 +72,28 @@ class Buckets(Hub):
         return hashlib.sha256(content).hexdigest()
 
     def list_tree(
-        self, repository: str, commit: str, token: Token | None
+        self,
+        repository: str,
+        commit: str,
+        token: Token | None,
+        selection: FileSelection | None = None,
     ) -> tuple[ManifestEntry, ...]:
         """Return the files as they are now; the caller's digest shows whether they changed."""
-        bucket = self.open(repository, token)
+        bucket, selection = self.open(repository, token), selection or FileSelection()
         name, content = _checksum_file(bucket)
-        digests, objects = read_checksums(name, content), bucket.objects()
+        digests = read_checksums(name, content, selection.patterns)
+        objects = bucket.objects(selection.takes)
         entries = []
         for written, digest in digests.items():
-            if not (path := stored_path(written, objects)):
+            if path := stored_path(written, objects):
+                entries.append(_entry(bucket.folder, path, digest, objects[path]))
+            elif is_wanted(written, selection.patterns):
                 raise invalid(
                     f"{name} names {written!a:.200}, but there is no such object below the prefix: "
                     "finish the upload, or write the checksum file anew"
                 )
-            entries.append(_entry(bucket.folder, path, digest, objects[path]))
-        others = objects.keys() - {entry.path for entry in entries}
-        self._last = _Listing(repository, tuple(filter(needs_checksum, others)))
+        selection.unlisted += objects.keys() - {entry.path for entry in entries}
         return tuple(entries)
-
-    def unlisted(self, repository: str) -> tuple[str, ...]:
-        """Return the objects that the last listing's checksum file leaves out."""
-        last = self._last
-        return last.unlisted if last.repository == repository else ()
 
     def prove(
         self, repository: str, commit: str, files: Sequence[ManifestEntry], token: Token | None
@@ -139,7 +132,7 @@ class Buckets(Hub):
         if response.status == 200:
             return (response.body,)
         # A key that may list only its prefix is denied an object that does not exist.
-        if error_code(response) == "NoSuchKey" or SIGNATURE not in bucket.objects():
+        if error_code(response) == "NoSuchKey" or not bucket.lists(SIGNATURE):
             return ()
         raise bucket.refusal(response, f"the object {SIGNATURE}")
 
@@ -162,7 +155,7 @@ def _checksum_file(bucket: BucketFolder) -> tuple[str, bytes]:
             return name, response.body
         # A narrow policy may deny a key that is missing, too.
         code = error_code(response)
-        if not (code == "NoSuchKey" or (code == "AccessDenied" and name not in bucket.objects())):
+        if not (code == "NoSuchKey" or (code == "AccessDenied" and not bucket.lists(name))):
             raise bucket.refusal(response)
     raise invalid(f"there is no {' or '.join(CHECKSUM_FILES)} at the prefix; {REMEDY}")
 

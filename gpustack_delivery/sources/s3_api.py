@@ -13,7 +13,7 @@ in the environment or at a metadata service. No redirect is followed.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing
 from dataclasses import dataclass
 from itertools import count
@@ -27,18 +27,18 @@ from botocore.credentials import ReadOnlyCredentials
 
 from gpustack_delivery.causes import Cause
 from gpustack_delivery.decisions.endpoints import NamedEndpoint
-from gpustack_delivery.errors import HubFault, ResolutionReason
+from gpustack_delivery.errors import HubFault
 from gpustack_delivery.net.http import Http, HttpResponse
 from gpustack_delivery.net.signing import header_value
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.sources.hub_api import (
-    MAX_ENTRIES,
     call,
     denied,
     no_proof,
     unavailable,
     unexpected_response,
 )
+from gpustack_delivery.vocabulary.patterns import check_walked
 from gpustack_delivery.vocabulary.settings import S3_ENDPOINTS
 from gpustack_delivery.vocabulary.sources.buckets import REGION, Folder
 
@@ -141,22 +141,23 @@ class BucketFolder:
         if stream.status != 200 or size_bytes != stored.size_bytes:
             raise unavailable(f"the object {path!a:.200} changed while it was read")
 
-    def objects(self) -> dict[str, StoredObject]:
-        """Return every object by its path below the prefix, but not those that stand for folders.
+    def objects(self, takes: Callable[[str], bool]) -> dict[str, StoredObject]:
+        """Return the taken objects by their path below the prefix; none that stands for a folder.
 
         Raises:
             HubFault: the listing is refused, unreadable or too long.
         """
         prefix, found = self.folder.key(""), dict[str, StoredObject]()
         for seen, (key, stored) in enumerate(self._listed(prefix), 1):
-            if seen > MAX_ENTRIES:
-                raise HubFault(
-                    ResolutionReason.MANIFEST_TOO_LARGE,
-                    f"the prefix has over {MAX_ENTRIES} objects; give the model one of its own",
-                )
-            if key.startswith(prefix) and key != prefix and not key.endswith("/"):
-                found[key.removeprefix(prefix)] = stored
+            check_walked(seen)
+            path = key.removeprefix(prefix)
+            if key.startswith(prefix) and path and not path.endswith("/") and takes(path):
+                found[path] = stored
         return found
+
+    def lists(self, path: str) -> bool:
+        """Say whether the listing has an object."""
+        return bool(self.objects(lambda listed: listed == path))
 
     def _listed(self, prefix: str) -> Iterator[tuple[str, StoredObject]]:
         query = {"encoding-type": "url", "list-type": "2", "prefix": prefix}

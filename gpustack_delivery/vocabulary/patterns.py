@@ -8,11 +8,22 @@ Rule: AR-RES-05.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import re
+from collections import Counter
+from collections.abc import Container, Iterable
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
+from typing import Final
 
+from gpustack_delivery.errors import HubFault, ResolutionReason
 from gpustack_delivery.vocabulary.manifest import ManifestEntry
+
+MAX_FILES: Final = 100_000
+MAX_WALKED: Final = 1_000_000
+"""Files and folders, selected or not: the end of a listing that has none."""
+
+# For each of: the root, its folders, and all below. What weights need lies near the root.
+_NAMES_PER_LEVEL: Final = 10_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,15 +35,111 @@ class Patterns:
 
     def keeps(self, path: str) -> bool:
         """Return whether a path is selected."""
-        if any(matches(pattern, path) for pattern in self.ignore):
+        if self.ignores(path):
             return False
         return not self.allow or any(matches(pattern, path) for pattern in self.allow)
+
+    def ignores(self, path: str) -> bool:
+        """Return whether a path matches an ignore pattern."""
+        return any(matches(pattern, path) for pattern in self.ignore)
+
+    def may_keep_below(self, folder: str) -> bool:
+        """Return False if no path below a folder can be selected, whatever is in it."""
+        below = f"{folder}/"
+        if any(one.endswith(("*", "/")) and matches(one, below) for one in self.ignore):
+            return False
+        return not self.allow or any(_may_match(one, below) for one in self.allow)
 
     def filter(self, entries: Iterable[ManifestEntry]) -> tuple[ManifestEntry, ...]:
         """Return the selected entries, in their order."""
         return tuple(entry for entry in entries if self.keeps(entry.path))
 
 
+EVERYTHING: Final = Patterns()
+
+
 def matches(pattern: str, path: str) -> bool:
     """Return whether one pattern matches a path."""
     return fnmatchcase(path, pattern + "*" if pattern.endswith("/") else pattern)
+
+
+def _may_match(pattern: str, below: str) -> bool:
+    """Compare what precedes a pattern's first wildcard with the start of a path."""
+    start = re.split(r"[*?\[]", pattern)[0]
+    is_open = start != pattern or pattern.endswith("/")
+    return start.startswith(below) or (is_open and below.startswith(start))
+
+
+class FileSelection:
+    """Applies patterns while one source is walked, so that limits and checks spare what they omit.
+
+    Of the omitted files it keeps a bounded number of names, for warnings about the patterns.
+
+    Args:
+        also: paths to take whatever the patterns say.
+
+    Attributes:
+        paths: every path taken, and enough of the others to show what each pattern matches.
+        unlisted: taken paths that the source has no digest for, and so did not return.
+    """
+
+    def __init__(self, patterns: Patterns = EVERYTHING, also: Container[str] = ()) -> None:
+        self.patterns = patterns
+        self.paths: list[str] = []
+        self.unlisted: list[str] = []
+        self._also = also
+        self._taken = 0
+        self._named = Counter[int]()
+        self._unmatched = {*patterns.allow, *patterns.ignore}
+
+    def wants(self, path: str) -> bool:
+        """Say whether a file would be taken."""
+        return path in self._also or self.patterns.keeps(path)
+
+    def takes(self, path: str) -> bool:
+        """Note a file of the source, and say whether it is taken.
+
+        Raises:
+            HubFault: `ManifestTooLarge`.
+        """
+        if not self.wants(path):
+            self._leave(path)
+            return False
+        self._taken += 1
+        if self._taken > MAX_FILES:
+            raise HubFault(
+                ResolutionReason.MANIFEST_TOO_LARGE,
+                f"over {MAX_FILES:,} files are selected; leave some out with patterns",
+            )
+        self.paths.append(path)
+        return True
+
+    def enters(self, folder: str) -> bool:
+        """Say whether a folder must be opened; if not, its name stands for its files."""
+        if self.patterns.may_keep_below(folder):
+            return True
+        self._leave(f"{folder}/")
+        return False
+
+    def _leave(self, path: str) -> None:
+        level = min(path.count("/"), 2)
+        self._named[level] += 1
+        if self._named[level] <= _NAMES_PER_LEVEL:
+            self.paths.append(path)
+        elif matching := {pattern for pattern in self._unmatched if matches(pattern, path)}:
+            self._unmatched -= matching
+            self.paths.append(path)
+
+
+def check_walked(entries: int) -> None:
+    """Check how many entries a listing has had so far.
+
+    Raises:
+        HubFault: `ManifestTooLarge`.
+    """
+    if entries > MAX_WALKED:
+        raise HubFault(
+            ResolutionReason.MANIFEST_TOO_LARGE,
+            f"the source lists over {MAX_WALKED:,} files and folders, selected or not; give the "
+            "model a repository or a prefix of its own",
+        )

@@ -17,7 +17,7 @@ from gpustack_delivery.ports import Hub
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.signatures.bundles import not_signed, verify_bundle
 from gpustack_delivery.signatures.policy import TrustedSigner
-from gpustack_delivery.sources.checksums import SIGNATURE, needs_checksum, stored_path
+from gpustack_delivery.sources.checksums import SIGNATURE, is_wanted, needs_checksum, stored_path
 from gpustack_delivery.sources.hub_api import for_each, unavailable
 from gpustack_delivery.vocabulary.manifest import ManifestEntry
 from gpustack_delivery.vocabulary.patterns import Patterns
@@ -28,7 +28,7 @@ _NEVER_SIGNED: Final = frozenset({SIGNATURE, ".gitattributes"})
 
 @dataclass(frozen=True, slots=True)
 class ListedRevision:
-    """A commit with all its files, and the patterns that select from them."""
+    """A commit with its selected files and its signature file, and the patterns."""
 
     hub: Hub
     repository: str
@@ -86,7 +86,8 @@ def _difference(revision: ListedRevision, signed: Mapping[str, str]) -> str:
     if added := [entry.path for entry in kept if entry.path not in wanted]:
         return f"the signature leaves out {_name(added)}: sign anew, or use ignorePatterns"
     # The signer also takes in hidden files, such as a download's cache, which nobody uploads.
-    if gone := [path for path in wanted.keys() - listed if keeps(path) and needs_checksum(path)]:
+    absent = filter(needs_checksum, wanted.keys() - listed)
+    if gone := [path for path in absent if is_wanted(path, revision.patterns)]:
         return f"the source lacks the signed {_name(gone)}: finish the upload, or sign anew"
     found = {entry.path: entry.hex for entry in kept if entry.algorithm == "sha256"}
 

@@ -54,7 +54,7 @@ def lists_the_branch(patch: Patch) -> None:
     patch.setattr(
         HuggingFace,
         "list_tree",
-        lambda hub, repository, commit, token: list_tree(hub, repository, "main", token),
+        lambda hub, repository, commit, *rest: list_tree(hub, repository, "main", *rest),
     )
 
 

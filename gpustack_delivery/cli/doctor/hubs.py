@@ -25,6 +25,7 @@ from gpustack_delivery.redaction import redacted_url
 from gpustack_delivery.sources.hubs import new_hub
 from gpustack_delivery.vocabulary.artifact import ModelArtifact
 from gpustack_delivery.vocabulary.node_store import HubAccess, ca_bundle_of
+from gpustack_delivery.vocabulary.patterns import FileSelection
 from gpustack_delivery.vocabulary.resources import CONFIG_MAPS, MODEL_ARTIFACTS
 from gpustack_delivery.vocabulary.sources import HubKind, HubSource
 
@@ -110,7 +111,8 @@ def _files(http: Http, hub: Hub, kind: HubKind, artifacts: Sequence[ModelArtifac
         if source.hub is not kind or source.secret_name:
             continue
         try:
-            entries = hub.list_tree(source.repository, resolved.revision, None)
+            selection = FileSelection(artifact.spec.patterns)
+            entries = hub.list_tree(source.repository, resolved.revision, None, selection)
         except HubFault:
             continue  # it is no longer public
         if largest := max(entries, key=lambda entry: entry.size_bytes, default=None):

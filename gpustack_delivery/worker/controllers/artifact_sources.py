@@ -31,11 +31,12 @@ from gpustack_delivery.errors import (
 from gpustack_delivery.kube.events import WARNING, EventRecorder
 from gpustack_delivery.ports import Hub, Kube
 from gpustack_delivery.redaction import Token, describe_defect
-from gpustack_delivery.sources.checksums import check_complete
+from gpustack_delivery.sources.checksums import SIGNATURE, check_complete
 from gpustack_delivery.sources.hub_timeouts import TOO_LONG, HubTimeouts
 from gpustack_delivery.vocabulary.artifact import ClaimSource, ModelArtifact
 from gpustack_delivery.vocabulary.manifest import Manifest
 from gpustack_delivery.vocabulary.metadata import Metadata
+from gpustack_delivery.vocabulary.patterns import FileSelection
 from gpustack_delivery.vocabulary.resources import MODEL_ARTIFACTS, SECRETS
 from gpustack_delivery.vocabulary.sources import HubSource
 from gpustack_delivery.vocabulary.sources.credentials import secret_data
@@ -267,17 +268,19 @@ def _list(
 ) -> Outcome:
     """List a known commit, or else the one that the source's revision names now."""
     commit = known or hub.resolve(source.repository, source.revision, token)
-    listed = hub.list_tree(source.repository, commit, token)
     patterns = artifact.spec.patterns
+    selection = FileSelection(patterns, also={SIGNATURE} if check else ())
+    listed = hub.list_tree(source.repository, commit, token, selection)
     kept = patterns.filter(listed)
-    unused = describe_patterns(patterns, [entry.path for entry in listed])
+    unused = describe_patterns(patterns, selection.paths)
     if not kept:
-        found = "the patterns keep no file" if listed else "the repository holds no file"
-        message = f"{found} at commit {commit}" + (f"; {unused}" if listed and unused else "")
+        seen = bool(selection.paths)
+        found = "the patterns keep no file" if seen else "the repository holds no file"
+        message = f"{found} at commit {commit}" + (f"; {unused}" if seen and unused else "")
         return StepFailure(ResolutionReason.EMPTY_MANIFEST, message)
     # Objects that arrive after the resolution are no part of the artifact, and do no harm.
     if not known:
-        check_complete(hub.unlisted(source.repository), patterns)
+        check_complete(selection.unlisted)
     manifest = Manifest.of(kept)
     hub.prove(source.repository, commit, manifest.entries, token)
     revision = ListedRevision(hub, source.repository, commit, token, listed, patterns)

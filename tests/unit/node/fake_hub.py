@@ -14,6 +14,7 @@ from gpustack_delivery.errors import AttemptFault, HubFault
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.vocabulary.manifest import Manifest, ManifestEntry
 from gpustack_delivery.vocabulary.node_store import ByteSource
+from gpustack_delivery.vocabulary.patterns import FileSelection
 from gpustack_delivery.vocabulary.sources import HubKind
 
 
@@ -49,14 +50,19 @@ class FakeHub:
         return self
 
     def list_tree(
-        self, repository: str, commit: str, token: Token | None
+        self,
+        repository: str,
+        commit: str,
+        token: Token | None,
+        selection: FileSelection | None = None,
     ) -> tuple[ManifestEntry, ...]:
         """List a repository's files."""
         self.listed.append((repository, commit, token))
         fault = self.listing_fault or self.fault_of_token(token)
         if fault is not None:
             raise fault
-        return manifest_of(self.repositories[repository]).entries
+        takes = (selection or FileSelection()).takes
+        return tuple(e for e in manifest_of(self.repositories[repository]).entries if takes(e.path))
 
     def file_url(self, repository: str, commit: str, entry: ManifestEntry) -> str:
         """Return a URL that `FakeOrigin` understands."""

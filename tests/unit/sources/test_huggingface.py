@@ -151,10 +151,13 @@ def test_failing_page_fails_the_listing(hub: Hub, web: responses.RequestsMock) -
     assert reason_of(CALLS["list_tree"], hub) is UNAVAILABLE
 
 
-def test_listing_that_never_ends_is_too_large(hub: Hub, web: responses.RequestsMock) -> None:
+def test_listing_that_never_ends_is_too_large(
+    hub: Hub, web: responses.RequestsMock, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Entries are capped, directories counted among them."""
+    monkeypatch.setattr("gpustack_delivery.vocabulary.patterns.MAX_WALKED", 100)
     for number in range(4):
-        page = [{"type": "directory", "path": f"d{number}", "oid": BLOB, "size": 0}] * 30_000
+        page = [{"type": "directory", "path": f"d{number}", "oid": BLOB, "size": 0}] * 30
         web.get(TREE, json=page, headers={"Link": f"<?cursor={number}>; rel=next"})
     assert reason_of(CALLS["list_tree"], hub) is ResolutionReason.MANIFEST_TOO_LARGE
 

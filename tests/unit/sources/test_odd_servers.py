@@ -46,7 +46,7 @@ def test_every_page_is_listed(http: Http, web: responses.RequestsMock) -> None:
 @pytest.mark.parametrize(
     ("body", "why"),
     [
-        (page(range(100_001)), "over 100000 objects"),
+        (page(range(100_001)), "over 100,000 files are selected"),
         (page(range(1), "again"), "does not come to an end"),
         ("<html>Sign in</html>", "may be a console"),
         (f'<!DOCTYPE a [<!ENTITY b "c">]>{page(range(1))}', "cannot be read"),

@@ -10,6 +10,7 @@ from gpustack_delivery.ports import Hub
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.vocabulary.manifest import ManifestEntry
 from gpustack_delivery.vocabulary.node_store import HubAccess
+from gpustack_delivery.vocabulary.patterns import FileSelection
 from gpustack_delivery.vocabulary.sources import HubKind
 
 COMMIT = "c" * 40
@@ -47,11 +48,16 @@ class FakeHub(Hub):
         return COMMIT
 
     def list_tree(
-        self, repository: str, commit: str, token: Token | None
+        self,
+        repository: str,
+        commit: str,
+        token: Token | None,
+        selection: FileSelection | None = None,
     ) -> tuple[ManifestEntry, ...]:
         """List a commit."""
         self._called(f"list {repository}@{commit[:4]}", token)
-        return tuple(self.entries)
+        takes = (selection or FileSelection()).takes
+        return tuple(entry for entry in self.entries if takes(entry.path))
 
     def probe(self, repository: str, commit: str, token: Token | None) -> None:
         """Check access."""
