@@ -18,7 +18,7 @@ DEFAULT_ALLOW: Final = ("*.safetensors", "*.json", "*.txt")
 EXAMPLES: Final = """\
   gpustack-delivery demo                         # all-MiniLM-L6-v2, 87 MiB
   gpustack-delivery demo openai-community/gpt2@main \\
-      --allow '*.safetensors' --allow '*.json' --allow '*.txt'
+      --ignore onnx/ --ignore '*.tflite' --ignore '*.ot'
   gpustack-delivery demo --model-dir ~/my-model  # any folder, without a network
   gpustack-delivery demo --stay                  # and leave the cluster to kubectl
 

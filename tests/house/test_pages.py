@@ -6,7 +6,6 @@ import ast
 import json
 import re
 from collections.abc import Iterator, Mapping
-from fnmatch import fnmatchcase
 from typing import Any, Final
 
 import pytest
@@ -14,6 +13,7 @@ import yaml
 
 from gpustack_delivery.errors import FailureReason, ResolutionReason
 from gpustack_delivery.node.metrics import Metrics as PluginMetrics
+from gpustack_delivery.vocabulary.patterns import Patterns
 from gpustack_delivery.worker.metrics import WorkerMetrics
 from tests.house.charts import DEFAULTS, NAMESPACE, RELEASE, SCHEMA, ours
 from tests.house.tree import ROOT, SourceFile, sources
@@ -265,11 +265,18 @@ def test_commands_in_pods_name_what_the_chart_makes() -> None:
 
 
 def test_patterns_are_safe_to_copy() -> None:
-    """No example leaves out what a sharded chat model needs to load."""
-    needed = ("config.json", "model.safetensors.index.json", "chat_template.jinja")
+    """No example leaves out what a sharded chat model with its own code needs to load."""
+    needed = (
+        *("config.json", "model-00001-of-00002.safetensors", "model.safetensors.index.json"),
+        *("chat_template.jinja", "additional_chat_templates/tool_use.jinja", "modeling_x.py"),
+        *("tokenizer.json", "tokenizer.model", "merges.txt", "vocab.txt", "qwen.tiktoken"),
+    )
     for page in (ROOT / "README.md", *_DOCS.glob("*.md")):
-        text = page.read_text(encoding="utf-8")
-        for kind, listed in re.findall(r"(allow|ignore)Patterns: (\[.*?\])", text):
-            for name in needed:
-                matches = any(fnmatchcase(name, pattern) for pattern in yaml.safe_load(listed))
-                assert matches == (kind == "allow"), f"{page.name}: {listed} drops {name}"
+        text = page.read_text(encoding="utf-8").replace("\\\n", "")
+        fields = re.findall(r"(allow|ignore)Patterns: (\[.*?\])", text)
+        examples = [Patterns(**{kind: yaml.safe_load(listed)}) for kind, listed in fields]
+        for line in text.splitlines():
+            flags = (rf"--{kind} ['\"]?([^\s'\"]+)" for kind in ("allow", "ignore"))
+            examples.append(Patterns(*(tuple(re.findall(flag, line)) for flag in flags)))
+        for patterns in examples:
+            assert [name for name in needed if not patterns.keeps(name)] == [], page.name
