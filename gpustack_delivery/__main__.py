@@ -28,7 +28,7 @@ def main(argv: Sequence[str] | None = None, program: str = PROGRAM) -> int:
         overview.error("name a command")
     try:
         command, parser = load(name, program)
-        status = command.run(parser.parse_args(arguments[1:]))
+        status = command.run(parser.read(arguments[1:]))
         sys.stdout.flush()
         return status
     except ConfigurationFault as fault:

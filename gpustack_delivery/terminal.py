@@ -29,6 +29,12 @@ class Parser(argparse.ArgumentParser):
     def __init__(self, *args: object, **options: object) -> None:
         super().__init__(*args, **{"allow_abbrev": False} | options)  # type: ignore[arg-type]  # passed on as they are
 
+    def read(self, arguments: list[str]) -> argparse.Namespace:
+        """Parse the arguments; flags may stand within a list, unlike with `parse_args`."""
+        has_list = any(action.nargs == "*" for action in self._get_positional_actions())
+        intermixed = has_list and "--" not in arguments
+        return (self.parse_intermixed_args if intermixed else self.parse_args)(arguments)
+
     def error(self, message: str) -> NoReturn:
         """Print the error and exit with status 2."""
         self.exit(2, f"{self.prog}: {one_line(message)}; see --help\n")

@@ -158,3 +158,11 @@ def test_a_broken_pipe_is_silent(tmp_path: Path) -> None:
         assert process.stderr is not None
         assert process.stderr.read() == b""
     assert process.returncode == 141
+
+
+def test_flags_may_stand_between_arguments(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """As with kubectl."""
+    assert main(["export", "-", "--cache-root", str(tmp_path), f"sha256:{'0' * 64}"]) == 2
+    assert "is not a model cache" in capsys.readouterr().err
