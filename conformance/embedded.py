@@ -90,6 +90,8 @@ class _EmbeddedPorts:
 
     def read(self, address: str, port: int, *, timeout_seconds: float) -> bytes:
         """Return the running downloads of the plugin whose Pod has an address."""
+        if address == "127.0.0.1":  # no emulated kubelet gives this out: a test listens there
+            return self._port.read(address, port, timeout_seconds=timeout_seconds)
         nodes = {
             pod.get("status", {}).get("podIP"): pod["spec"].get("nodeName")
             for pod in self._cluster.client.list("v1", "Pod", namespace=self._namespace)

@@ -9,28 +9,30 @@ from spec_tests import contract
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World
 from spec_tests.strict_dict import StrictDict, only
+from spec_tests.warming import PrefetchWorld
 
 NAMESPACE: Final = "team-a"
 TEMPLATE: Final[Json] = {"spec": {"containers": [{"name": "main", "image": "engine:1"}]}}
 
 
-def deploy(world: World, artifact: str, template: Json = TEMPLATE, replicas: int = 1) -> Json:
-    """Create a ModelDeployment of one role that serves an artifact."""
+def deploy(
+    world: World, artifact: str, template: Json = TEMPLATE, replicas: int = 1, mode: str = "Node"
+) -> Json:
+    """Create a ModelDeployment of one role that serves an artifact, under a delivery mode."""
+    world.set_setting("model-artifact-delivery-mode", mode)
     role = {"name": "serve", "replicas": replicas, "template": template}
     spec = {"model": {"artifactRef": {"name": artifact}}, "roles": [role]}
     return _create(world, "ModelDeployment", "deployed", spec)
 
 
-def instance(world: World, artifact: str) -> Json:
-    """Create an Instance that has an artifact among its volumes."""
-    volume = {
-        "name": "weights",
-        "mountPath": "/weights",
-        "model": {"artifactRef": {"name": artifact}},
-    }
-    return _create(
-        world, "Instance", "single", {"additionalVolumes": [volume], "template": TEMPLATE}
-    )
+def instance(world: World, artifact: str, *others: str) -> Json:
+    """Create an Instance that has an artifact at /weights, and others under their own names."""
+    named = {"weights": artifact, **{other: other for other in others}}
+    more = [
+        {"name": volume, "mountPath": f"/{volume}", "model": {"artifactRef": {"name": name}}}
+        for volume, name in named.items()
+    ]
+    return _create(world, "Instance", "single", {"additionalVolumes": more, "template": TEMPLATE})
 
 
 def pods_of(world: World, owner: Json) -> list[Json]:
@@ -50,8 +52,7 @@ def rendered(world: World, owner: Json) -> Json:
     found: list[Json] = world.until(
         lambda: pods_of(world, owner) or None, "its Pod is rendered", within_seconds=60
     )
-    assert len(found) == 1
-    return StrictDict(found[0], "the Pod")
+    return StrictDict(only(found, "Pod"), "the Pod")
 
 
 def volumes(pod: Json, kind: str) -> list[Json]:
@@ -103,6 +104,7 @@ def report_model(
 
 def _create(world: World, kind: str, name: str, spec: Json) -> Json:
     world.namespace(NAMESPACE)
+    PrefetchWorld(world).define(kind)
     metadata = {"name": name, "namespace": NAMESPACE}
     body = {"apiVersion": contract.API, "kind": kind, "metadata": metadata, "spec": spec}
     created: Json = world.api.create(body)

@@ -70,12 +70,12 @@ class PrefetchWorld:
 
     def instance_type(self, name: str, **spec: Any) -> Json:
         """Create an InstanceType."""
-        self._ensure_kind("InstanceType", "instancetypes", "Cluster")
+        self.define("InstanceType", "Cluster")
         return self._create("InstanceType", name, "", {"os": "linux", "arch": "amd64", **spec})
 
     def deployment(self, name: str, artifact: Artifact, *instance_types: str) -> Json:
         """Create a ModelDeployment that runs an artifact on InstanceTypes."""
-        self._ensure_kind("ModelDeployment", "modeldeployments", "Namespaced")
+        self.define("ModelDeployment")
         spec = {
             "model": {"artifactRef": {"name": artifact.name}},
             "roles": [{"name": kind, "instanceType": kind} for kind in instance_types],
@@ -84,7 +84,7 @@ class PrefetchWorld:
 
     def instance(self, name: str, artifact: Artifact, *others: Artifact) -> Json:
         """Create an Instance that has artifacts among its volumes, this one last."""
-        self._ensure_kind("Instance", "instances", "Namespaced")
+        self.define("Instance")
         volumes = [
             {"name": each.name, "model": {"artifactRef": {"name": each.name}}}
             for each in (*others, artifact)
@@ -248,8 +248,9 @@ class PrefetchWorld:
         self.world.advance(0)
         return created
 
-    def _ensure_kind(self, kind: str, plural: str, scope: str) -> None:
+    def define(self, kind: str, scope: str = "Namespaced") -> None:
         """Define a kind that belongs to the full operator, if this cluster lacks it."""
+        plural = f"{kind.lower()}s"
         name = f"{plural}.{contract.GROUP}"
         version = {
             "name": "v1alpha1",

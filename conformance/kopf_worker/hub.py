@@ -73,9 +73,10 @@ class Hub:
             )
         except requests.RequestException:
             raise HubError("SourceUnavailable") from None
-        if answer.status_code == 404 and answer.headers.get("X-Error-Code") == "RevisionNotFound":
+        code = answer.headers.get("X-Error-Code")
+        if answer.status_code == 404 and code == "RevisionNotFound":
             raise HubError("RevisionNotFound")
-        if answer.status_code in {401, 403, 404}:
+        if answer.status_code in {401, 403, 404} or code == "GatedRepo":
             raise HubError("AccessDenied")
         if not answer.ok:
             raise HubError("SourceUnavailable")

@@ -137,6 +137,7 @@ def _pod(prefetch: Json, artifact: Json, node: str, image: str) -> Json:
     user = {"runAsNonRoot": True, "runAsUser": 65534, "seccompProfile": {"type": "RuntimeDefault"}}
     spec = {
         "nodeName": node,
+        "tolerations": [{"operator": "Exists"}],
         "restartPolicy": "Never",
         "securityContext": user,
         "containers": [container],

@@ -10,12 +10,17 @@ from __future__ import annotations
 import argparse
 import importlib
 import re
+import sys
+from pathlib import Path
 from typing import Final, Protocol, cast
 
 from gpustack_delivery.errors import ConfigurationFault
 from gpustack_delivery.terminal import Parser
 
 PROGRAM: Final = "gpustack-delivery"
+_PACKAGES: Final = ("conformance", "emulator", "spec_tests")
+"""Installed beside this package, under names that a user may have too."""
+_INSTALLED_IN: Final = Path(__file__).resolve().parents[2]
 COMMANDS: Final = {
     "models": (
         "gpustack_delivery.cli.models",
@@ -91,11 +96,18 @@ def import_command(module: str) -> Command:
     """Import a command's module.
 
     Raises:
-        ConfigurationFault: a package that it needs is not installed.
+        ConfigurationFault: a package that it needs is not installed, or is hidden by the user's.
     """
     try:
         return cast(Command, importlib.import_module(module))
     except ModuleNotFoundError as error:
+        package = (error.name or "").partition(".")[0]
+        file = getattr(sys.modules.get(package), "__file__", None)
+        if package in _PACKAGES and file and Path(file).resolve().parents[1] != _INSTALLED_IN:
+            raise ConfigurationFault(
+                f"{file} hides our package {package}: run this from another folder, "
+                "and without that one in PYTHONPATH"
+            ) from error
         if (error.name or "").startswith(("gpustack_delivery", "emulator")):
             raise
         raise ConfigurationFault(

@@ -103,7 +103,7 @@ def test_an_early_retry_does_not_confirm_an_outage(world: World) -> None:
     world.until(lambda: rule.hits > hits, "it was asked again")
     world.advance(10)
     assert world.resolution(artifact) == ("False", "SourceUnavailable")
-    healthy(world, artifact, within_seconds=40)
+    healthy(world, artifact, within_seconds=60)  # the minute may count from either pass
     assert world.resolved(artifact)["digestSource"] == "Expected"
 
 
@@ -167,6 +167,18 @@ def test_a_mismatch_never_falls_back_to_the_expected_digest(world: World) -> Non
     assert wait_for_resolution(world, artifact) == ("False", "DigestMismatch")
     world.advance(120)
     assert world.resolution(artifact) == ("False", "DigestMismatch")
+
+
+@pytest.mark.rule("AR-ANC-02")
+def test_a_later_outage_keeps_what_the_hub_answered(world: World) -> None:
+    """An artifact that the hub has resolved keeps its commit through an outage of minutes."""
+    artifact = with_expected_digest(world)
+    healthy(world, artifact)
+    before = world.resolved(artifact)
+    outage = world.hub.faults.add(DOWN, at="any")
+    world.advance(450)
+    assert outage.hits >= 2, "requests during the outage"
+    assert world.resolved(artifact) == before
 
 
 def listings(world: World, commit: str) -> list[Any]:

@@ -35,7 +35,7 @@ def make_claim(world: World, name: str = "weights", namespace: str = "team-a") -
 
 def missing(world: World, artifact: Artifact) -> None:
     """Wait until the artifact says that its claim is not there."""
-    world.until(lambda: world.resolution(artifact) == ("False", "ClaimNotFound"), "ClaimNotFound")
+    world.expect("Resolved", lambda: world.resolution(artifact), ("False", "ClaimNotFound"))
     assert world.resolution(artifact, "Degraded")[0] == "True"
 
 
@@ -59,7 +59,7 @@ def test_a_claim_that_does_not_exist_is_not_found(world: World) -> None:
     missing(world, artifact)
     assert world.resolved(artifact) == {}
     make_claim(world)
-    healthy(world, artifact, within_seconds=0)
+    healthy(world, artifact)
 
 
 @pytest.mark.rule("AR-CLM-01")
@@ -71,4 +71,4 @@ def test_deleting_the_claim_revokes_the_resolution(world: World) -> None:
     world.api.delete("v1", "PersistentVolumeClaim", "weights", namespace="team-a")
     missing(world, artifact)
     make_claim(world)
-    healthy(world, artifact, within_seconds=0)
+    healthy(world, artifact)

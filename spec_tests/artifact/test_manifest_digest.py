@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 import pytest
@@ -113,32 +113,27 @@ def test_paths_sort_by_their_bytes(world: World) -> None:
     assert world.resolved(artifact)["manifestDigest"] == tree.digest
 
 
-BAD_PATHS: Final = {
-    "absolute": "/etc/passwd",
-    "dot-dot": "a/../b",
-    "dot": "./a",
-    "double slash": "a//b",
-    "trailing slash": "a/",
-    "empty": "",
-    "newline": "a\nb",
-    "delete": "a\x7fb",
-    "lone surrogate": "a\ud800b",
-}
+BAD_PATHS: Final = ("/etc/passwd", "a/../b", "./a", "a//b", "a/", "", "a\nb", "a\x7fb", "a\ud800b")
 
 
 @pytest.mark.rule("AR-DIG-02")
-@pytest.mark.parametrize("name", BAD_PATHS)
-def test_one_bad_path_invalidates_the_manifest(world: World, name: str) -> None:
+def test_one_bad_path_invalidates_the_manifest(world: World) -> None:
     """One invalid path makes the artifact InvalidManifest."""
-    bad = {"type": "file", "path": BAD_PATHS[name], "size": 1, "oid": "0" * 40}
-    assert resolution(world, lambda entries: [*entries, bad]) == ("False", "InvalidManifest")
+    all_invalid(world, {f"the path {path!r}": with_file(path) for path in BAD_PATHS})
 
 
-def resolution(world: World, change: Callable[[Any], Any]) -> tuple[str, str]:
-    """Return how an artifact resolves whose listing says something else."""
-    world.hub.faults.add(Rewrite(change), at="tree")
-    artifact = world.unresolved("odd", world.default_repository())
-    return wait_for_resolution(world, artifact)
+def with_file(path: str) -> Callable[[Any], Any]:
+    """Return a change of a listing: it has one more file."""
+    return lambda entries: [*entries, {"type": "file", "path": path, "size": 1, "oid": "0" * 40}]
+
+
+def all_invalid(world: World, changes: Mapping[str, Callable[[Any], Any]]) -> None:
+    """Expect InvalidManifest for each change of a listing."""
+    for number, (case, change) in enumerate(changes.items()):
+        world.hub.faults.clear()
+        world.hub.faults.add(Rewrite(change), at="tree")
+        artifact = world.unresolved(f"a{number}", world.repository(f"acme/r{number}"))
+        assert wait_for_resolution(world, artifact) == ("False", "InvalidManifest"), case
 
 
 def digest_of(entry: dict[str, Any], value: str) -> dict[str, Any]:
@@ -158,15 +153,14 @@ MALFORMED: Final[dict[str, Callable[[Any], Any]]] = {
         entry | {"lfs": entry["lfs"] | {"size": 1}} if "lfs" in entry else entry
         for entry in entries
     ],
-    "an unknown type": lambda entries: [entry | {"type": "submodule"} for entry in entries],
+    "an unknown type": lambda entries: [*entries[:-1], entries[-1] | {"type": "submodule"}],
 }
 
 
 @pytest.mark.rule("AR-DIG-02")
-@pytest.mark.parametrize("name", MALFORMED)
-def test_malformed_entries_invalidate_the_manifest(world: World, name: str) -> None:
+def test_malformed_entries_invalidate_the_manifest(world: World) -> None:
     """Duplicates and malformed digests are never skipped: the artifact is InvalidManifest."""
-    assert resolution(world, MALFORMED[name]) == ("False", "InvalidManifest")
+    all_invalid(world, MALFORMED)
 
 
 @pytest.mark.rule("AR-DIG-03")

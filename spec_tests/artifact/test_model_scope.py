@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from typing import Any, Final
+from urllib.parse import unquote
 
 import pytest
 
@@ -94,12 +95,14 @@ def test_an_unknown_ref_is_not_the_default_branch(world: World) -> None:
 
 
 @pytest.mark.rule("AR-MS-01")
-@pytest.mark.parametrize("status", [401, 404, 500])
-def test_a_git_error_is_an_outage(scope: ModelScopeWorld, status: int) -> None:
+def test_a_git_error_is_an_outage(scope: ModelScopeWorld) -> None:
     """Any error from git makes the source unavailable."""
-    scope.hub.faults.add(Status(status), at="git")
-    artifact = scope.unresolved("a", scope.repository())
-    assert wait_for_resolution(scope.world, artifact) == ("False", "SourceUnavailable")
+    for number, name in enumerate(("401", "404", "500", "a closed connection", "a sign-in page")):
+        scope.hub.faults.clear()
+        scope.hub.faults.add(HUB_ERRORS[name][0], at="git")
+        artifact = scope.unresolved(f"a{number}", scope.repository(f"acme/r{number}"))
+        found = wait_for_resolution(scope.world, artifact)
+        assert found == ("False", "SourceUnavailable"), f"after {name} from git"
 
 
 @pytest.mark.rule("AR-MS-01")
@@ -112,10 +115,10 @@ def test_git_gets_the_token_of_a_private_repository(scope: ModelScopeWorld) -> N
         assert any(entry.authorized for entry in scope.requests(route)), f"no token for {route}"
 
 
-def wide_tree(directories: int, files: int) -> ExpectedTree:
+def wide_tree(directories: int, files: int, within: str = "") -> ExpectedTree:
     """Return a tree of so many directories of so many files each, and one file at the root."""
     below = (
-        ExpectedFile(f"d{directory}/{number}.txt", b"%d" % number, lfs=False)
+        ExpectedFile(f"{within}d{directory}/{number}.txt", b"%d" % number, lfs=False)
         for directory in range(directories)
         for number in range(files)
     )
@@ -124,17 +127,17 @@ def wide_tree(directories: int, files: int) -> ExpectedTree:
 
 @pytest.mark.rule("AR-MS-02")
 def test_a_truncated_listing_is_completed_per_directory(scope: ModelScopeWorld) -> None:
-    """A truncated listing of 3,600 files is completed directory by directory."""
-    tree = wide_tree(3, 1200)
+    """A truncated listing of 3,600 files is completed directory by directory, at any depth."""
+    tree = wide_tree(3, 1200, within="all/")
     repository = scope.repository(tree=tree)
     artifact = scope.unresolved("a", repository)
     assert wait_for_resolution(scope.world, artifact) == ("True", "Resolved")
     resolved = scope.world.resolved(artifact)
     assert resolved["manifestDigest"] == as_listed(tree).digest
     assert resolved["fileCount"] == 3601
-    logged = [entry.query for entry in scope.requests(FILES)]
+    logged = [unquote(entry.query) for entry in scope.requests(FILES)]
     for directory in range(3):
-        assert any(f"Root=d{directory}" in query for query in logged)
+        assert any(f"Root=all/d{directory}" in query for query in logged), "not listed again"
 
 
 @pytest.mark.rule("AR-MS-02")

@@ -116,6 +116,7 @@ HUB_ERRORS: Final[dict[str, tuple[Fault, str]]] = {
     "404 without a code": (Status(404), "AccessDenied"),
     "404 RepoNotFound": (Status(404, headers=(("X-Error-Code", "RepoNotFound"),)), "AccessDenied"),
     "403 GatedRepo": (Status(403, headers=(("X-Error-Code", "GatedRepo"),)), "AccessDenied"),
+    "400 GatedRepo": (Status(400, headers=(("X-Error-Code", "GatedRepo"),)), "AccessDenied"),
     "404 RevisionNotFound": (
         Status(404, headers=(("X-Error-Code", "RevisionNotFound"),)),
         "RevisionNotFound",

@@ -220,12 +220,17 @@ def test_a_revocation_outlasts_a_restart_and_an_outage(world: World) -> None:
 
 @pytest.mark.rule("AR-REV-02")
 def test_a_transient_refusal_does_not_revoke(world: World) -> None:
-    """A single refusal revokes nothing if access is back a minute later."""
+    """Refusals within one minute, the second for a changed Secret, revoke nothing."""
     resolved = resolve_private(world)
-    rule = resolved.hub.faults.add(Status(403), at="resolve", times=1)
+    rule = resolved.hub.faults.add(Status(403), at="resolve", times=2)
     world.advance(PERIOD - 15)
     world.until(lambda: rule.hits == 1, "the refusal", within_seconds=60)
     resolved.wait_for_state("True", "True")
+    resolved.hub.add_token("another_token", user=resolved.repository.name)
+    world.secret("a-token", "another_token", namespace="team-a")
+    world.until(lambda: rule.hits == 2, "a check with the new token")
+    world.advance(5)
+    assert resolved.state() == ("True", "True"), "Resolved and Degraded after the second refusal"
     healthy(world, resolved.artifact, within_seconds=70)
 
 
@@ -281,13 +286,15 @@ def secrets_unreadable(world: World) -> Iterator[None]:
     name = world.backend.worker_user.rpartition(":")[2]
     bindings = world.api.list(version, "ClusterRoleBinding")
     named = {
-        b["roleRef"]["name"] for b in bindings if any(s["name"] == name for s in b["subjects"])
+        binding["roleRef"]["name"]
+        for binding in bindings
+        if any(subject["name"] == name for subject in binding.get("subjects") or ())
     }
     roles = [
         found
         for found in world.api.list(version, kind)
         if found["metadata"]["name"] in named
-        and any("secrets" in rule.get("resources", ()) for rule in found["rules"])
+        and any("secrets" in rule.get("resources", ()) for rule in found.get("rules") or ())
     ]
     if len(roles) != 1:
         raise Unsupported("the worker's right to read Secrets is not in one ClusterRole")
@@ -298,11 +305,24 @@ def secrets_unreadable(world: World) -> Iterator[None]:
         else rule
         for rule in role["rules"]
     ]
+    # The Settings are a Secret too, and the rule says nothing of a worker without them.
+    space = contract.OPERATOR_NAMESPACE
+    metadata = {"name": "test-settings", "namespace": space}
+    reading = {"apiGroups": [""], "resources": ["secrets"], "verbs": ["get", "list", "watch"]}
+    binding = {
+        "roleRef": {"apiGroup": version.partition("/")[0], "kind": "Role", "name": "test-settings"},
+        "subjects": [{"kind": "ServiceAccount", "name": name, "namespace": space}],
+    }
+    kept: dict[str, Json] = {"Role": {"rules": [reading]}, "RoleBinding": binding}
+    for its_kind, body in kept.items():
+        world.api.create({"apiVersion": version, "kind": its_kind, "metadata": metadata} | body)
     set_rules(world, role["metadata"]["name"], rules)
     try:
         yield
     finally:
         set_rules(world, role["metadata"]["name"], role["rules"])
+        for its_kind in kept:
+            world.api.delete(version, its_kind, "test-settings", namespace=space)
 
 
 def set_rules(world: World, role: str, rules: list[Json]) -> None:

@@ -15,9 +15,14 @@ FINALIZER: Final = "worker.gpustack.ai/model-artifact-protection"
 
 
 @pytest.fixture
-def warming(worlds: Worlds) -> PrefetchWorld:
-    """Give a worker, and three registered nodes whose reports the test writes."""
-    return registered(worlds, NODES)
+def warming(worlds: Worlds, target: Any) -> PrefetchWorld:
+    """Give a worker, and three nodes whose reports the test writes."""
+    if "configuration" in target.levels:
+        return registered(worlds, NODES)
+    world = worlds(nodes=NODES, worker=True, plugins=False)
+    for node in NODES:  # this worker need not make the nodes' objects
+        world.stand_in.configure(node)
+    return PrefetchWorld(world)
 
 
 def wait_for_counts(warming: PrefetchWorld, artifact: Artifact, **counts: int) -> None:
@@ -84,9 +89,9 @@ def is_terminating(world: World, artifact: Artifact) -> bool:
 
 @pytest.mark.rule("AR-RES-08")
 @pytest.mark.parametrize("kind", ["ModelDeployment", "Instance"])
-def test_a_consumer_blocks_artifact_deletion(warming: PrefetchWorld, kind: str) -> None:
+def test_a_consumer_blocks_artifact_deletion(world: World, kind: str) -> None:
     """It stays in Terminating as long as any consumer of its namespace names it."""
-    world = warming.world
+    warming = PrefetchWorld(world)
     artifact = world.artifact()
     other = world.artifact("other")
     for name in ("first", "second"):
@@ -120,17 +125,20 @@ def test_a_new_worker_keeps_a_referenced_artifact(worlds: Worlds) -> None:
 
 
 @pytest.mark.rule("AR-RES-08")
-def test_unrelated_objects_do_not_block_artifact_deletion(warming: PrefetchWorld) -> None:
+def test_unrelated_objects_do_not_block_artifact_deletion(worlds: Worlds, target: Any) -> None:
     """Unrelated consumers and prefetches do not block the deletion."""
-    world = warming.world
+    world = worlds(worker=True, plugins=False)
+    warming = PrefetchWorld(world)
     artifact = world.artifact()
     other = world.artifact("other")
     elsewhere = world.artifact(namespace="team-b")
     warming.deployment("of-another", other)
     warming.deployment("elsewhere", elsewhere)
     warming.instance("of-another", other)
-    warming.store()
-    warming.binding()
-    warming.prefetch(artifact)
+    warming.instance("elsewhere", elsewhere)
+    if "prefetch" in target.levels:
+        warming.store()
+        warming.binding()
+        warming.prefetch(artifact)
     world.delete(artifact)
     world.until(lambda: not is_terminating(world, artifact), "it is gone", within_seconds=30)

@@ -10,7 +10,7 @@ import pytest
 from emulator.errors import ApiError
 from spec_tests import contract
 from spec_tests.scenario import World, Worlds
-from spec_tests.targets import ProgramExited, Unsupported
+from spec_tests.targets import Inapplicable, ProgramExited, Unsupported
 from spec_tests.targets.manifest import STAND_IN_ACCOUNT
 from spec_tests.warming import PrefetchWorld
 
@@ -39,8 +39,8 @@ def emulated_node(world: World) -> Any:
 
 @pytest.mark.rule("NS-OWN-04", "OP-CAP-02")
 def test_a_setting_reaches_the_node_within_a_minute(world: World, target: Any) -> None:
-    """Each node Setting appears in the NodeModelStore's spec within a minute."""
-    before = world.node.store()["metadata"]["generation"]
+    """Each node Setting appears in the NodeModelStore's spec within a minute, and so leaves it."""
+    before, defaults = world.node.store()["metadata"]["generation"], spec(world)
     wanted = {
         "model-store-high-watermark": "90",
         "model-store-low-watermark": "60",
@@ -66,11 +66,19 @@ def test_a_setting_reaches_the_node_within_a_minute(world: World, target: Any) -
         assert found["hub"]["modelScopeEndpoint"] == "https://mirror.example"
     assert found["hub"]["caBundleConfigMap"] == "company-ca"
     assert world.node.store()["metadata"]["generation"] > before
+    for name in wanted:
+        world.set_setting(name, None)
+    world.advance(60)
+    for section in ("watermarks", "download", "hub"):
+        now, then = ({k: v for k, v in of[section].items() if v} for of in (spec(world), defaults))
+        assert now == then, f"{section} after the Settings were removed"
 
 
 @pytest.mark.rule("NS-OWN-04")
-def test_a_store_overrides_a_setting(world: World) -> None:
+def test_a_store_overrides_a_setting(world: World, target: Any) -> None:
     """The layers are merged field by field; the Setting counts again when the store is gone."""
+    if "prefetch" not in target.levels:
+        raise Inapplicable("ModelStores belong to the level prefetch, which is not claimed")
     warming = PrefetchWorld(world)
     warming.store(download={"concurrency": 3})
     world.set_setting("model-store-download-concurrency", "4")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from functools import partial
+from itertools import permutations
 from typing import Any, Final
 
 import pytest
@@ -44,13 +45,13 @@ def stored(world: World, node: str = "node-a") -> dict[str, Any]:
     )
 
 
-def plugin_pod(world: World, node: str) -> dict[str, str]:
+def plugin_pod(world: World, node: str, name: str = "plugin") -> dict[str, str]:
     """Create a Pod of the plugin's account on a node; return the extras of a token bound to it."""
     pod = world.api.create(
         {
             "apiVersion": "v1",
             "kind": "Pod",
-            "metadata": {"name": "plugin", "namespace": contract.OPERATOR_NAMESPACE},
+            "metadata": {"name": name, "namespace": contract.OPERATOR_NAMESPACE},
             "spec": {
                 "nodeName": node,
                 "serviceAccountName": world.backend.plugin_user.rpartition(":")[2],
@@ -58,7 +59,7 @@ def plugin_pod(world: World, node: str) -> dict[str, str]:
             },
         }
     )
-    return {f"{EXTRA}/pod-name": "plugin", f"{EXTRA}/pod-uid": pod["metadata"]["uid"]}
+    return {f"{EXTRA}/pod-name": name, f"{EXTRA}/pod-uid": pod["metadata"]["uid"]}
 
 
 def write_status(
@@ -285,28 +286,31 @@ def test_the_bound_pod_must_exist_with_its_uid(world: World) -> None:
 @pytest.mark.rule("NS-OWN-16")
 def test_a_plugin_may_write_only_its_own_nodes_status(world: World) -> None:
     """A plugin writes its own node's status and is refused any other's."""
-    mine, theirs = stored(world, "node-a2"), stored(world, "node-a")
-    extra = plugin_pod(world, "node-a2")
-    assert write_status(world, mine, world.backend.plugin_user, extra) == (200, "")
-    code, message = write_status(world, theirs, world.backend.plugin_user, extra)
-    assert code >= 400, "the plugin of node-a2 wrote the status of node-a"
-    assert OWN_NODE in message
+    user = world.backend.plugin_user
+    for own, other in permutations(world.nodes):
+        mine, theirs = stored(world, own), stored(world, other)
+        extra = plugin_pod(world, own, f"plugin-{own}")
+        assert write_status(world, mine, user, extra) == (200, "")
+        code, message = write_status(world, theirs, user, extra)
+        assert code >= 400, f"the plugin of {own} wrote the status of {other}"
+        assert OWN_NODE in message
 
 
 @pytest.mark.rule("NS-OWN-17")
 def test_a_token_with_a_node_name_needs_no_pod_lookup(world: World) -> None:
     """Where the token carries its node, that is compared, and the Pod is not looked up."""
-    mine, theirs = stored(world, "node-a"), stored(world, "node-a2")
     user = world.backend.plugin_user
-    unseen = {
-        f"{EXTRA}/pod-name": "not-looked-up",
-        f"{EXTRA}/pod-uid": "00000000-0000-0000-0000-000000000000",
-        f"{EXTRA}/node-name": "node-a",
-    }
-    assert write_status(world, mine, user, unseen) == (200, "")
-    code, message = write_status(world, theirs, user, unseen)
-    assert code >= 400, "the plugin of node-a wrote the status of node-a2"
-    assert OWN_NODE in message
+    for own, other in permutations(world.nodes):
+        mine, theirs = stored(world, own), stored(world, other)
+        unseen = {
+            f"{EXTRA}/pod-name": "not-looked-up",
+            f"{EXTRA}/pod-uid": "00000000-0000-0000-0000-000000000000",
+            f"{EXTRA}/node-name": own,
+        }
+        assert write_status(world, mine, user, unseen) == (200, "")
+        code, message = write_status(world, theirs, user, unseen)
+        assert code >= 400, f"the plugin of {own} wrote the status of {other}"
+        assert OWN_NODE in message
 
 
 @pytest.mark.rule("NS-OWN-17", "NS-REQ-01")

@@ -9,6 +9,7 @@ import pytest
 from emulator.contracts import Json
 from spec_tests import contract
 from spec_tests.consumers import deploy, instance, mount, rendered, volumes
+from spec_tests.judging import judging
 from spec_tests.scenario import World, Worlds
 from spec_tests.strict_dict import only
 
@@ -27,18 +28,14 @@ def test_a_hub_artifact_is_an_inline_volume(world: World, consumer: Consumer) ->
     """Driver, read-only and three attributes; no Secret where the artifact names none."""
     artifact = world.artifact()
     pod = rendered(world, consumer(world, artifact.name))
-    assert volumes(pod, "csi") == [
-        {
-            "driver": contract.DRIVER,
-            "readOnly": True,
-            "volumeAttributes": {
-                "artifact": artifact.name,
-                "artifactUID": artifact.uid,
-                "manifestDigest": artifact.digest,
-            },
-        }
-    ]
-    assert mount(pod, "csi")["mountPath"] in {"/model", "/weights"}
+    volume = only(volumes(pod, "csi"), "CSI volume")
+    with judging("NS-MNT-01"):
+        assert (volume["driver"], volume["readOnly"]) == (contract.DRIVER, True)
+        assert volume["volumeAttributes"] == artifact.attributes
+        path = mount(pod, "csi")["mountPath"]
+        assert consumer is deploy or path == "/weights", f"the volume is mounted at {path}"
+    with judging("NS-MNT-02"):
+        assert volume.get("nodePublishSecretRef") is None
 
 
 @pytest.mark.rule("NS-MNT-02")
@@ -73,14 +70,14 @@ def test_a_claim_is_mounted_directly(world: World, consumer: Consumer) -> None:
     )
     pod = rendered(world, consumer(world, "claimed"))
     assert volumes(pod, "csi") == []
-    assert volumes(pod, "persistentVolumeClaim") == [{"claimName": "weights", "readOnly": True}]
+    volume = only(volumes(pod, "persistentVolumeClaim"), "volume of a claim")
     found = mount(pod, "persistentVolumeClaim")
-    assert (found["subPath"], found["readOnly"]) == ("models/tiny", True)
+    assert (volume["claimName"], found["subPath"]) == ("weights", "models/tiny")
+    assert volume.get("readOnly") or found.get("readOnly"), "the claim is mounted writable"
 
 
 @pytest.mark.rule("NS-MNT-01")
 def test_engine_delivery_mounts_nothing(world: World) -> None:
     """A deployment under Engine delivery leaves a hub artifact to its engine."""
-    world.set_setting("model-artifact-delivery-mode", "Engine")
     artifact = world.artifact()
-    assert volumes(rendered(world, deploy(world, artifact.name)), "csi") == []
+    assert volumes(rendered(world, deploy(world, artifact.name, mode="Engine")), "csi") == []

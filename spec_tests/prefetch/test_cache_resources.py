@@ -54,9 +54,12 @@ def test_a_store_overrides_only_its_fields_on_its_nodes(warming: PrefetchWorld) 
 
 @pytest.mark.rule("MP-RES-01")
 def test_fields_are_overridden_one_by_one(warming: PrefetchWorld) -> None:
-    """A store of a concurrency alone keeps the cluster's watermarks and bandwidth."""
-    warming.store(labels=GPU, download={"concurrency": 3})
+    """A store of a concurrency alone, selecting by an expression, changes nothing else."""
+    in_pool = {"matchExpressions": [{"key": "pool", "operator": "In", "values": ["gpu"]}]}
+    warming.store(nodeSelector=in_pool, download={"concurrency": 3})
     wait_for_spec(warming, "gpu-1", "download.concurrency", 3)
+    warming.world.advance(0)
+    assert spec(warming, "spare")["download"]["concurrency"] == 8, "a node outside the selector"
     assert spec(warming, "gpu-1")["watermarks"] == {"highPercent": 80, "lowPercent": 70}
     assert spec(warming, "gpu-1")["download"].get("bytesPerSecond", 0) == 0
 

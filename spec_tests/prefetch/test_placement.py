@@ -80,8 +80,9 @@ def wait_for_targets(
 def test_an_instance_type_selects_nodes_with_its_flavor(
     warming: PrefetchWorld, artifact: Artifact
 ) -> None:
-    """It selects the nodes of its accelerator and architecture; an unknown one selects none."""
-    warming.prefetch(artifact, placement={"instanceTypes": ["a100", "unknown"]})
+    """It selects the nodes of its accelerator, system and architecture; an unknown one none."""
+    warming.instance_type("windows", acceleratable=True, acceleratorGroup="amd", os="windows")
+    warming.prefetch(artifact, placement={"instanceTypes": ["a100", "unknown", "windows"]})
     wait_for_targets(warming, artifact, NVIDIA)
     warming.change("ModelPrefetch", "warm", placement={"instanceTypes": ["a100", "mi300"]})
     wait_for_targets(warming, artifact, NVIDIA, AMD)

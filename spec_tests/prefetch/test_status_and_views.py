@@ -48,7 +48,7 @@ def failed(artifact: Artifact) -> dict[str, Any]:
     return {
         "digest": artifact.digest,
         "state": "Failed",
-        "reason": "DigestMismatch",
+        "reason": "IntegrityMismatch",
         "message": "a file differs from what the hub listed",
     }
 

@@ -12,6 +12,7 @@ from typing import Final
 import pytest
 
 from emulator.contracts import Json
+from emulator.predicates import toleration
 from spec_tests import contract
 from spec_tests.consumers import mount, volumes
 from spec_tests.pods import Artifact
@@ -211,9 +212,10 @@ def test_the_pods_image_follows_the_setting(warming: PrefetchWorld, artifact: Ar
 def test_a_tainted_node_is_warmed_by_a_bound_pod(
     warming: PrefetchWorld, artifact: Artifact
 ) -> None:
-    """A taint that keeps others off does not keep the Pod off its node."""
-    taint = {"key": "dedicated", "value": "inference", "effect": "NoSchedule"}
-    warming.api.patch("v1", "Node", "node-b", {"spec": {"taints": [taint]}})
+    """A taint that keeps others off, or evicts them, does neither to the Pod."""
+    for node, effect in (("node-b", "NoSchedule"), ("node-c", "NoExecute")):
+        taint = {"key": "dedicated", "value": "inference", "effect": effect}
+        warming.api.patch("v1", "Node", node, {"spec": {"taints": [taint]}})
     warming.world.advance(0)
     warming.prefetch(artifact)
     warming.rendered(3)
@@ -222,6 +224,22 @@ def test_a_tainted_node_is_warmed_by_a_bound_pod(
         "every Pod is bound to its node",
         within_seconds=60,
     )
+    assert toleration(warming.pods()[-1], taint), f"the Pod of node-c does not tolerate {taint}"
+
+
+@pytest.mark.rule("MP-POD-01")
+def test_a_target_that_holds_the_content_gets_no_pod(
+    warming: PrefetchWorld, artifact: Artifact
+) -> None:
+    """Only a target that waits has a Pod: one with another tree does, one with this tree not."""
+    for node in NODES[:2]:
+        warming.register(node)
+    warming.report("node-a", warming.entry(artifact))
+    warming.report("node-b", warming.entry(artifact.with_digest("sha256:" + "cd" * 32)))
+    warming.prefetch(artifact)
+    warming.rendered(2)
+    warming.world.stay_idle(5)
+    assert [node_of(pod) for pod in warming.pods()] == ["node-b", "node-c"], "nodes with a Pod"
 
 
 @pytest.mark.rule("MP-POD-05")

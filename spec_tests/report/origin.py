@@ -14,6 +14,7 @@ from functools import cache
 from importlib.metadata import distribution
 from pathlib import Path
 from typing import Any, Final
+from urllib.parse import unquote, urlsplit
 
 _SUITE: Final = Path(__file__).resolve().parent.parent
 _PACKAGE: Final = distribution("gpustack-delivery")
@@ -25,23 +26,42 @@ CHECKSUM: Final = "sha256"
 @cache
 def commit() -> str:
     """Return the commit of the checkout, or the one that pip installed; "" if neither is known."""
-    git = shutil.which("git")
-    if git and (_SUITE.parent / ".git").exists():
-        describe = ["describe", "--always", "--dirty", "--abbrev=12", "--exclude=*"]
-        command = [git, "-C", str(_SUITE.parent), *describe]
-        done = subprocess.run(command, capture_output=True, text=True, check=False)  # noqa: S603 - fixed words
-        return done.stdout.strip()
     installed = json.loads(_PACKAGE.read_text("direct_url.json") or "{}")
-    return str(installed.get("vcs_info", {}).get("commit_id", ""))[:12]
+    return _commit_of(_SUITE.parent) or installed_commit(installed)
+
+
+def installed_commit(installed: Mapping[str, Any]) -> str:
+    """Return the commit for pip's direct_url.json; a checkout's only while it has these tests."""
+    if "vcs_info" in installed:
+        return str(installed["vcs_info"].get("commit_id", ""))[:12]
+    source = Path(unquote(urlsplit(installed.get("url", "")).path))
+    if "archive_info" in installed:  # `make release` leaves the wheel in the checkout's dist/
+        source = source.parent.parent
+    same = source.is_absolute() and _fingerprint(source / _SUITE.name) == tests_fingerprint()
+    return _commit_of(source) if same else ""
+
+
+def _commit_of(checkout: Path) -> str:
+    git = shutil.which("git")
+    if not git or not (checkout / ".git").exists():
+        return ""
+    describe = ["describe", "--always", "--dirty", "--abbrev=12", "--exclude=*"]
+    command = [git, "-C", str(checkout), *describe]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)  # noqa: S603 - fixed words
+    return done.stdout.strip()
 
 
 @cache
 def tests_fingerprint() -> str:
     """Return a hash of the tests and their helpers; the code that writes reports is left out."""
+    return _fingerprint(_SUITE)
+
+
+def _fingerprint(suite: Path) -> str:
     digest = hashlib.sha256()
-    for file in sorted(_SUITE.rglob("*.py")):
+    for file in sorted(suite.rglob("*.py")):
         if file.parent.name != "report":
-            digest.update(f"{file.relative_to(_SUITE).as_posix()}\0".encode() + file.read_bytes())
+            digest.update(f"{file.relative_to(suite).as_posix()}\0".encode() + file.read_bytes())
     return digest.hexdigest()[:8]
 
 

@@ -50,6 +50,8 @@ class SubmittedReport:
             self.document["suite"].get("commit"),
         )
         known = _plain(f"{date[:10]}, commit {commit or 'unknown'}") if date else "origin unknown"
+        if self.document.get("run", {}).get("complete") is False:
+            known += "; a part of the suite"
         return known if self.current else f"{known}; **{_OTHER_TESTS}**"
 
 

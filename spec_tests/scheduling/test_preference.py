@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any, Final
 
 import pytest
 
 from spec_tests import contract
 from spec_tests.consumers import TEMPLATE, deploy, instance, preferred, rendered, report_model
+from spec_tests.contract import one_file
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World, Worlds
 from spec_tests.strict_dict import only
@@ -31,9 +31,19 @@ def artifact(world: World) -> Artifact:
 
 
 @pytest.mark.rule("SC-PRF-01")
-def test_an_uncached_model_adds_no_affinity_term(world: World, artifact: Artifact) -> None:
-    """A Pod gets no node preference if no node holds its model."""
-    assert preferred(rendered(world, instance(world, artifact.name))) == []
+def test_each_digest_with_a_holder_adds_one_term(world: World, artifact: Artifact) -> None:
+    """Two artifacts of one digest share a term, another has its own, an uncached one none."""
+    world.artifact("twin")
+    other, _ = (
+        world.artifact(
+            name, repository=world.repository(f"acme/{name}", one_file("a.bin", content))
+        )
+        for name, content in (("other", b"other"), ("uncached", b"uncached"))
+    )
+    report_model(world, "node-a", artifact)
+    report_model(world, "node-b", other)
+    pod = rendered(world, instance(world, artifact.name, "twin", "other", "uncached"))
+    assert sorted(preferred(pod)) == [["node-a"], ["node-b"]]
 
 
 @pytest.mark.rule("SC-PRF-01")
@@ -51,7 +61,7 @@ def test_a_term_names_the_16_best_holders(worlds: Worlds) -> None:
     assert sorted(hosts) == [*others, newest, mounting]
 
 
-def lose_driver(world: World, node: str, _artifact: Artifact) -> None:
+def lose_driver(world: World, node: str) -> None:
     """Take the driver from a node's CSINode."""
     found = world.api.get("storage.k8s.io/v1", "CSINode", node)
     found["spec"] = {"drivers": []}
@@ -59,26 +69,18 @@ def lose_driver(world: World, node: str, _artifact: Artifact) -> None:
     world.advance(0)
 
 
-def report_not_ready(world: World, node: str, artifact: Artifact) -> None:
-    """Have a node report that its configuration is invalid."""
-    report_model(world, node, artifact, ready=False)
-
-
-def report_downloading(world: World, node: str, artifact: Artifact) -> None:
-    """Have a node report that it is not done yet."""
-    report_model(world, node, artifact, state="Downloading")
-
-
 @pytest.mark.rule("SC-PRF-02")
-@pytest.mark.parametrize("change", [lose_driver, report_not_ready, report_downloading])
-def test_only_ready_nodes_with_a_complete_copy_are_preferred(
-    world: World, artifact: Artifact, change: Callable[[World, str, Artifact], None]
-) -> None:
+def test_only_ready_nodes_with_a_complete_copy_are_preferred(worlds: Worlds) -> None:
     """A node is preferred only with the driver, Ready=True and a complete copy."""
-    for node in ("node-a", "node-b"):
+    world = registered(worlds, ("holder", "no-driver", "not-ready", "downloading", "failed")).world
+    artifact = world.artifact()
+    for node in world.nodes:
         report_model(world, node, artifact)
-    change(world, "node-a", artifact)
-    assert preferred(rendered(world, deploy(world, artifact.name))) == [["node-b"]]
+    lose_driver(world, "no-driver")
+    report_model(world, "not-ready", artifact, ready=False)
+    report_model(world, "downloading", artifact, state="Downloading")
+    report_model(world, "failed", artifact, state="Failed", reason="SourceUnavailable")
+    assert preferred(rendered(world, deploy(world, artifact.name))) == [["holder"]]
 
 
 @pytest.mark.rule("NS-REQ-04")

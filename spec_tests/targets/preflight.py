@@ -72,7 +72,8 @@ def _check_program(manifest: ProgramManifest, program: str) -> None:
 
 def run_trial(manifest: Path) -> str:
     """Run `trial` in a subprocess; return its error message, or "" on success."""
-    command = [sys.executable, "-m", "spec_tests.targets.trial", str(manifest)]
+    # -P: a package of the user's in the working directory must not hide one of ours.
+    command = [sys.executable, "-P", "-m", "spec_tests.targets.trial", str(manifest)]
     done = subprocess.run(command, capture_output=True, text=True, check=False)  # noqa: S603 - ours
     if done.returncode == 0:
         return ""

@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 import json
+import selectors
 import socket
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from typing import Any, Final
-from urllib.parse import urlsplit
 
 import pytest
 
@@ -16,6 +20,9 @@ from spec_tests.conditions import served, stalled
 from spec_tests.judging import judging
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World, Worlds
+from spec_tests.strict_dict import only
+from spec_tests.targets import Unsupported
+from spec_tests.targets.loopback import HOST
 from spec_tests.warming import PrefetchWorld
 
 ROOT: Final = f"/apis/{contract.GROUP}/v1"
@@ -161,7 +168,6 @@ def test_live_bytes_come_from_the_plugin_itself(worlds: Worlds) -> None:
     )
     live = progress(world, artifact)
     assert live["downloadingBytes"] >= max(200_000, warming_entry.get("downloadedBytes", 0))
-    port = urlsplit(world.node.url)
     world.node.stop_plugin()
     entry = {"digest": artifact.digest, "sizeBytes": 300_000, "downloadedBytes": 1_000}
     PrefetchWorld(world).report(world.node.name, {**entry, "state": "Downloading"})
@@ -171,9 +177,76 @@ def test_live_bytes_come_from_the_plugin_itself(worlds: Worlds) -> None:
         within_seconds=10,
     )
     assert progress(world, artifact).get("live", 0) == 0
-    with socket.create_server((port.hostname, port.port)):  # accepts connections and never responds
+
+
+@contextmanager
+def ports(count: int, silent: int) -> Iterator[tuple[list[int], set[int]]]:
+    """Give loopback ports, and those that were called; the first never answer, the rest hang up."""
+    called: set[int] = set()
+    done = threading.Event()
+    with ExitStack() as stack:
+        servers = [stack.enter_context(socket.create_server((HOST, 0))) for _ in range(count)]
+        selector = stack.enter_context(selectors.DefaultSelector())
+        for number, server in enumerate(servers):
+            selector.register(server, selectors.EVENT_READ, number)
+
+        def accept() -> None:
+            while not done.is_set():
+                for key, _ in selector.select(0.05):
+                    connection = stack.enter_context(servers[key.data].accept()[0])
+                    called.add(key.data)
+                    if key.data >= silent:
+                        connection.close()
+
+        thread = threading.Thread(target=accept)
+        thread.start()
         try:
-            silent = progress(world, artifact)
+            yield [server.getsockname()[1] for server in servers], called
+        finally:
+            done.set()
+            thread.join()
+
+
+def add_downloading_nodes(world: World, artifact: Artifact, https_ports: list[int]) -> None:
+    """Add Nodes that report 1,000 bytes, each with a copy of the plugin's Pod on another port."""
+    space, names = contract.OPERATOR_NAMESPACE, {f"at-{port}": port for port in https_ports}
+    pod = only(world.api.list("v1", "Pod", namespace=space, fields="spec.nodeName=node-a"), "Pod")
+    store = world.until(world.node.store, "the node's object", within_seconds=60)
+    entry = {"digest": artifact.digest, "state": "Downloading", "downloadedBytes": 1_000}
+    address = {"podIP": HOST, "podIPs": [{"ip": HOST}]}
+    for name in names:
+        world.api.create({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name}})
+    world.advance(0)  # a worker may remove the object of a Node that it does not know
+    for name, port in names.items():
+        own = world.api.create({**store, "metadata": {"name": name}})
+        world.write_node_status(own, models=[entry])
+        metadata = {"name": name, "namespace": space, "labels": pod["metadata"].get("labels")}
+        container = {
+            "name": "main",
+            "image": "plugin",
+            "ports": [{"name": "https", "containerPort": port}],
+        }
+        spec = {"nodeName": name, "containers": [container]}
+        made = world.api.create({**pod, "metadata": metadata, "spec": spec})
+        status = {"phase": "Running", "conditions": pod["status"]["conditions"], **address}
+        world.api.update_status({**made, "status": status})
+    world.advance(0)
+
+
+@pytest.mark.rule("VW-PRG-02")
+def test_many_nodes_neither_widen_nor_delay_the_answer(worlds: Worlds, target: Any) -> None:
+    """Of 65 downloading nodes at most 64 are asked, and 8 silent ones are not awaited in turn."""
+    if target.kind == "cluster":
+        raise Unsupported("a cluster's worker does not reach this machine's loopback")
+    world = served(worlds(worker=True), ROOT)
+    artifact = world.artifact()
+    with ports(65, silent=8) as (numbers, called):
+        add_downloading_nodes(world, artifact, numbers)
+        began = time.monotonic()
+        try:
+            answer = progress(world, artifact)
         except OSError:
-            pytest.fail("a plugin that never answers holds the answer up")
-    assert (silent.get("live", 0), silent["downloadingBytes"]) == (0, 1_000)
+            pytest.fail("plugins that never answer hold the answer up")
+        assert time.monotonic() - began <= 13, "seconds until the answer"
+    assert 0 < len(called) <= 64, f"{len(called)} plugins were asked"
+    assert (counts(answer), answer["downloadingBytes"]) == ((0, 65, 0, 0), 65_000)

@@ -7,6 +7,7 @@ import os
 import shutil
 import subprocess
 import sys
+import sysconfig
 import zipfile
 from pathlib import Path
 
@@ -18,12 +19,12 @@ PACKAGES = ("gpustack_delivery", "emulator", "spec_tests", "conformance")
 _BUILD = "import sys; from setuptools import build_meta; build_meta.build_{}(sys.argv[1])"
 
 
-def run(*command: object, cwd: Path, path: Path | None = None) -> str:
+def run(*command: object, cwd: Path, path: Path | str = "") -> str:
     """Run this Python in a folder, with other packages before its own; return what it prints."""
     done = subprocess.run(  # noqa: S603 - our own arguments
         [sys.executable, *map(str, command)],
         cwd=cwd,
-        env={**os.environ, "PYTHONPATH": str(path or "")},
+        env={**os.environ, "PYTHONPATH": str(path)},
         capture_output=True,
         text=True,
         check=False,
@@ -91,3 +92,19 @@ def test_the_installed_package_runs_the_demo(wheel: Path, tmp_path: Path) -> Non
     told = run(*demo, cwd=empty, path=site)
     assert json.loads(told.splitlines()[-1])["ok"] is True
     assert list(empty.iterdir()) == []
+
+
+@pytest.mark.parametrize(
+    ("package", "command"), [("conformance", "demo"), ("emulator", "conformance")]
+)
+def test_a_users_package_that_hides_ours_is_named(
+    package: str, command: str, tmp_path: Path
+) -> None:
+    """`python -m` puts the working directory first; the error says which file is in the way."""
+    theirs = tmp_path / package / "__init__.py"
+    theirs.parent.mkdir()
+    theirs.touch()
+    # -S: the import hook of an editable install finds our modules inside any package of that name.
+    path = f"{ROOT}{os.pathsep}{sysconfig.get_path('purelib')}"
+    with pytest.raises(AssertionError, match=f"{theirs} hides our package {package}"):
+        run("-S", "-m", "gpustack_delivery", command, "--help", cwd=tmp_path, path=path)

@@ -11,7 +11,7 @@ from emulator import Cluster
 from spec_tests.levels import LEVELS, level_of
 from spec_tests.registry import load
 from spec_tests.report import submitted
-from spec_tests.report.origin import checksum
+from spec_tests.report.origin import checksum, commit, installed_commit
 from spec_tests.report.origin import tests_fingerprint as fingerprint
 from spec_tests.report.results import STOPPED
 from spec_tests.report.summary import by_level
@@ -179,3 +179,14 @@ def test_a_timeout_shows_the_objects_that_were_awaited() -> None:
         api.create({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "team"}})
         seen = api.reads_of(lambda: (api.get("v1", "Namespace", "team"), api.list("v1", "Pod")))
     assert seen == "Namespace team: phase=Active; Pod: none"
+
+
+@pytest.mark.needs("git")
+def test_an_installed_suite_knows_its_checkouts_commit(tmp_path: Path) -> None:
+    """So does a wheel in dist/; a folder whose tests are not the installed ones names none."""
+    assert commit()
+    assert installed_commit({"url": ROOT.as_uri(), "dir_info": {}}) == commit()
+    assert installed_commit({"url": f"{ROOT.as_uri()}/dist/a.whl", "archive_info": {}}) == commit()
+    (tmp_path / ".git").symlink_to(ROOT / ".git")
+    assert installed_commit({"url": tmp_path.as_uri(), "dir_info": {}}) == ""
+    assert installed_commit({}) == ""

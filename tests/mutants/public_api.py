@@ -42,6 +42,16 @@ def waits_for_unreachable_plugins(patch: Patch) -> None:
     patch.setattr(progress, "LIVE_SECONDS", 60.0)
 
 
+@breaks("VW-PRG-02")
+def asks_every_plugin(patch: Patch) -> None:
+    patch.setattr(progress, "LIVE_NODES", 65)
+
+
+@breaks("VW-PRG-02")
+def asks_plugins_in_turn(patch: Patch) -> None:
+    patch.setattr(progress, "LIVE_CONCURRENCY", 1)
+
+
 @breaks("VW-PRG-03")
 @replacing(progress, "measure")
 def names_nodes_in_progress_failures(artifact: Any, entries: Any, live: Any) -> Any:
