@@ -16,6 +16,7 @@ from typing import Final
 from unicodedata import normalize
 
 from gpustack_delivery.errors import HubFault
+from gpustack_delivery.file_kinds import describe_content
 from gpustack_delivery.sources.hub_api import invalid
 from gpustack_delivery.vocabulary.patterns import EVERYTHING, Patterns
 
@@ -33,6 +34,13 @@ _LINES: Final = (
     re.compile(rf"(?P<escaped>\\?){_HEX}(?: [ *]|[ \t])(?P<path>.+)"),
     re.compile(rf"(?P<escaped>\\?)SHA(?:2-)?256 ?\((?P<path>.+)\) ?= {_HEX}"),
 )
+_OTHER_LINES: Final = {
+    r"[0-9a-f]{32} |MD5 ?\(": "that hash is MD5",
+    r"[0-9a-f]{40} |SHA1 ?\(": "that hash is SHA-1",
+    r"[0-9a-f]{128} |SHA(2-)?512 ?\(": "that hash is SHA-512",
+    "-----BEGIN PGP": "it is wrapped in a PGP signature",
+    r'"?Algorithm\b': "it is a table of Get-FileHash, which has the paths of one machine",
+}
 _CERTUTIL: Final = re.compile(rf"^SHA256 hash of (?P<path>.+):\n{_HEX}\nCertUtil: .*", re.MULTILINE)
 _OUTSIDE: Final = re.compile(r"^[/\\]|^[A-Za-z]:[/\\]|(?:^|[/\\])\.\.(?:[/\\]|$)")
 _HERE: Final = re.compile(r"^(?:\.[/\\])+")
@@ -111,18 +119,22 @@ def write_checksums(digests: Mapping[str, str]) -> str:
 
 
 def _summed(content: bytes) -> Iterator[tuple[str, str]]:
+    if kind := describe_content(content):
+        raise _wrong(SUMS, f"is {kind}")
     wide = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     try:
         text = content.decode("utf-16" if wide else "utf-8-sig")
     except UnicodeDecodeError:
         raise _wrong(SUMS, "is cut off, or neither UTF-8 nor UTF-16") from None
-    text = _CERTUTIL.sub(r"\g<hex>  \g<path>\n\n", text.replace("\r\n", "\n"))
+    text = _CERTUTIL.sub(r"\g<hex>  \g<path>\n\n", re.sub(r"\r\n|\0", "\n", text))
     for number, line in enumerate(text.split("\n"), 1):
         if not line.strip() or line.startswith("#"):
             continue
         found = next(filter(None, (form.fullmatch(line) for form in _LINES)), None)
         if found is None:
-            raise _wrong(SUMS, f"has no SHA-256 and path in line {number}: it may be half written")
+            causes = (cause for start, cause in _OTHER_LINES.items() if re.match(start, line))
+            cause = next(causes, "it may be half written")
+            raise _wrong(SUMS, f"has no SHA-256 and path in line {number}: {cause}")
         path = found["path"]
         yield path.replace("\\\\", "\\") if found["escaped"] else path, found["hex"]
 

@@ -26,6 +26,7 @@ def signature(method: str = "files", algorithm: str = "sha256") -> bytes:
         f"{HEX}  sub/a b\n".encode(),
         f"# made today\n\n{HEX} *./sub/a b\n{'0' * 64}  SHA256SUMS".encode(),
         f"{HEX} sub/a b\n".encode(),
+        f"{HEX}  sub/a b\0{'0' * 64}  SHA256SUMS\0".encode(),
         f"SHA256 (sub/a b) = {HEX}\n".encode(),
         f"SHA2-256(sub/a b)= {HEX}\n".encode(),
         f"\\{HEX} *sub\\\\a b\n".encode(),
@@ -53,7 +54,11 @@ def test_names_survive() -> None:
     [
         ("SHA256SUMS", b"", "names no file"),
         ("SHA256SUMS", f"{HEX}  a\n{HEX[:40]}".encode(), "line 2: it may be half written"),
-        ("SHA256SUMS", f"{HEX[:32]}  a\n".encode(), "no SHA-256 and path in line 1"),
+        ("SHA256SUMS", f"{HEX[:32]}  a\n".encode(), "line 1: that hash is MD5"),
+        ("SHA256SUMS", f"{HEX * 2}  a\n".encode(), "line 1: that hash is SHA-512"),
+        ("SHA256SUMS", b"\x1f\x8b\x08", "is packed with gzip"),
+        ("SHA256SUMS", b"-----BEGIN PGP SIGNED MESSAGE-----\n", "line 1: .* PGP"),
+        ("SHA256SUMS", b"\r\nAlgorithm   Hash   Path\r\n", "line 2: .* Get-FileHash"),
         ("SHA256SUMS", f"{HEX}  a\n".encode("utf-16")[:-1], "is cut off"),
         ("SHA256SUMS", f"{HEX}  a\n{'0' * 64}  ./a\n".encode(), "two digests"),
         *(
