@@ -32,7 +32,8 @@ class Parser(argparse.ArgumentParser):
     def read(self, arguments: list[str]) -> argparse.Namespace:
         """Parse the arguments; flags may stand within a list, unlike with `parse_args`."""
         has_list = any(action.nargs == "*" for action in self._get_positional_actions())
-        intermixed = has_list and "--" not in arguments
+        flags = {argument for argument in arguments if argument.startswith("-")}
+        intermixed = has_list and flags and "--" not in flags
         return (self.parse_intermixed_args if intermixed else self.parse_args)(arguments)
 
     def error(self, message: str) -> NoReturn:
