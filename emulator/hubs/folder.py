@@ -26,6 +26,8 @@ def read_folder(folder: Path) -> dict[str, DiskFile]:
         raise HubError(f"there is no folder {str(folder)!r}")
     if not folder.is_dir():
         raise HubError(f"{str(folder)!r} is not a folder")
+    if all((folder / part).is_dir() for part in ("blobs", "snapshots")):
+        raise HubError(f"{str(folder)!r} is a client's cache: name a folder under its snapshots/")
     files: dict[str, DiskFile] = {}
     pending: list[tuple[str, ...]] = [()]
     while pending:

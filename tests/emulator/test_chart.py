@@ -198,7 +198,7 @@ def test_values_come_from_files_and_settings(tmp_path: Path) -> None:
     """Later files override earlier ones and settings override files; their values are YAML."""
     one, two = tmp_path / "one.yaml", tmp_path / "two.yaml"
     one.write_text("a: {b: 1, c: 2}\nd: x\n", "utf-8")
-    two.write_text("a: {b: 3}\n", "utf-8")
+    two.write_text("a: {b: 3}\n", "utf-16")  # as the > of Windows PowerShell writes it
     values = given([one, two], ["a.c=[4, five]", "e.f.g=true", "h=", "d=null"])
     assert values == {"a": {"b": 3, "c": [4, "five"]}, "d": None, "e": {"f": {"g": True}}, "h": ""}
 

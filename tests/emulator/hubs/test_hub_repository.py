@@ -127,7 +127,11 @@ def test_folders_that_cannot_be_served(tmp_path: Path) -> None:
     coded = tmp_path / "coded"
     coded.mkdir()
     (coded / os.fsdecode(b"caf\xe9")).write_bytes(b"x")
+    cached = tmp_path / "models--org--model"
+    for part in ("blobs", "refs", "snapshots"):
+        (cached / part).mkdir(parents=True)
     for folder, message in [
+        (cached, "name a folder under its snapshots/"),
         (tmp_path / "none", "there is no folder"),
         (file, "is not a folder"),
         (hollow, "holds no files"),
