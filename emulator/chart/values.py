@@ -38,7 +38,7 @@ def given(files: Iterable[Path], settings: Iterable[str]) -> Json:
 def mapping(path: Path) -> Json:
     """Read a YAML file that holds a map. Raises ChartError."""
     try:
-        content = yaml.load(path.read_text("utf-8"), LOADER)  # noqa: S506 - a safe one
+        content = yaml.load(path.read_bytes(), LOADER)  # noqa: S506 - a safe one
     except OSError as error:
         raise ChartError(f"{path} cannot be read: {error.strerror}") from error
     except (ValueError, yaml.YAMLError, RecursionError) as error:
