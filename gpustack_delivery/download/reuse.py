@@ -25,7 +25,7 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
-from functools import partial
+from functools import cache, partial
 from io import RawIOBase
 from pathlib import Path
 from typing import Final
@@ -74,7 +74,8 @@ def reuse_files(
         AttemptFault: `Canceled`, a fault of the disk, or what `reserve` raises.
         HostFault: a damaged tree cannot be removed.
     """
-    reuse, digest = _Reuse(ingest, trees, hashed, trees.watch_damage()), ingest.manifest.digest
+    doubted = cache(trees.watch_damage())  # the seal asks for each file, and it reads every tree
+    reuse, digest = _Reuse(ingest, trees, hashed, doubted), ingest.manifest.digest
     if (old := trees.damaged_copy(digest)) is not None:
         own = ((each, Copy(digest, old / each.path, linkable=True)) for each in ingest.missing())
         _run((partial(reuse.salvage, *each) for each in own), cancelled)

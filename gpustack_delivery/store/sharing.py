@@ -16,6 +16,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Set
 from contextlib import suppress
 from dataclasses import dataclass
+from itertools import islice
 from pathlib import Path
 from typing import Final
 
@@ -82,9 +83,9 @@ class Copies:
         """Say whether a tree lists this content."""
         return entry.content in self._found
 
-    def of(self, entry: ManifestEntry) -> list[Copy]:
-        """Return a few copies of a content, from the trees that were added last."""
-        found = self._found.get(entry.content, [])[: -_TRIED_COPIES - 1 : -1]
+    def of(self, entry: ManifestEntry, most: int | None = _TRIED_COPIES) -> list[Copy]:
+        """Return the copies of a content, beginning with the trees that were added last."""
+        found = islice(reversed(self._found.get(entry.content, [])), most)
         return [Copy(digest, tree / path, linkable) for digest, tree, path, linkable in found]
 
 

@@ -193,7 +193,7 @@ class Trees:
         """
         digests = {digest}
         if entry is not None:
-            copies = self.copies([entry]).of(entry)
+            copies = self.copies([entry]).of(entry, most=None)
             for own in (copy.path for copy in copies if copy.tree == digest):
                 with suppress(OSError):  # removed meanwhile
                     digests.update(copy.tree for copy in copies if copy.path.samefile(own))

@@ -15,6 +15,7 @@ from gpustack_delivery.redaction import Token
 from gpustack_delivery.store import check, ingest
 from gpustack_delivery.store.trees import Trees
 from spec_tests.waiting import eventually
+from tests.unit.node.fake_hub import manifest_of
 from tests.unit.node.harness import NodeHarness, read_files
 
 WEIGHTS = bytes(range(256)) * 40
@@ -236,3 +237,24 @@ def test_verify_reads_shared_files_once(
 def shared_inodes(one: Path, other: Path) -> set[int]:
     """Return the inodes that both trees have."""
     return {p.stat().st_ino for p in one.rglob("*")} & {p.stat().st_ino for p in other.rglob("*")}
+
+
+def test_a_damaged_file_takes_every_tree_that_links_it(node: NodeHarness, first: str) -> None:
+    """However many revisions there are, and whichever of them it was found in."""
+    for number in range(10):
+        files = FIRST | {"config.json": b"%d" % number}
+        name = f"next-{number}"
+        node.mount(node.add_artifact(name, repository=f"org/{name}", files=files), name, name=name)
+    trees = node.plugin._cache.trees
+    trees.discard_damaged(first, "a bad sector", manifest_of(FIRST).by_path["w/model.bin"])
+    assert not trees.markers()
+
+
+def test_other_trees_are_looked_at_once_for_all_borrowed_files(
+    node: NodeHarness, first: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise a seal would cost the files times the node's trees."""
+    doubted = Mock(return_value=False)
+    monkeypatch.setattr(Trees, "watch_damage", lambda _: doubted)
+    second_revision(node)
+    assert doubted.call_count == 1
