@@ -78,12 +78,12 @@ def delete_tree(path: Path) -> None:
     if path.is_symlink() or not path.is_dir():
         path.unlink()
         return
-    path.chmod(0o700)
+    set_mode(path, 0o700)
     folders = [path]
     for entry in walk(path):
         if entry.is_dir(follow_symlinks=False):
             folders.append(Path(entry.path))
-            folders[-1].chmod(0o700)
+            set_mode(folders[-1], 0o700)
         else:
             Path(entry.path).unlink()
     for folder in reversed(folders):
@@ -108,7 +108,7 @@ def set_mode(file: Path | int, mode: int) -> None:
             raise
 
 
-def make_folders(path: Path) -> None:
+def make_folders(path: Path, mode: int = DIRECTORY_MODE) -> None:
     """Create a folder and its parents; `Path.mkdir` would recurse once for each.
 
     Raises:
@@ -120,8 +120,8 @@ def make_folders(path: Path) -> None:
         path = path.parent
     for folder in reversed(missing):
         with suppress(FileExistsError):  # made by another thread
-            folder.mkdir(DIRECTORY_MODE)
-        set_mode(folder, DIRECTORY_MODE)
+            folder.mkdir(mode)
+        set_mode(folder, mode)
 
 
 def ensure_folder(path: Path) -> None:
@@ -250,7 +250,7 @@ def write_new_file(path: Path, content: bytes, mode: int) -> None:
         path.unlink()
         descriptor = os.open(path, flags, mode)
     try:
-        os.fchmod(descriptor, mode)  # regardless of the umask
+        set_mode(descriptor, mode)
         while content:
             content = content[os.write(descriptor, content) :]
     except OSError:

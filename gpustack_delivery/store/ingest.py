@@ -25,6 +25,7 @@ from typing import Final, Self, TypeVar
 
 from gpustack_delivery.errors import AttemptFault, FailureReason, HostFault
 from gpustack_delivery.host.hashing import Hasher
+from gpustack_delivery.ports import Disk
 from gpustack_delivery.store.check import compare
 from gpustack_delivery.store.files import (
     DIRECTORY_MODE,
@@ -91,7 +92,8 @@ class Ingest(IngestProgress):
         self._directory, self._state = directory, directory / "state"
         self._incoming, self._verified = self._state / "incoming", self._state / "verified"
         self._loans = self._state / "borrowed"
-        self._cancelled = cancelled
+        self._left = False
+        self._cancelled = lambda: self._left or cancelled()
         self._allows_links = allows_links(manifest)
         self._files: dict[str, IncomingFile] = {}
         self._borrowed: dict[ManifestEntry, Callable[[], bool]] = {}
@@ -397,6 +399,7 @@ class Ingest(IngestProgress):
         _move(loan, self._verified / entry.path)
 
     def _close(self) -> None:
+        self._left = True  # Ctrl-C does not wait for local files to be hashed
         self._wait_for_tasks()
         for file in self._files.values():
             self._run(self._workers.syncers, partial(_stop, file))
@@ -459,6 +462,18 @@ def drop_borrowed(directory: Path) -> None:
         return
     except OSError as error:
         _log.warning("borrowed files not dropped: path=%s error=%s", directory, error)
+
+
+def hand_over(directory: Path, to: Path, disk: Disk) -> None:
+    """Rename an idle ingest's directory for another manifest, for which nothing is verified."""
+    verified, incoming = directory / "state" / "verified", directory / "state" / "incoming"
+    if verified.is_dir():
+        for found in walk(verified):
+            if found.is_file(follow_symlinks=False):
+                _move(Path(found.path), incoming / os.path.relpath(found.path, verified))
+        delete_tree(verified)
+        disk.sync_directory(verified.parent)
+    directory.rename(to)
 
 
 def _move(source: Path, destination: Path) -> None:

@@ -2,31 +2,32 @@
 
 The download runs in `.pull-<hex>` inside the folder, so on its filesystem, and its files are
 renamed into place once all of them are verified. A file that is in place is hashed and kept, so a
-run that was cut short anywhere, or one that is repeated, fetches only what is missing.
+run that was cut short anywhere, or one that is repeated, fetches only what is missing. A
+run for another revision takes the unfinished download over, and keeps what has the right hash.
 """
 
 from __future__ import annotations
 
 import io
 import os
+import stat
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
-from functools import partial
 from pathlib import Path
 from threading import Event
 from typing import Final
 
 from gpustack_delivery.errors import ConfigurationFault, HostFault
 from gpustack_delivery.store.check import compare
-from gpustack_delivery.store.files import in_folders, make_folders, subdirectories, try_delete_tree
-from gpustack_delivery.store.ingest import Ingest
+from gpustack_delivery.store.files import make_folders, set_mode, subdirectories, try_delete_tree
+from gpustack_delivery.store.ingest import Ingest, hand_over
 from gpustack_delivery.store.layout import digest_of, hex_of
 from gpustack_delivery.store.markers import encode_listing
 from gpustack_delivery.store.media.format import LISTING, write_medium
 from gpustack_delivery.store.partials import import_lock
 from gpustack_delivery.store.workers import Workers
-from gpustack_delivery.vocabulary.manifest import Manifest, ManifestEntry
+from gpustack_delivery.vocabulary.manifest import Folders, Manifest, ManifestEntry
 
 _UNFINISHED: Final = ".pull-"
 
@@ -43,24 +44,23 @@ def fill_folder(
         ConfigurationFault: another run has the folder, or a file of it would be replaced.
         HostFault, AttemptFault, OSError: what has arrived stays for the next run.
     """
+    os.umask(umask := os.umask(0o077))  # it can only be read by setting it
+    make_folders(folder, 0o777 & ~umask)
     with _locked(folder):
         missing = _missing(folder, manifest, workers)
-        for entry in () if overwrite else missing:
-            if os.path.lexists(folder / entry.path):
-                raise ConfigurationFault(
-                    f"{folder} has another {entry.path!r}: name an empty folder, or --overwrite"
-                )
+        _check_places(folder, missing, overwrite=overwrite)
         if missing:
             # By the whole digest: what is verified there is so for this manifest only.
             work = folder / f"{_UNFINISHED}{hex_of(manifest.digest)}"
+            if (earlier := _unfinished(folder, manifest)) and work not in earlier:
+                hand_over(earlier[0], work, workers.disk)
             with Ingest(work, Manifest.of(missing), workers) as ingest:
                 _check_space(work, ingest, workers)
                 fill(ingest)
                 sealed = ingest.seal(published_at=workers.clock.now())
-            _move_files(sealed.directory / "tree", missing, folder, workers)
-        for found in subdirectories(folder):
-            if found.name.startswith(_UNFINISHED) and digest_of(found.name[len(_UNFINISHED) :]):
-                try_delete_tree(found)
+            _move_files(sealed.directory / "tree", missing, folder, workers, umask)
+        for found in _unfinished(folder, manifest):
+            try_delete_tree(found)
 
 
 def fill_medium(medium: Path, manifest: Manifest, workers: Workers, fill: Fill) -> None:
@@ -75,13 +75,37 @@ def fill_medium(medium: Path, manifest: Manifest, workers: Workers, fill: Fill) 
 
 @contextmanager
 def _locked(folder: Path) -> Iterator[None]:
-    make_folders(folder)
     with ExitStack() as stack:
         try:
             stack.enter_context(import_lock(folder.resolve()))
         except BlockingIOError:
             raise ConfigurationFault(f"another pull into {folder} is running") from None
         yield
+
+
+def _unfinished(folder: Path, manifest: Manifest) -> list[Path]:
+    own = Folders(manifest.entries)
+    return [
+        found
+        for found in subdirectories(folder)
+        if found.name.startswith(_UNFINISHED)
+        and digest_of(found.name.removeprefix(_UNFINISHED))
+        and found.name not in own
+    ]
+
+
+def _check_places(folder: Path, missing: list[ManifestEntry], *, overwrite: bool) -> None:
+    """Refuse now what would fail only after the download."""
+    for name in _parents(missing):
+        if os.path.lexists(folder / name) and not (folder / name).is_dir():
+            raise ConfigurationFault(f"{folder} has a file {name!r} where the model has a folder")
+    for name in (entry.path for entry in missing if os.path.lexists(folder / entry.path)):
+        if stat.S_ISDIR((folder / name).lstat().st_mode):
+            raise ConfigurationFault(f"{folder} has a folder {name!r} where the model has a file")
+        if not overwrite:
+            raise ConfigurationFault(
+                f"{folder} has another {name!r}: name an empty folder, or --overwrite"
+            )
 
 
 def _missing(folder: Path, manifest: Manifest, workers: Workers) -> list[ManifestEntry]:
@@ -106,9 +130,23 @@ def _check_space(work: Path, ingest: Ingest, workers: Workers) -> None:
         raise HostFault(f"{work.parent} has room for {free:,} bytes, and {needed:,} are needed")
 
 
-def _move_files(tree: Path, entries: list[ManifestEntry], folder: Path, workers: Workers) -> None:
+def _move_files(
+    tree: Path, entries: list[ManifestEntry], folder: Path, workers: Workers, umask: int
+) -> None:
+    parents = _parents(entries)
+    for name in parents:
+        make_folders(folder / name, 0o777 & ~umask)
     for entry in entries:
-        place = folder / entry.path
-        in_folders(place, partial((tree / entry.path).replace, place))
-    for changed in {parent for entry in entries for parent in Path(entry.path).parents}:
-        workers.disk.sync_directory((folder / changed).resolve())
+        set_mode(tree / entry.path, 0o666 & ~umask)
+        (tree / entry.path).replace(folder / entry.path)
+    for name in parents:
+        workers.disk.sync_directory((folder / name).resolve())
+
+
+def _parents(entries: list[ManifestEntry]) -> list[str]:
+    """Return the folders above some files, "" for the top; each comes before those in it."""
+    found: set[str] = set()
+    for name in (entry.path for entry in entries):
+        while (name := name.rpartition("/")[0]) not in found:
+            found.add(name)
+    return sorted(found)

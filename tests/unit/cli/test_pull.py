@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import errno
 import json
+import os
+import stat
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -147,3 +150,54 @@ def test_the_authorities_of_the_hubs_client_count(hub, capsys, monkeypatch):
     monkeypatch.setenv("REQUESTS_CA_BUNDLE", "missing.pem")
     assert pull() == 2
     assert "$REQUESTS_CA_BUNDLE cannot be read" in capsys.readouterr().err
+
+
+def test_a_branch_that_moved_costs_only_what_changed(hub):
+    """Of what had arrived, a file with a new content of the same size is not taken."""
+    rule = hub.faults.add(Status(403), at="resolve", path="*z*.safetensors")
+    assert pull("--concurrency", "1") == 1
+    hub.faults.remove(rule)
+    changed = FILES | {"config.json": b"[]"}
+    hub.add_repository("acme/next", changed)
+    assert main(["pull", "acme/next", "out"]) == 0
+    assert files() == changed
+    assert asked(hub, "a.safetensors") == 1
+
+
+@pytest.mark.parametrize("flags", [(), ("--overwrite",)])
+@pytest.mark.parametrize("mine", ["deep", "config.json/notes.txt"])
+def test_what_stands_in_the_way_is_named_before_the_download(hub, capsys, mine, flags):
+    """A file where the model has a folder, or the reverse, is never replaced."""
+    Path("out", mine).parent.mkdir(parents=True)
+    Path("out", mine).write_bytes(b"mine")
+    assert pull(*flags) == 2
+    assert f"'{Path(mine).parts[0]}'" in capsys.readouterr().err
+    assert (files(), asked(hub, "")) == ({mine: b"mine"}, 0)
+
+
+def test_a_model_may_have_a_folder_that_looks_like_an_unfinished_pull(hub):
+    """Somebody has uploaded one."""
+    odd = {f".pull-{'0' * 64}/state/left.json": b"{}"}
+    hub.add_repository("acme/odd", odd)
+    assert main(["pull", "acme/odd", "out"]) == 0
+    assert files() == odd
+
+
+@pytest.mark.parametrize("umask", [0o077, 0o002])
+def test_files_and_folders_follow_the_umask(hub, umask):
+    """A private model is not opened to the machine's other users, nor closed to a team."""
+    before = os.umask(umask)
+    try:
+        assert pull() == 0
+    finally:
+        os.umask(before)
+    modes = {stat.S_IMODE(path.stat().st_mode) for path in (Path("out"), *Path("out").rglob("*"))}
+    assert modes == {0o777 & ~umask, 0o666 & ~umask}
+
+
+def test_a_medium_without_modes_is_written(hub, monkeypatch):
+    """A FAT or SMB mount that belongs to another user refuses every chmod."""
+    for name in ("chmod", "fchmod"):
+        monkeypatch.setattr(os, name, Mock(side_effect=PermissionError(errno.EPERM, "no modes")))
+    assert pull() == 0
+    assert files() == FILES

@@ -448,3 +448,27 @@ def test_a_borrowed_file_survives_the_collection_of_its_tree(folder: Folder, cop
         copy.path.unlink()
         folder.finish(ingest)
     assert (folder.path / "tree/w/large").read_bytes() == LARGE
+
+
+def test_an_interrupted_start_does_not_wait_for_local_hashes(
+    folder: Folder, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """What an earlier process left may take many minutes to hash; it stays for the next."""
+    (folder.incoming / "w").mkdir(parents=True)
+    (folder.incoming / "w/large").write_bytes(LARGE)
+    ingest = folder.open()
+    wait = ingest._wait_for_tasks
+
+    def interrupt() -> None:
+        patched.setattr(ingest, "_wait_for_tasks", wait)
+        raise KeyboardInterrupt
+
+    with monkeypatch.context() as patched, pytest.raises(KeyboardInterrupt):  # noqa: PT012
+        patched.setattr(ingest, "_wait_for_tasks", interrupt)
+        patched.setattr(
+            "gpustack_delivery.store.ingest.compare",
+            lambda _path, _entry, _hashing, cancelled, _: eventually(cancelled, "the end") and "",
+        )
+        with ingest:
+            pass
+    assert "w/large" not in folder.offsets()
