@@ -1,8 +1,9 @@
-"""Waiting with a timeout on the injected clock."""
+"""Waiting with a timeout on the injected clock, and threads that wait for work."""
 
 from __future__ import annotations
 
 import threading
+from abc import ABC, abstractmethod
 from collections.abc import Callable
 from math import inf
 
@@ -44,3 +45,27 @@ class ClockEvent:
         deadline = self._clock.monotonic() + seconds
         with self._changed:
             return wait_until(self._clock, self._changed, self.is_set, deadline)
+
+
+class BackgroundThread(ABC):
+    """One thread that runs `_run`, which waits on `_changed` and returns once `_stopping`."""
+
+    def __init__(self, name: str) -> None:
+        self._changed = threading.Condition()
+        self._stopping = False
+        self._thread = threading.Thread(target=self._run, name=name, daemon=True)
+
+    def start(self) -> None:
+        """Start the thread."""
+        self._thread.start()
+
+    def stop(self) -> None:
+        """End the thread and wait for it; idempotent, and safe before `start`."""
+        with self._changed:
+            self._stopping = True
+            self._changed.notify_all()
+        if self._thread.ident is not None:
+            self._thread.join()
+
+    @abstractmethod
+    def _run(self) -> None: ...

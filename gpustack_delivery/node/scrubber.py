@@ -8,7 +8,6 @@ trusted, so its word alone removes nothing.
 from __future__ import annotations
 
 import logging
-import threading
 from collections.abc import Callable
 from typing import Final
 
@@ -20,7 +19,7 @@ from gpustack_delivery.store.files import raise_if_exhausted, read_record, write
 from gpustack_delivery.store.markers import Marker
 from gpustack_delivery.store.node_cache import NodeCache
 from gpustack_delivery.vocabulary.manifest import ManifestEntry
-from gpustack_delivery.waiting import wait_until
+from gpustack_delivery.waiting import BackgroundThread, wait_until
 
 INTERVAL_SECONDS: Final = 7 * 24 * 3600.0
 PAUSE_SECONDS: Final = 3600.0
@@ -29,7 +28,7 @@ _RECORD: Final = "scrubbed"
 _log = logging.getLogger(__name__)
 
 
-class Scrubber:
+class Scrubber(BackgroundThread):
     """One thread that checks the trees of a cache. Thread-safe.
 
     Args:
@@ -46,28 +45,14 @@ class Scrubber:
         niceness: int,
         changed: Callable[[], None],
     ) -> None:
+        super().__init__("scrubber")
         self._cache = cache
         self._clock = clock
         self._bytes_per_second = bytes_per_second
         self._niceness = niceness
         self._removed = changed
-        self._changed = threading.Condition()
         self._suspects: list[str] = []
         self._tried_at: dict[str, float] = {}
-        self._stopping = False
-        self._thread = threading.Thread(target=self._run, name="scrubber", daemon=True)
-
-    def start(self) -> None:
-        """Start checking."""
-        self._thread.start()
-
-    def stop(self) -> None:
-        """Stop; idempotent."""
-        with self._changed:
-            self._stopping = True
-            self._changed.notify_all()
-        if self._thread.ident is not None:
-            self._thread.join()
 
     def suspect(self, digest: str) -> None:
         """Have a tree checked because a peer has read wrong bytes from it."""

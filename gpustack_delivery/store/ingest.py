@@ -93,7 +93,7 @@ class Ingest(IngestProgress):
         self._incoming, self._verified = self._state / "incoming", self._state / "verified"
         self._loans = self._state / "borrowed"
         self._left = False
-        self._cancelled = lambda: self._left or cancelled()
+        self._cancelled: Callable[[], bool] = lambda: self._left or cancelled()
         self._allows_links = allows_links(manifest)
         self._files: dict[str, IncomingFile] = {}
         self._borrowed: dict[ManifestEntry, Callable[[], bool]] = {}

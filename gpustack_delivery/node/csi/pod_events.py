@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import threading
 from collections import deque
 from collections.abc import Callable
 from functools import partial
@@ -12,7 +11,7 @@ from gpustack_delivery.kube.events import WARNING, EventRecorder
 from gpustack_delivery.ports import Clock, Kube
 from gpustack_delivery.vocabulary.metadata import Metadata
 from gpustack_delivery.vocabulary.resources import PODS
-from gpustack_delivery.waiting import wait_until
+from gpustack_delivery.waiting import BackgroundThread, wait_until
 
 COMPONENT: Final = "gpustack-delivery-model-manager"
 _MAX_QUEUED: Final = 512
@@ -36,28 +35,14 @@ class OfPod(Protocol):
         """Return the Pod's UID."""
 
 
-class PodEvents:
+class PodEvents(BackgroundThread):
     """The Events of one node's plugin. Thread-safe."""
 
     def __init__(self, kube: Kube, clock: Clock, node_name: str) -> None:
+        super().__init__("pod-events")
         self._recorder = EventRecorder(kube.within(_TIMEOUT_SECONDS), clock, COMPONENT, node_name)
         self._clock = clock
-        self._changed = threading.Condition()
         self._queue: deque[Callable[[], None]] = deque(maxlen=_MAX_QUEUED)
-        self._stopping = False
-        self._thread = threading.Thread(target=self._run, name="pod-events", daemon=True)
-
-    def start(self) -> None:
-        """Start writing."""
-        self._thread.start()
-
-    def stop(self) -> None:
-        """Stop, and drop what is queued; idempotent."""
-        with self._changed:
-            self._stopping = True
-            self._changed.notify_all()
-        if self._thread.ident is not None:
-            self._thread.join()
 
     def record(self, of: OfPod, kind: str, reason: str, message: str, *, series: str = "") -> None:
         """Queue an Event, with the arguments of `EventRecorder.record`; never blocks."""

@@ -6,7 +6,6 @@ to two minutes between calls. A volume has one progress Event, which is updated 
 
 from __future__ import annotations
 
-import threading
 from dataclasses import dataclass
 from typing import Final
 
@@ -18,6 +17,7 @@ from gpustack_delivery.node.attempts import Attempts
 from gpustack_delivery.node.csi.pod_events import PodEvents
 from gpustack_delivery.ports import Clock
 from gpustack_delivery.store.ledger.waiting_volumes import WaitingVolumes
+from gpustack_delivery.waiting import BackgroundThread
 
 _SAMPLE_SECONDS: Final = 2.0
 """A first look at the download, without an Event, so that the first Event has an estimate."""
@@ -32,32 +32,18 @@ class _Watched:
     held_bytes: int | None = None  # at the last look
 
 
-class ProgressEvents:
+class ProgressEvents(BackgroundThread):
     """The Events about the volumes of one node. Thread-safe."""
 
     def __init__(
         self, events: PodEvents, attempts: Attempts, waiting: WaitingVolumes, clock: Clock
     ) -> None:
+        super().__init__("progress")
         self._events = events
         self._attempts = attempts
         self._waiting = waiting
         self._clock = clock
-        self._changed = threading.Condition()
         self._watched: dict[str, _Watched] = {}
-        self._stopping = False
-        self._thread = threading.Thread(target=self._run, name="progress", daemon=True)
-
-    def start(self) -> None:
-        """Start reporting."""
-        self._thread.start()
-
-    def stop(self) -> None:
-        """Stop reporting; idempotent."""
-        with self._changed:
-            self._stopping = True
-            self._changed.notify_all()
-        if self._thread.ident is not None:
-            self._thread.join()
 
     def watch(self, request: MountRequest) -> None:
         """Report on a volume for as long as it waits and its download runs."""
