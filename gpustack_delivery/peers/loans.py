@@ -11,7 +11,8 @@ from __future__ import annotations
 
 import logging
 from collections import defaultdict
-from collections.abc import Collection
+from collections.abc import Collection, Container
+from functools import partial
 from itertools import islice
 from typing import Final
 
@@ -23,7 +24,8 @@ from gpustack_delivery.peers.client import PeerClient, PeerSource, ask_all, file
 from gpustack_delivery.peers.directory import HeldTree
 from gpustack_delivery.peers.neighbours import Neighbours
 from gpustack_delivery.store.ingest import Ingest
-from gpustack_delivery.vocabulary.manifest import Manifest, ManifestEntry
+from gpustack_delivery.store.sharing import Content
+from gpustack_delivery.vocabulary.manifest import ManifestEntry
 
 COMPARED_TREES: Final = 32
 """Statuses name no repository, so the trees whose size is nearest are compared, by listing."""
@@ -55,9 +57,9 @@ class Loans:
         trees = self._trees = self._neighbours.other_trees() if wanted else {}
         held = [digest for digest in trees if self._holders(digest)]
         held.sort(key=lambda digest: abs(trees[digest].size_bytes - size_bytes))
-        listings = ask_all(self._listing, held[:COMPARED_TREES], self._cancellation)
-        for digest, listing in listings.items():
-            for theirs in listing.entries if isinstance(listing, Manifest) else ():
+        ask = partial(self._wanted_files, wanted)
+        for digest, files in ask_all(ask, held[:COMPARED_TREES], self._cancellation).items():
+            for theirs in files if isinstance(files, list) else ():
                 for entry in wanted.pop(theirs.content, ()):
                     self._found[entry] = digest, theirs.path
         return {entry.path for entry in self._found}
@@ -95,13 +97,15 @@ class Loans:
         nodes = filter(self._neighbours.is_usable, self._trees[digest].nodes)
         return {node: self._neighbours.roster.urls[node] for node in islice(nodes, READY_SOURCES)}
 
-    def _listing(self, digest: str) -> Manifest | None:
+    def _wanted_files(self, wanted: Container[Content], digest: str) -> list[ManifestEntry]:
+        """Keep no more of a listing than that: other trees may have very many files."""
         for url in self._holders(digest).values():
             try:
-                return self._client.listing(url, digest)[0]
+                listing, _ = self._client.listing(url, digest)
+                return [entry for entry in listing.entries if entry.content in wanted]
             except AttemptFault as fault:
                 _log.info("a peer's tree cannot be compared: url=%s %s", url, fault)
-        return None
+        return []
 
     def _is_proved(self, entry: ManifestEntry, sample: Sample) -> bool:
         if self._hub_failed:  # the download will report the reason
