@@ -99,8 +99,9 @@ modelManager:
   podAnnotations: {}
   # Nodes upgraded at a time. Existing mounts stay, new mounts wait, and downloads resume.
   maxUnavailable: 10%
+  # Covers the default download concurrency of 8; add 24Mi for each further request.
   resources:
-    requests: {cpu: 100m, memory: 256Mi}
+    requests: {cpu: 100m, memory: 320Mi}
   priorityClassName: system-node-critical
   nodeSelector:
     kubernetes.io/os: linux

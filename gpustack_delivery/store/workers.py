@@ -29,7 +29,7 @@ SYNCERS: Final = 32
 BATCH_FILES: Final = 128
 BATCH_BYTES: Final = 64 << 20
 _BATCHED_FILE_BYTES: Final = 4 << 20
-_SPARE_BUFFERS: Final = 8
+SPARE_BUFFERS: Final = 8
 _SMALLEST_BUFFER_BYTES: Final = 64 << 10
 
 Task = Callable[[], None]
@@ -154,7 +154,7 @@ class Workers:
 
     def return_buffer(self, buffer: memoryview) -> None:
         """Keep a buffer for the next piece, unless enough are spare."""
-        if len(spare := self._buffers[len(buffer)]) < _SPARE_BUFFERS:
+        if len(spare := self._buffers[len(buffer)]) < SPARE_BUFFERS:
             spare.append(buffer)
 
     def fitted(self, buffer: memoryview, size_bytes: int) -> memoryview:
