@@ -1,0 +1,131 @@
+"""Plugins of the releases beside today's, as processes: on one cache, and as each other's peers."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Final
+
+import pytest
+
+from emulator.hubs import Stall
+from spec_tests import contract
+from spec_tests.targets.loopback import free_port
+from spec_tests.targets.manifest import load
+from spec_tests.waiting import eventually
+from tests.cluster.releases import released
+from tests.performance import testbed
+from tests.performance.scenarios import random_file
+from tests.performance.testbed import MIB, PluginProcess, ServedModel
+
+ROOT: Final = Path(__file__).parents[2]
+TODAY: Final = ""
+RELEASES: Final = ("f282205", "7af8f4f", "ca32e438")
+BOTH_WAYS: Final = [pair for old in RELEASES for pair in ((old, TODAY), (TODAY, old))]
+SIZES: Final = {"a/config.json": 900, "b.safetensors": 20 * MIB, "z.safetensors": 100 * MIB}
+STALL_AT: Final = 70 * MIB
+
+pytestmark = pytest.mark.needs("kernel-mounts")
+
+
+@dataclass
+class Fleet:
+    """Two nodes, each of which runs the code that a link of its name leads to."""
+
+    bed: testbed.Testbed
+    folder: Path
+    model: ServedModel
+
+    def start(self, number: int, commit: str) -> PluginProcess:
+        """Start a node's plugin of some commit."""
+        plugin = self.bed.plugins[number]
+        link = self.folder / plugin.node.name
+        link.unlink(missing_ok=True)
+        link.symlink_to(released(ROOT, self.folder / commit, commit) if commit else ROOT)
+        plugin.start()
+        return plugin
+
+    def stall(self, plugin: PluginProcess) -> None:
+        """Begin a download that stops in its last file, behind a checkpoint."""
+        self.bed.world.hub.faults.add(Stall(STALL_AT), path="z.safetensors")
+        plugin.begin(plugin.call(self.model))
+
+        def checkpointed() -> bool:
+            records = plugin.node.cache_root.glob("partial/*/*/state/*.json")
+            return any("z.safetensors" in record.read_text() for record in records)
+
+        eventually(checkpointed, "a checkpoint")
+
+    def mount(self, plugin: PluginProcess) -> None:
+        """Mount the model, and hash what the Pod sees."""
+        call = plugin.call(self.model)
+        plugin.mount(call)
+        files = {
+            str(path.relative_to(call.target)): path.read_bytes()
+            for path in call.target.rglob("*")
+            if path.is_file()
+        }
+        found = {name: (len(it), hashlib.sha256(it).hexdigest()) for name, it in files.items()}
+        assert found == self.model.source.files
+
+    def sent_bytes(self) -> int:
+        """Return what the hub has sent of the weights."""
+        requests = self.bed.world.hub.requests
+        eventually(lambda: not requests.in_flight, "the hub's requests end")
+        sent: int = requests.sent_bytes(host="cdn")
+        return sent
+
+
+@pytest.fixture
+def fleet(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Fleet]:
+    """A hub with the model, and no plugin yet."""
+    # No fork server: it has today's code loaded.
+    monkeypatch.setattr(testbed, "load", lambda path: replace(load(path), preload=()))
+    prefix = ("env", f"PYTHONPATH={tmp_path}/{{node}}")
+    files = {name: (n, random_file(tmp_path / "model" / name, n)) for name, n in SIZES.items()}
+    with testbed.start_testbed(nodes=2, peer_port=free_port(), prefix=prefix) as bed:
+        yield Fleet(bed, tmp_path, bed.model("model", tmp_path / "model", files))
+
+
+@pytest.mark.parametrize(("before", "after"), BOTH_WAYS)
+def test_a_killed_download_goes_on_in_another_version(
+    fleet: Fleet, before: str, after: str
+) -> None:
+    """An upgrade resumes at the checkpoint; a rollback may begin again."""
+    hub, plugin = fleet.bed.world.hub, fleet.start(0, before)
+    fleet.stall(plugin)
+    plugin.kill()
+    hub.faults.clear()
+    fleet.sent_bytes()
+    hub.requests.clear()
+    fleet.mount(fleet.start(0, after))
+    if after == TODAY:
+        assert 0 < hub.requests.sent_bytes("*z.safetensors") < SIZES["z.safetensors"]
+    assert not any(plugin.node.cache_root.glob("partial/*/*"))
+
+
+@pytest.mark.parametrize("downloading", [False, True])
+@pytest.mark.parametrize(("first", "second"), BOTH_WAYS)
+def test_versions_serve_each_other(
+    fleet: Fleet, first: str, second: str, *, downloading: bool
+) -> None:
+    """The hub sends one copy, whether the first node is ready or still downloads."""
+    world, holder, cold = fleet.bed.world, fleet.start(0, first), fleet.start(1, second)
+
+    def reports(plugin: PluginProcess, state: str) -> bool:
+        status = world.api.get(contract.API, "NodeModelStore", plugin.node.name).get("status", {})
+        return any(model["state"] == state for model in status.get("models", ()))
+
+    if downloading:
+        fleet.stall(holder)
+        eventually(lambda: reports(holder, "Downloading"), "the first node's status")
+        cold.begin(cold.call(fleet.model))
+        eventually(lambda: reports(cold, "Downloading"), "the second node's status")
+        world.hub.faults.clear()
+        world.hub.faults.release()
+    fleet.mount(holder)
+    eventually(lambda: reports(holder, "Ready"), "the first node's status")
+    fleet.mount(cold)
+    assert fleet.sent_bytes() <= 1.01 * sum(SIZES.values())
