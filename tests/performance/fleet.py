@@ -28,6 +28,8 @@ from tests.performance.testbed import MIB, PluginProcess, ServedModel, Testbed, 
 _NODE_COUNTS: Final = (1, 4, 8)
 _LINK_BITS_PER_SECOND: Final = 100_000_000  # at twice that, eight plugins fill two cores
 _MODEL: Final = Scenario("four files of 64 MiB", 4, 64 << 20, tls=False, limits={})
+_ONE_FILE: Final = Scenario("one file of 256 MiB", 1, 256 << 20, tls=False, limits={})
+_IN_ONE_FILE: Final = Row("8 nodes at once, the model in one file", "s", "one node", at_most=1.3)
 _SCALED_OUT: Final = Row("7 nodes at once from one peer", "s", "one node", at_most=1.3)
 _FROM_PEERS: Final = Row("from 4 peers at a quarter of the rate", "s", "one node", at_most=1.3)
 _BESIDE_SLOW: Final = {
@@ -60,6 +62,9 @@ def concurrent(bench: Bench) -> list[MeasuredRow]:
                 ours[count] = measure(testbed, partial(deliver, testbed.plugins[:count], model))
                 baseline = partial(_snapshots, names[:count], model, network, folder)
                 theirs[count] = measure(testbed, baseline)
+            bench.log(f"fleet: {_IN_ONE_FILE.name}")
+            single = serve_scenario(testbed, _ONE_FILE, folder / "single", bench.scale)
+            in_one_file = deliver(testbed.plugins, single)
             bench.log("fleet: the next revision, on another node")
             revised = _next_revision(testbed, models[1], folder / "for-4")
             bench.log("fleet: seven more nodes, from one ready peer")
@@ -78,6 +83,7 @@ def concurrent(bench: Bench) -> list[MeasuredRow]:
     size_mib = sum(size for size, _ in model.source.files.values()) / MIB
     rows = [row for count in _NODE_COUNTS for row in _rows(count, size_mib, ours, theirs)]
     one = [ours[1][0]]
+    rows.append(_IN_ONE_FILE.compare([in_one_file], one))
     rows += [row.compare([seconds], one) for row, seconds in beside_slow.items()]
     rows.append(_REVISION.compare([revised], [_CHANGED_BYTES / MIB]))
     return [*rows, _SCALED_OUT.compare([scaled], one), _FROM_PEERS.compare([late], one)]
