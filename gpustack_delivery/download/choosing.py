@@ -154,7 +154,8 @@ class Chooser:
         return None
 
     def _may_send(self, offer: Offer, plan: FilePlan, position: int) -> bool:
-        if plan.one_sender and plan.sender is not offer and plan.sender in self.in_use:
+        sender = plan.sender if plan.one_sender and plan.sender in self.in_use else None
+        if sender and sender is not offer and plan.entry.path not in sender.withheld:
             return False
         return offer.available(plan.entry) > position
 

@@ -265,7 +265,7 @@ class Transfer:
         with self._locked():
             try:
                 self.ingest.check()
-            except DiskFault as fault:
+            except Exception as fault:  # noqa: BLE001 - `finish` raises it
                 self._end(fault)
             for entry in self.ingest.take_mismatches():
                 self._restart(entry)

@@ -10,7 +10,7 @@ import os
 import sys
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
@@ -258,7 +258,8 @@ def start_testbed(
     names = tuple(f"node-{number}" for number in range(nodes))
     options = WorldOptions(nodes=names, plugins=False, peer_port=peer_port)
     inside = () if networks is None else ("nsenter", f"--net={networks}/{{node}}")
-    with Processes(_in_real_time(load(_MANIFEST), (*inside, *prefix)), 0.0).world(options) as world:
+    manifest = _in_real_time(load(_MANIFEST), (*inside, *prefix))
+    with closing(Processes(manifest, 0.0)) as processes, processes.world(options) as world:
         yield Testbed(world)
 
 

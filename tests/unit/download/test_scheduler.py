@@ -6,6 +6,7 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -306,6 +307,28 @@ def test_a_wrong_file_of_two_senders_comes_again_from_one(engine: EngineHarness)
         liar: FailureReason.INTEGRITY_MISMATCH
     }
     assert engine.received_bytes == len(CONTENT)
+
+
+def test_a_file_leaves_its_one_sender_when_it_is_withheld(engine: EngineHarness) -> None:
+    """The origin, which began a wrong file again, stays in use for the other files."""
+    hub_of(engine, WRONG).silent_from = 9
+    engine.fetch_fault(*entries(ONE))
+    hub = hub_of(engine, ONE, speed=SEGMENT)
+    running = engine.start(*entries(ONE), steer=with_origin())
+    while not any(wanted.start == 0 for wanted in hub.asked):
+        engine.clock.advance(0.1)
+    running.transfer.use([MemorySource(engine.clock, ONE)], origin=True, withheld={"f"})
+    running.finish()
+    assert engine.content("f") == CONTENT
+
+
+def test_any_error_of_the_store_ends_the_transfer(
+    engine: EngineHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """After the last piece no stream is left to meet it."""
+    monkeypatch.setattr(IncomingFile, "hexdigest", Mock(side_effect=MemoryError))
+    hub_of(engine, ONE)
+    assert isinstance(engine.start(*entries(ONE)).outcome(), MemoryError)
 
 
 def test_wrong_bytes_of_an_earlier_attempt_are_not_the_origins_fault(engine: EngineHarness) -> None:
