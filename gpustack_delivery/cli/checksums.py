@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Final
 
 from gpustack_delivery.cli.source_urls import UrlSource, read_ca_file, read_source_url
+from gpustack_delivery.decisions.addresses import unserved_fault
 from gpustack_delivery.errors import ConfigurationFault, HostFault, as_host_fault
 from gpustack_delivery.net.http import Http
 from gpustack_delivery.sources.checksums import CHECKSUM_FILES, write_checksums
@@ -58,6 +59,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(args: argparse.Namespace) -> int:
     """Print a line for each file."""
     found = read_source_url(args.source, args.endpoint, os.environ)
+    if found is None and "://" in args.source and (fault := unserved_fault(args.source)):
+        raise ConfigurationFault(f"the source {fault}")
     if found is None and (args.endpoint or args.ca_file):
         flag = "--endpoint" if args.endpoint else "--ca-file"
         raise ConfigurationFault(f"{flag} is for s3://BUCKET/PREFIX, not for a folder")

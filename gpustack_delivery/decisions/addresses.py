@@ -46,6 +46,7 @@ _OTHER_KINDS: Final = {
     "studios": "a Studio",
     "collections": "a collection",
     "papers": "a paper",
+    "kernels": "a kernel",
     "buckets": "a Hugging Face bucket",
 }
 _OTHER_KIND: Final = re.compile(
@@ -56,7 +57,12 @@ _OTHER_KIND: Final = re.compile(
 )
 _COPY: Final = "which is not supported: copy the files to an S3 bucket, a registry or a claim"
 _OTHER_PLACES: Final = {
-    r"s3a?://": "names an S3 bucket: use the source s3",
+    r"s3[an]?://|https://(?:[^/]+\.)?s3[.-][^/]*amazonaws\.com": (
+        "names an S3 bucket: use the source s3"
+    ),
+    r"(?:oss|r2|cos|obs|tos|minio)://": "names a bucket, which is read only by its S3 API: use s3",
+    r"(?:file|nfs|smb)://": "names a folder: use the source persistentVolumeClaim",
+    r"mlflow(?:-artifacts)?:/|(?:models|runs):/": f"names MLflow, {_COPY}",
     r"(?:oci|oras|docker)://": "names a registry: use the source oci, or image",
     r"pvc://": "names a claim: use the source persistentVolumeClaim",
     r"gc?s://|https://storage\.(?:googleapis|cloud\.google)\.com/": (
@@ -70,7 +76,19 @@ _OTHER_PLACES: Final = {
     r"kaggle://|https://(?:www\.)?kaggle\.com/": f"names Kaggle, {_COPY}",
     r"https://(?:www\.)?civitai\.com/": f"names Civitai, {_COPY}",
     r"(?:https://|git@)?git(?:hub|lab)\.com[/:]": f"names a Git host that is no model hub, {_COPY}",
+    # A hub's files lie deeper, and its repositories may be named like files.
+    r"https?://(?!(?:www\.)?(?:huggingface|hf|modelscope)\b)[^/]+(?:/[^/]+){1,2}"
+    r"\.(?:gguf|safetensors|onnx|bin|pth?|ckpt|zip|tar|t?gz)$": (
+        f"names a file on a web server, {_COPY}"
+    ),
+    r"(?:[\w.-]+/){1,3}[\w.-]+:(?:ud-)?(?:i?q\d|b?f\d)\w*$": (
+        "names a quantization, as Ollama and llama.cpp do: leave it out, and select its files with "
+        "a pattern such as *Q4_K_M*"
+    ),
 }
+_OTHER_SCHEME: Final = re.compile(
+    r"(?!(?:git\+)?(?:https?|ssh|git|hf|huggingface|ms|modelscope):)[a-z][a-z0-9+-]{1,15}://"
+)
 _MAX_LENGTH: Final = 2048
 _REPOSITORY_PART: Final = re.compile(r"[A-Za-z0-9_](?:[A-Za-z0-9_.-]{0,94}[A-Za-z0-9_])?")
 # [registry/]path[:tag][@digest]
@@ -149,6 +167,8 @@ def unserved_fault(text: str) -> str:
             return fault
     if found := _OTHER_KIND.match(plain):
         return f"names {_OTHER_KINDS[found[1] or found[2]]}, but only models are delivered"
+    if found := _OTHER_SCHEME.match(plain):
+        return f"names storage by {found[0]}, {_COPY}"
     return ""
 
 

@@ -136,12 +136,22 @@ def _validate_source(source: Source, member: Json, *, image_volumes: bool) -> li
 
 def _validate_hub(source: HubSource, member: Json) -> list[Denial]:
     where, record = f"spec.source.{source.hub}", source.hub.record
-    denials = [Denial(f"{where}.{name}", text) for name, text in record.address_faults(member)]
+    denials = [
+        Denial(f"{where}.{name}", _other_place(source.hub, name, member) or text)
+        for name, text in record.address_faults(member)
+    ]
     if record.is_model_hub:
         denials += _validate_repository(source, where)
     if source.secret_name and (fault := object_name_fault(source.secret_name)):
         denials.append(Denial(f"{where}.secretRef.name", fault))
     return denials
+
+
+def _other_place(hub: HubKind, name: str, member: Json) -> str:
+    """Say what a wrong bucket or reference names, unless it is only this source's own URL."""
+    value = str(member.get(name, ""))
+    fault = unserved_fault(value) if name in {"bucket", "reference"} and "://" in value else ""
+    return "" if f"the source {hub}" in fault else fault
 
 
 def _validate_repository(source: HubSource, where: str) -> list[Denial]:

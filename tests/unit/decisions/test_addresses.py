@@ -83,6 +83,13 @@ def test_pasted_repositories(pasted: str, repository: str, revision: str) -> Non
         ("https://demo.blob.core.windows.net/models/a", "Azure Storage"),
         ("https://ollama.com/library/llama3", "Ollama"),
         ("https://github.com/demo/model", "a Git host"),
+        ("https://demo.s3.eu-west-1.amazonaws.com/model", "an S3 bucket"),
+        ("oss://demo/model", "a bucket"),
+        ("file:///models/demo", "a folder"),
+        ("models:/demo/3", "MLflow"),
+        ("hdfs://cluster/demo", "storage by hdfs://"),
+        ("https://files.example/model.gguf", "a file on a web server"),
+        ("hf.co/demo/model-GGUF:Q4_K_M", "a quantization"),
     ],
 )
 def test_what_is_no_model_at_a_hub_is_called_by_its_name(pasted: str, named: str) -> None:
@@ -90,6 +97,20 @@ def test_what_is_no_model_at_a_hub_is_called_by_its_name(pasted: str, named: str
     source = {"huggingFace": {"repository": pasted, "revision": "main"}}
     (denial,) = validate_artifact({"source": source}, image_volumes=True)
     assert denial.message.startswith(f"names {named}")
+
+
+@pytest.mark.parametrize(
+    ("source", "said"),
+    [
+        ({"s3": {"endpoint": "lake", "bucket": "gs://demo"}}, "names Google Cloud Storage"),
+        ({"s3": {"endpoint": "lake", "bucket": "s3://demo"}}, "must be a bucket's name alone"),
+        ({"oci": {"reference": "ollama://llama3"}}, "names Ollama"),
+    ],
+)
+def test_other_sources_name_other_places_too(source: dict[str, object], said: str) -> None:
+    """A source's own URL is only misspelled."""
+    (denial,) = validate_artifact({"source": source}, image_volumes=True)
+    assert denial.message.startswith(said)
 
 
 @pytest.mark.parametrize(
