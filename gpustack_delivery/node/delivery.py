@@ -49,7 +49,7 @@ from gpustack_delivery.node.metrics import Metrics
 from gpustack_delivery.peers.swarm import Swarm
 from gpustack_delivery.peers.sync import PeerSync
 from gpustack_delivery.ports import Clock, Hub
-from gpustack_delivery.sources.hub_timeouts import TOO_LONG, HubTimeouts
+from gpustack_delivery.sources.hub_timeouts import HubTimeouts
 from gpustack_delivery.store.files import disk_fault
 from gpustack_delivery.store.ingest import Ingest
 from gpustack_delivery.store.node_cache import NodeCache
@@ -247,7 +247,8 @@ class Delivery:
             except HubFault as fault:
                 if cancellation.requested:
                     raise AttemptFault(FailureReason.CANCELED) from fault
-                raise listing_fault(fault, TOO_LONG if open_request.aborted else "") from fault
+                late = open_request.too_long if open_request.aborted else ""
+                raise listing_fault(fault, late) from fault
         if cancellation.requested:
             raise AttemptFault(FailureReason.CANCELED)
         if manifest.digest != self.attempt.digest:

@@ -32,6 +32,7 @@ from gpustack_delivery.net.redirects import RedirectChain, RedirectRefused
 from gpustack_delivery.net.signing import Credential
 from gpustack_delivery.net.transport import BodyTooLarge
 from gpustack_delivery.redaction import Token
+from gpustack_delivery.sources.hub_timeouts import HubCall
 from gpustack_delivery.vocabulary.manifest import ManifestEntry
 from gpustack_delivery.vocabulary.sources import HubKind
 
@@ -129,7 +130,8 @@ def for_each(request: Callable[[ManifestEntry], None], files: Sequence[ManifestE
     pool = ThreadPoolExecutor(_REQUESTS_AT_ONCE, thread_name_prefix="hub-files")
     try:
         for _ in pool.map(tracked, files):
-            pass
+            if isinstance(operation, HubCall):
+                operation.answered_files += 1
     finally:
         pool.shutdown(cancel_futures=True)
 

@@ -4,6 +4,9 @@ Each request has its own timeout, but a listing makes one request per page or di
 overall limit, a slow hub would block a worker thread or leave a Pod waiting without a reason. The
 worker also cancels all operations when it loses its lease, and those in flight when the hub
 Settings change.
+
+Requests for each selected file are bounded in number, and a slow server needs long for hundreds of
+shards, so an operation goes on while those are answered.
 """
 
 from __future__ import annotations
@@ -20,13 +23,20 @@ from gpustack_delivery.ports import Clock
 from gpustack_delivery.waiting import wait_until
 
 HUB_CALL_SECONDS: Final = 300.0
-TOO_LONG: Final = f"the hub did not answer in full within {HUB_CALL_SECONDS / 60:.0f} minutes"
+LONGEST_CALL_SECONDS: Final = 1800.0
 
 
 class HubCall(OpenRequest):
     """One hub operation; `interrupted` tells an abort by `interrupt` from a timeout."""
 
     interrupted = False
+    answered_files = 0
+    granted_seconds = HUB_CALL_SECONDS
+
+    @property
+    def too_long(self) -> str:
+        """Return the message for its timeout."""
+        return f"the hub did not answer in full within {self.granted_seconds / 60:.0f} minutes"
 
 
 class HubTimeouts:
@@ -45,15 +55,15 @@ class HubTimeouts:
 
     @contextmanager
     def hub_call(self) -> Iterator[HubCall]:
-        """Abort this thread's requests when five minutes have passed.
+        """Abort this thread's requests when five minutes have passed without an answer for a file.
 
         Raises:
             HostFault: the timer thread cannot be started.
         """
         open_request = HubCall()
-        until = self._clock.monotonic() + HUB_CALL_SECONDS
+        began = self._clock.monotonic()
         watcher = threading.Thread(
-            target=self._watch, args=(open_request, until), name="hub-timeout", daemon=True
+            target=self._watch, args=(open_request, began), name="hub-timeout", daemon=True
         )
         with self._changed:
             self._open_requests.add(open_request)
@@ -85,11 +95,18 @@ class HubTimeouts:
             self._aborted = True
             self._changed.notify_all()
 
-    def _watch(self, open_request: OpenRequest, until: float) -> None:
+    def _watch(self, open_request: HubCall, began: float) -> None:
         def ended() -> bool:
             return self._aborted or open_request not in self._open_requests
 
         with self._changed:
-            wait_until(self._clock, self._changed, ended, until)
+            answered = 0
+            while True:
+                wait_until(self._clock, self._changed, ended, began + open_request.granted_seconds)
+                stuck = answered == open_request.answered_files
+                if ended() or stuck or open_request.granted_seconds >= LONGEST_CALL_SECONDS:
+                    break
+                answered = open_request.answered_files
+                open_request.granted_seconds += HUB_CALL_SECONDS
             if open_request in self._open_requests:
                 open_request.abort()

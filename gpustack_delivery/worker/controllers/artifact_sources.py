@@ -32,7 +32,7 @@ from gpustack_delivery.kube.events import WARNING, EventRecorder
 from gpustack_delivery.ports import Hub, Kube
 from gpustack_delivery.redaction import Token, describe_defect
 from gpustack_delivery.sources.checksums import SIGNATURE, check_complete
-from gpustack_delivery.sources.hub_timeouts import TOO_LONG, HubTimeouts
+from gpustack_delivery.sources.hub_timeouts import HubTimeouts
 from gpustack_delivery.vocabulary.artifact import ClaimSource, ModelArtifact
 from gpustack_delivery.vocabulary.manifest import Manifest
 from gpustack_delivery.vocabulary.metadata import Metadata
@@ -127,7 +127,7 @@ class ArtifactSources:
             return outcome
         if self._timeouts.aborted:
             raise Unreachable("this replica stops; the next leader asks the hub again")
-        return StepFailure(ResolutionReason.SOURCE_UNAVAILABLE, TOO_LONG)
+        return StepFailure(ResolutionReason.SOURCE_UNAVAILABLE, call.too_long)
 
     def interrupt(self) -> None:
         """Cancel the hub requests in flight, so that they can be repeated with new Settings."""

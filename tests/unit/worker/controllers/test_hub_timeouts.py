@@ -10,8 +10,10 @@ import pytest
 
 from gpustack_delivery.httpd import Request, Response, Server
 from gpustack_delivery.ports import Hub
+from gpustack_delivery.sources.hub_api import for_each
 from gpustack_delivery.sources.hub_timeouts import HUB_CALL_SECONDS, HubTimeouts
 from gpustack_delivery.vocabulary import settings
+from gpustack_delivery.vocabulary.manifest import ManifestEntry
 from gpustack_delivery.vocabulary.node_store import HubAccess
 from gpustack_delivery.vocabulary.sources import HubKind
 from gpustack_delivery.worker.hubs import open_hub
@@ -68,6 +70,25 @@ def test_a_short_call_leaves_nothing_behind() -> None:
             clock.advance(HUB_CALL_SECONDS - 1)
             assert not call.aborted
     assert threading.active_count() == before
+
+
+@pytest.mark.parametrize(("periods", "minutes"), [(1, 10), (6, 30)])
+def test_a_call_goes_on_while_files_are_answered(periods: int, minutes: int) -> None:
+    """A slow server needs more than five minutes for hundreds of shards, but there is an end."""
+    clock = ManualClock()
+    with HubTimeouts(clock).hub_call() as call:
+
+        def judged() -> bool:
+            return call.aborted or call.granted_seconds > clock.monotonic() - began
+
+        began = clock.monotonic()
+        for period in range(minutes // 5):
+            assert not call.aborted
+            for_each(lambda _: None, [ManifestEntry("shard", 1, "")] * (period < periods))
+            clock.advance(HUB_CALL_SECONDS)
+            eventually(judged, "the watcher's decision")
+        assert call.aborted
+        assert call.too_long.endswith(f"within {minutes} minutes")
 
 
 def test_a_call_begun_after_the_end_is_aborted_at_once() -> None:
