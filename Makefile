@@ -4,6 +4,7 @@ VENV   := .venv
 BIN    := $(VENV)/bin
 READY  := $(VENV)/.ready
 DEMO   := .venv-demo
+ENGINES := .venv-engines
 CHECK_PYTHON = $(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11) and "gpustack-delivery needs Python 3.11 or later: add PYTHON=python3.11")'
 PYTEST := $(BIN)/python -m pytest
 # The tests share two workers; one process reports.
@@ -20,7 +21,7 @@ ON_processes := $(PYTEST) spec_tests -n $(WORKERS) --dist worksteal
 ON_cluster   := $(BIN)/python -m tests.cluster.enter $(PYTEST) spec_tests
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo test check unit emulator spec user lowest newest cluster-test conformance promises cluster cluster-down cluster-life kind mutants bench bench-scale soak walk docs stubs lock release clean
+.PHONY: help setup demo test check unit emulator spec user lowest newest cluster-test conformance promises engines cluster cluster-down cluster-life kind mutants bench bench-scale soak walk docs stubs lock release clean
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  %-12s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -82,6 +83,18 @@ promises: $(READY) ## the example plugin and worker: a single fault fails its ru
 	$(BIN)/python -m conformance.minimal.prove
 	$(BIN)/python -m conformance.prove_worker
 
+$(ENGINES)/.ready: pyproject.toml requirements/engines.lock
+	@$(CHECK_PYTHON)
+	@echo "Setting up $(ENGINES), once: 1.3 GB with PyTorch's CPU build, several more if pip finds only the CUDA one."
+	$(PYTHON) -m venv $(ENGINES)
+	$(ENGINES)/bin/python -m tests.progress pip $(ENGINES)/bin/python -m pip install --disable-pip-version-check --no-compile --require-hashes -r requirements/engines.lock
+	$(ENGINES)/bin/python -m tests.progress pip $(ENGINES)/bin/python -m pip install --disable-pip-version-check --no-compile torch==2.13.0
+	$(ENGINES)/bin/python -m pip install --quiet --disable-pip-version-check --no-deps --no-build-isolation -e .
+	@touch $@
+
+engines: $(ENGINES)/.ready ## transformers loads a model from Hugging Face over a real mount; needs root
+	$(ENGINES)/bin/python -m pytest tests/engines
+
 cluster-life: $(READY) ## reboots, killed plugins, drain, upgrade, rollback and removal on a real Kubernetes
 	$(PYTEST) tests/cluster/life
 
@@ -129,9 +142,10 @@ lock: ## resolve the dependency locks again (needs uv)
 	uv pip compile -q --universal --python-version 3.11 --generate-hashes --no-emit-index-url -c requirements/dev.lock --extra demo --custom-compile-command "make lock" -o requirements/demo.lock pyproject.toml
 	uv pip compile -q --universal --python-version 3.11 --generate-hashes --no-emit-index-url --custom-compile-command "make lock" -o requirements/release.lock requirements/release.in
 	uv pip compile -q --universal --python-version 3.11 --generate-hashes --no-emit-index-url -c requirements/dev.lock --custom-compile-command "make lock" -o requirements/promises.lock requirements/promises.in
+	uv pip compile -q --universal --python-version 3.11 --generate-hashes --no-emit-index-url -c requirements/dev.lock --extra spec --custom-compile-command "make lock" -o requirements/engines.lock pyproject.toml requirements/engines.in
 
 release: $(READY) ## wheel, source distribution, chart, image, bill of materials and checksums into dist/
 	BUILDER="$(BUILDER)" .ci/release
 
 clean: ## remove everything the targets made
-	rm -rf $(VENV) $(DEMO) .venv-release .venv-lowest .venv-newest build dist *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis .coverage
+	rm -rf $(VENV) $(DEMO) $(ENGINES) .venv-release .venv-lowest .venv-newest build dist *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis .coverage
