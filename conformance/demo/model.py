@@ -15,6 +15,7 @@ from gpustack_delivery.decisions.addresses import guess_repository, is_repositor
 from gpustack_delivery.decisions.admission import validate_artifact
 from gpustack_delivery.decisions.artifacts.needed_files import describe_patterns
 from gpustack_delivery.errors import ConfigurationFault, HubFault, ResolutionReason
+from gpustack_delivery.net.slow_servers import SlowServers
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.sources.folders import list_folder, read_folder, read_pointer
 from gpustack_delivery.sources.hub_environment import read_authorities, read_endpoint, read_token
@@ -119,7 +120,8 @@ def open_repository(selection: Selection, hub: RemoteHub) -> Model:
     )
     taken = FileSelection(selection.patterns)
     try:
-        with open_hub(_KIND, access, hub.ca_pem) as client:
+        # Not a command's long wait: without a hub, the demo should soon go on.
+        with open_hub(_KIND, access, hub.ca_pem, slow_servers=SlowServers()) as client:
             commit = client.resolve(selection.repository, selection.revision, hub.token)
             client.probe(selection.repository, commit, hub.token)
             listed = client.list_tree(selection.repository, commit, hub.token, taken)

@@ -20,6 +20,7 @@ from gpustack_delivery.cli.source_urls import UrlSource, read_ca_file, read_sour
 from gpustack_delivery.decisions.addresses import unserved_fault
 from gpustack_delivery.errors import ConfigurationFault, HostFault, as_host_fault
 from gpustack_delivery.net.http import Http
+from gpustack_delivery.net.slow_servers import SlowServers
 from gpustack_delivery.sources.checksums import CHECKSUM_FILES, write_checksums
 from gpustack_delivery.sources.folder_checks import check_folder
 from gpustack_delivery.sources.folders import list_folder, read_pointer
@@ -100,7 +101,7 @@ def _of_folder(folder: Path) -> dict[str, str]:
 
 
 def _of_bucket(found: UrlSource, ca_pem: str) -> dict[str, str]:
-    with closing(Http(ca_pem=ca_pem)) as http:
+    with closing(Http(ca_pem=ca_pem, slow_servers=SlowServers(patient=True))) as http:
         bucket = Buckets(found.access.s3_endpoints, http).open(found.source.repository, found.token)
         objects = bucket.objects(lambda _path: True)
         paths = objects.keys() - CHECKSUM_FILES

@@ -14,15 +14,20 @@ _MAX_FACTOR: Final = 4
 
 
 class SlowServers:
-    """The factor by which each server's timeout has grown; thread-safe."""
+    """The factor by which each server's timeout has grown; thread-safe.
 
-    def __init__(self) -> None:
+    Args:
+        patient: begin with the longest wait, for a command that makes no second try.
+    """
+
+    def __init__(self, *, patient: bool = False) -> None:
+        self._first = _MAX_FACTOR if patient else 1
         self._lock = threading.Lock()
         self._factors: dict[str, int] = {}
 
     def factor(self, url: str) -> int:
-        """Return 1 for a server that has never been late."""
-        return self._factors.get(urlsplit(url).netloc, 1)
+        """Return the factor for the next call."""
+        return self._factors.get(urlsplit(url).netloc, self._first)
 
     def was_late(self, url: str, factor: int) -> None:
         """Double the factor that a call has used; calls that time out together count once."""

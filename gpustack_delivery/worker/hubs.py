@@ -49,7 +49,7 @@ def open_hub(
         no_proxy=access.no_proxy,
         ca_pem=ca_pem,
         rate_limits=rate_limits,
-        slow_servers=slow_servers,
+        slow_servers=slow_servers or SlowServers(patient=True),
     )
     with closing(http):
         yield new_hub(kind, access, http)

@@ -6,8 +6,10 @@ import hashlib
 import json
 from collections.abc import Sequence
 from pathlib import Path
+from typing import Any
 
 import pytest
+import responses
 import yaml
 
 from gpustack_delivery.__main__ import main
@@ -43,6 +45,15 @@ def hub(monkeypatch: pytest.MonkeyPatch) -> FakeHub:
 def run(arguments: Sequence[str]) -> int:
     """Run the command through the program's own entry."""
     return main(["manifest", *arguments])
+
+
+def test_a_slow_mirror_gets_the_longest_wait_at_once() -> None:
+    """A command has no second try in which the wait could grow."""
+    with responses.RequestsMock() as web:
+        web.get("https://mirror.example/api/models/org/model/revision/main", body=TimeoutError())
+        assert run(["org/model", "--endpoint", "https://mirror.example"]) == 1
+        sent: Any = web.calls[0].request
+    assert sent.req_kwargs["timeout"] == (30, 120)
 
 
 def test_folder(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
