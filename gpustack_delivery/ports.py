@@ -15,7 +15,7 @@ from typing import Protocol
 
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.vocabulary.manifest import ManifestEntry
-from gpustack_delivery.vocabulary.patterns import FileSelection
+from gpustack_delivery.vocabulary.patterns import EVERYTHING, FileSelection, Patterns
 from gpustack_delivery.vocabulary.resources import Json, Resource
 
 
@@ -231,7 +231,7 @@ class Hub(Protocol):
 
         It is what lets a resolved artifact have a tree that came for another.
         """
-        return  # a model hub hashes the files itself, and lists them only to their readers
+        return
 
     def read_file(
         self, repository: str, commit: str, entry: ManifestEntry, token: Token | None
@@ -242,8 +242,10 @@ class Hub(Protocol):
         """Return the Sigstore bundles that are kept outside a commit's listing, unverified."""
         return ()
 
-    def probe(self, repository: str, commit: str, token: Token | None) -> None:
-        """Check that the credential still reads the repository at a commit; follow no redirect."""
+    def probe(
+        self, repository: str, commit: str, token: Token | None, patterns: Patterns = EVERYTHING
+    ) -> None:
+        """Check that the credential still reads a commit's selected files; ask no content host."""
 
     def accepts(self, token: Token) -> bool:
         """Return whether the token is valid, regardless of any repository; True if unknown."""

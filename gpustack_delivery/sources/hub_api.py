@@ -44,6 +44,7 @@ _LOGIN_PAGE: Final = re.compile(
     re.IGNORECASE,
 )
 _OF_A_FILE: Final = ("X-Repo-Commit", "X-Linked-Etag", "X-Linked-Size")
+_PLAIN: Final = {"Accept-Encoding": "identity"}  # so that Content-Length is the file's size
 _PAGES: Final = (".html", ".htm")
 _COMMIT: Final = re.compile(r"[0-9a-f]{40}")
 
@@ -175,23 +176,72 @@ def head_file(http: Http, url: str, token: Credential) -> HttpResponse:
     Raises:
         HubFault: as `call`.
     """
-    plain = {"Accept-Encoding": "identity"}  # so that Content-Length is the file's size
-    response = call(http, "HEAD", url, token, follow=False, headers=plain)
+    response = call(http, "HEAD", url, token, follow=False, headers=_PLAIN)
     if response.status not in _NO_HEAD or "X-Error-Code" in response.headers:
         return response
-    first = {"Range": "bytes=0-0", **plain}
+    return _first_byte(http, url, token)
+
+
+def _first_byte(http: Http, url: str, token: Credential) -> HttpResponse:
+    first = {"Range": "bytes=0-0", **_PLAIN}
     response = call(http, "GET", url, token, follow=False, headers=first, limit_bytes=0)
     # 416 is an empty file; the hub checks access before the range.
     return replace(response, status=200) if response.status in {206, 416} else response
 
 
 def ask_for_file(http: Http, url: str, token: Credential) -> HttpResponse:
-    """Return the hub's own answer about a file, following no redirect.
+    """Return the hub's own answer to a HEAD of a file, following no redirect.
 
     Raises:
         HubFault: `SourceUnavailable` if something else has answered in the hub's place.
     """
-    response = head_file(http, url, token)
+    return _of_the_hub(head_file(http, url, token), url)
+
+
+def check_access(
+    http: Http,
+    url: str,
+    token: Credential,
+    refusal: Callable[[HttpResponse], HubFault],
+    *,
+    head_first: bool,
+) -> None:
+    """Check that a hub sends a file to a credential, or says where it can be fetched.
+
+    A mirror may answer a HEAD from its cache, so only its GET counts. Nor does a redirect count
+    that merely passes the request on, to a repository's new name or a mirror's upstream.
+
+    Args:
+        refusal: says what the hub means by any other status.
+        head_first: lets a HEAD decide if it is refused, or redirected to the content.
+    """
+    chain, name = RedirectChain(url, token), "/" + url.rpartition("/")[2]
+    while True:
+        ask = head_file if head_first else _first_byte
+        response = _of_the_hub(ask(http, chain.url, token if chain.trusted else None), chain.url)
+        location = response.headers.get("Location", "")
+        if response.status >= 400 and not chain.trusted:  # it has not seen the credential
+            raise unexpected_response(
+                replace(response, left_origin=True), f"HTTP {response.status}"
+            )
+        if response.status >= 400:
+            raise refusal(response)
+        if head_first and response.status < 300:
+            head_first = False
+        elif not (location.endswith(name) and _follows(chain, response)):
+            break
+    if 200 < response.status < 300:
+        raise no_proof(response, f"HTTP {response.status}")
+
+
+def _follows(chain: RedirectChain, response: HttpResponse) -> bool:
+    try:
+        return chain.follow(response.status, response.headers.get("Location"))
+    except RedirectRefused as refusal:
+        raise unavailable(str(refusal)).at(_host(response.url)) from None
+
+
+def _of_the_hub(response: HttpResponse, url: str) -> HttpResponse:
     headers = response.headers
     if response.status >= 400 or any(name in headers for name in _OF_A_FILE):
         return response
@@ -221,11 +271,7 @@ def head_on_hub(http: Http, url: str, token: Credential) -> HttpResponse:
     chain = RedirectChain(url, token)
     while True:
         response = head_file(http, chain.url, token)
-        try:
-            moved = chain.follow(response.status, response.headers.get("Location"))
-        except RedirectRefused as refusal:
-            raise unavailable(str(refusal)) from None
-        if not (moved and chain.trusted) or "X-Linked-Size" in response.headers:
+        if not (_follows(chain, response) and chain.trusted) or "X-Linked-Size" in response.headers:
             return response
 
 

@@ -22,7 +22,6 @@ from functools import partial
 from typing import Final
 from urllib.parse import quote
 
-from gpustack_delivery.decisions.addresses import is_repository
 from gpustack_delivery.errors import HubFault
 from gpustack_delivery.net.http import Http, HttpResponse
 from gpustack_delivery.net.signing import signer_of
@@ -31,8 +30,8 @@ from gpustack_delivery.ports import Hub, Signer
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.sources.hub_api import (
     accepts_token,
-    ask_for_file,
     call,
+    check_access,
     checked_endpoint,
     decode,
     denied,
@@ -53,10 +52,14 @@ from gpustack_delivery.sources.huggingface_entries import (
     read_sibling,
     siblings,
 )
-from gpustack_delivery.sources.listing import Tree, guarded_path, search_paths
+from gpustack_delivery.sources.listing import (
+    Tree,
+    probed_path,
+    proving_file,
+)
 from gpustack_delivery.sources.next_page import API, next_page
 from gpustack_delivery.vocabulary.manifest import ManifestEntry
-from gpustack_delivery.vocabulary.patterns import FileSelection
+from gpustack_delivery.vocabulary.patterns import EVERYTHING, FileSelection, Patterns
 
 _BAD_REQUEST: Final = frozenset({400, 422})
 _UNIMPLEMENTED: Final = _BAD_REQUEST | {204, 404, 405, 410, 501}
@@ -80,7 +83,7 @@ class HuggingFace(Hub):
         self._endpoint = checked_endpoint(endpoint)
         self._http = http
         self._revision_files: tuple[str, frozenset[str]] = ("", frozenset())
-        self._gated: dict[str, bool] = {}
+        self._restricted: dict[str, bool] = {}
 
     def resolve(self, repository: str, revision: str, token: Token | None) -> str:
         """Return the commit that a branch, tag or commit names now."""
@@ -95,7 +98,7 @@ class HuggingFace(Hub):
         details = decode(_successful(response), dict)
         commit, names = details.get("sha"), frozenset(dict(siblings(details)))
         self._revision_files = str(commit), names
-        self._gated[repository] = bool(details.get("gated"))
+        self._restricted[repository] = bool(details.get("gated") or details.get("private"))
         if is_commit(commit) and (of_revision or revision == _DEFAULT_BRANCH):
             return str(commit)
         return self._commit_of_file(repository, revision, min(names, default=""), token)
@@ -126,26 +129,22 @@ class HuggingFace(Hub):
     def prove(
         self, repository: str, commit: str, files: Sequence[ManifestEntry], token: Token | None
     ) -> None:
-        """Ask for a file of a gated repository, whose listing hides only the digests of LFS."""
-        if any(entry.digest.startswith("sha256:") for entry in files):
-            return
-        if repository not in self._gated:
+        """Ask for a file of a gated or private repository: a mirror may list it from its cache."""
+        if repository not in self._restricted:
             self.resolve(repository, commit, token)
-        if self._gated[repository]:
-            path = guarded_path((), lambda: (entry.path for entry in files))
-            self._check_access(repository, commit, path, token)
+        if self._restricted[repository]:
+            url = self.file_url(repository, commit, proving_file(files))
+            check_access(self._http, url, token, _refusal, head_first=False)
 
-    def probe(self, repository: str, commit: str, token: Token | None) -> None:
-        """Check download access with a HEAD of one file, following no redirect."""
+    def probe(
+        self, repository: str, commit: str, token: Token | None, patterns: Patterns = EVERYTHING
+    ) -> None:
+        """Check download access with a HEAD of one selected file."""
         root = self._get(self._tree(repository, commit, ""), token)
-        path = guarded_path(
-            self._root_paths(root, repository, commit, token),
-            lambda: search_paths(partial(self.list_tree, repository, commit, token)),
-        )
-        # A former name redirects to the new one, and that says nothing about the token.
-        listed = root.url.removeprefix(self._endpoint + API).removesuffix(f"/tree/{commit}")
-        name = listed if is_repository(listed) else repository
-        self._check_access(name, commit, path, token)
+        at_root = self._root_paths(root, repository, commit, token)
+        path = probed_path(at_root, patterns, partial(self.list_tree, repository, commit, token))
+        url = self._file_url(repository, commit, path)
+        check_access(self._http, url, token, _refusal, head_first=True)
 
     def accepts(self, token: Token) -> bool:
         """Return whether the token is valid."""
@@ -265,11 +264,6 @@ class HuggingFace(Hub):
             if is_commit(commit := head.headers.get("X-Repo-Commit", "")):
                 return commit
         raise unavailable("the hub does not say which commit the revision is (call: revision)")
-
-    def _check_access(self, repository: str, commit: str, path: str, token: Token | None) -> None:
-        response = ask_for_file(self._http, self._file_url(repository, commit, path), token)
-        if not 200 <= response.status < 400:
-            raise _refusal(response)
 
     def _root_paths(
         self, response: HttpResponse, repository: str, commit: str, token: Token | None

@@ -13,13 +13,14 @@ from typing import Final
 from gpustack_delivery.errors import HubFault, ResolutionReason
 from gpustack_delivery.sources.hub_api import unavailable
 from gpustack_delivery.vocabulary.manifest import ManifestEntry
-from gpustack_delivery.vocabulary.patterns import FileSelection, check_walked
+from gpustack_delivery.vocabulary.patterns import FileSelection, Patterns, check_walked
 
 # What a gated repository may show to everybody.
 _MODEL_CARD: Final = re.compile(
     r"(?:.*/)?(?:readme|licen[cs]e|notice)[^/]*|.*\.(?:md|html?|pdf|png|jpe?g|gif|svg|webp|mp4)",
     re.IGNORECASE,
 )
+_DESCRIPTION_BYTES: Final = 64 << 10
 
 
 class Tree:
@@ -83,41 +84,52 @@ class Tree:
 
 
 class _Search(FileSelection):
-    """Takes no file, and keeps the one path that `guarded_path` would choose."""
+    """Takes no file, and keeps the one path that `probed_path` would choose."""
 
     def wants(self, path: str) -> bool:
         return False
 
     def takes(self, path: str) -> bool:
-        self.paths = [min(*self.paths, path, key=_card_last) if self.paths else path]
+        if self.patterns.keeps(path):
+            self.paths = [min([*self.paths, path], key=_card_last)]
         return False
 
     def enters(self, folder: str) -> bool:
-        return all(map(_MODEL_CARD.fullmatch, self.paths))
+        return self.patterns.may_keep_below(folder) and all(map(_MODEL_CARD.fullmatch, self.paths))
 
 
-def search_paths(list_tree: Callable[[FileSelection], object]) -> list[str]:
-    """Return enough paths for `guarded_path`, of a repository of any size and with any entries."""
-    search = _Search()
-    list_tree(search)
-    return search.paths
-
-
-def guarded_path(at_root: Iterable[str], everywhere: Callable[[], Iterable[str]]) -> str:
-    """Return the first path that is no part of the model card, or else the first of all.
-
-    It is not the largest file, which a mirror might fetch whole to answer a HEAD.
+def probed_path(
+    at_root: Iterable[str], patterns: Patterns, list_tree: Callable[[FileSelection], object]
+) -> str:
+    """Return the first selected path that is no part of the model card, or else the first of all.
 
     Args:
-        everywhere: lists all paths; called only if the root has no such file.
+        list_tree: walks the whole commit; called only if the root has no such file.
 
     Raises:
         HubFault: `EmptyManifest`.
     """
-    paths = [path for path in at_root if not _MODEL_CARD.fullmatch(path)] or list(everywhere())
-    if not paths:
-        raise HubFault(ResolutionReason.EMPTY_MANIFEST, "the commit holds no file")
-    return min(paths, key=_card_last)
+    search = _Search(patterns)
+    for path in at_root:
+        search.takes(path)
+    if all(map(_MODEL_CARD.fullmatch, search.paths)):
+        list_tree(search)
+    if not search.paths:
+        raise HubFault(ResolutionReason.EMPTY_MANIFEST, "the commit holds no selected file")
+    return search.paths[0]
+
+
+def proving_file(files: Iterable[ManifestEntry]) -> ManifestEntry:
+    """Return the smallest file that is larger than a model's description or configuration.
+
+    A hub may show those to everybody, and a mirror may fetch a whole file before its first byte.
+    """
+
+    def rank(entry: ManifestEntry) -> tuple[bool, bool, int, str]:
+        is_card, distance = _card_last(entry.path)[0], entry.size_bytes - _DESCRIPTION_BYTES
+        return is_card, distance < 0, abs(distance), entry.path
+
+    return min(files, key=rank)
 
 
 def _card_last(path: str) -> tuple[bool, str]:

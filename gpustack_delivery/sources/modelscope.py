@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 from urllib.parse import urlencode
@@ -29,8 +29,8 @@ from gpustack_delivery.redaction import Token
 from gpustack_delivery.sources.git_refs import advertised_commit
 from gpustack_delivery.sources.hub_api import (
     accepts_token,
-    ask_for_file,
     call,
+    check_access,
     checked_endpoint,
     decode,
     denied,
@@ -42,9 +42,13 @@ from gpustack_delivery.sources.hub_api import (
     revision_not_found,
     unavailable,
 )
-from gpustack_delivery.sources.listing import Tree, guarded_path, search_paths
+from gpustack_delivery.sources.listing import (
+    Tree,
+    probed_path,
+    proving_file,
+)
 from gpustack_delivery.vocabulary.manifest import ManifestEntry
-from gpustack_delivery.vocabulary.patterns import FileSelection
+from gpustack_delivery.vocabulary.patterns import EVERYTHING, FileSelection, Patterns
 
 PAGE_ENTRIES: Final = 3000
 """The hub truncates listings at this size; such a tree is listed directory by directory."""
@@ -124,17 +128,22 @@ class ModelScope(Hub):
                     tree.add_file(_path(item), folder, partial(_entry, item))
         return tuple(tree.files)
 
-    def probe(self, repository: str, commit: str, token: Token | None) -> None:
-        """Check download access with a HEAD of one file, following no redirect."""
+    def prove(
+        self, repository: str, commit: str, files: Sequence[ManifestEntry], token: Token | None
+    ) -> None:
+        """Ask for a file: the listing does not say whether it is open to more than the files."""
+        url = self.file_url(repository, commit, proving_file(files))
+        check_access(self._http, url, self.signer(repository, token), _refusal, head_first=False)
+
+    def probe(
+        self, repository: str, commit: str, token: Token | None, patterns: Patterns = EVERYTHING
+    ) -> None:
+        """Check download access with a HEAD of one selected file."""
         items = self._items(repository, commit, token, "", recursive=False)
-        path = guarded_path(
-            (_path(item) for item in items if _kind(item) == "blob"),
-            lambda: search_paths(partial(self.list_tree, repository, commit, token)),
-        )
+        at_root = (_path(item) for item in items if _kind(item) == "blob")
+        path = probed_path(at_root, patterns, partial(self.list_tree, repository, commit, token))
         url = self._file_url(repository, commit, path)
-        response = ask_for_file(self._http, url, self.signer(repository, token))
-        if response.status != 200 and not 300 <= response.status < 400:
-            raise _refusal(response)
+        check_access(self._http, url, self.signer(repository, token), _refusal, head_first=True)
 
     def accepts(self, token: Token) -> bool:
         """Return whether the token is valid."""

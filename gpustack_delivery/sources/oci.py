@@ -39,7 +39,7 @@ from gpustack_delivery.sources.hub_api import (
 )
 from gpustack_delivery.sources.oci_login import RegistryLogin
 from gpustack_delivery.vocabulary.manifest import ManifestEntry, is_digest, scoped_digest
-from gpustack_delivery.vocabulary.patterns import FileSelection
+from gpustack_delivery.vocabulary.patterns import EVERYTHING, FileSelection, Patterns
 from gpustack_delivery.vocabulary.sources import HubKind
 from gpustack_delivery.vocabulary.sources.registries import REPOSITORY, REVISION
 
@@ -135,7 +135,9 @@ class Registries(Hub):
         check(call(self._http, "GET", url, login, follow=False, limit_bytes=0), largest)
         for_each(find, files)
 
-    def probe(self, repository: str, commit: str, token: Token | None) -> None:
+    def probe(
+        self, repository: str, commit: str, token: Token | None, patterns: Patterns = EVERYTHING
+    ) -> None:
         """Check that the manifest can still be read."""
         self.manifest(repository, commit, token)
 

@@ -34,7 +34,7 @@ from gpustack_delivery.sources.hub_api import (
 )
 from gpustack_delivery.sources.s3_api import BucketFolder, StoredObject, error_code
 from gpustack_delivery.vocabulary.manifest import ManifestEntry, scoped_digest
-from gpustack_delivery.vocabulary.patterns import FileSelection
+from gpustack_delivery.vocabulary.patterns import EVERYTHING, FileSelection, Patterns
 from gpustack_delivery.vocabulary.sources import HubKind
 from gpustack_delivery.vocabulary.sources.buckets import Folder
 
@@ -110,7 +110,9 @@ class Buckets(Hub):
 
         for_each(read, [entry for entry in files if entry.size_bytes])
 
-    def probe(self, repository: str, commit: str, token: Token | None) -> None:
+    def probe(
+        self, repository: str, commit: str, token: Token | None, patterns: Patterns = EVERYTHING
+    ) -> None:
         """Check that the checksum file can be read."""
         _checksum_file(self.open(repository, token))
 

@@ -239,7 +239,7 @@ def _query_hub(
     try:
         if action is not ResolutionAction.PROBE:
             return _list(hub, artifact, source, resolved.revision, token, check=check)
-        hub.probe(source.repository, resolved.revision, token)
+        hub.probe(source.repository, resolved.revision, token, artifact.spec.patterns)
     except HubFault as fault:
         gone = fault.reason is ResolutionReason.REVISION_NOT_FOUND
         if not gone or source.revision == resolved.revision:
@@ -252,7 +252,7 @@ def _query_hub(
             and anew.manifest_digest == resolved.manifest_digest
         ):
             raise
-        hub.probe(source.repository, anew.revision, token)
+        hub.probe(source.repository, anew.revision, token, artifact.spec.patterns)
         return anew
     return StepSuccess()
 

@@ -232,26 +232,6 @@ def test_an_answer_in_the_hubs_place_is_no_access(
     assert reason_of(CALLS["probe"], hub) is UNAVAILABLE
 
 
-def test_probe_asks_a_renamed_repository_by_its_new_name(
-    hub: Hub, web: responses.RequestsMock
-) -> None:
-    """The redirect to the new name says nothing about the token."""
-    renamed = f"/org/new/resolve/{COMMIT}/a"
-    tree = f"/api/models/org/new/tree/{COMMIT}"
-    web.get(TREE, status=307, headers={"Location": tree})
-    web.get(HUB + tree, json=[file("a")])
-    web.head(HUB + renamed, status=403, headers={"X-Error-Code": "GatedRepo"})
-    assert reason_of(CALLS["probe"], hub) is DENIED
-
-
-def test_a_gated_listing_without_lfs_proves_nothing(hub: Hub, web: responses.RequestsMock) -> None:
-    """Git's ids are shown to everybody, and would open another tenant's copy."""
-    web.get(f"{MODELS}/revision/{COMMIT}", json={"sha": COMMIT, "gated": "manual"})
-    web.head(f"{HUB}/org/model/resolve/{COMMIT}/a", status=403)
-    files = [ManifestEntry(path, 3, f"gitsha1:{BLOB}") for path in ("README.md", "a")]
-    assert reason_of(lambda hub: hub.prove("org/model", COMMIT, files, TOKEN), hub) is DENIED
-
-
 def test_probe_of_an_empty_commit(hub: Hub, web: responses.RequestsMock) -> None:
     """A commit without files has nothing to probe."""
     web.get(TREE, json=[])

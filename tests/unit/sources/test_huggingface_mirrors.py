@@ -155,6 +155,7 @@ def test_without_tree_files_come_from_the_revision(
         ManifestEntry("b/c", 3, f"sha256:{SHA256}"),
     )
     web.head(f"{HUB}/org/model/resolve/{COMMIT}/a")
+    web.get(f"{HUB}/org/model/resolve/{COMMIT}/a", status=206)
     hub.probe("org/model", COMMIT, TOKEN)
 
 

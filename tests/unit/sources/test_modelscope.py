@@ -219,11 +219,13 @@ def test_empty_listing(hub: Hub, web: responses.RequestsMock) -> None:
     ("status", "passes"), [(200, True), (302, True), (204, False), (403, False)]
 )
 def test_probe(hub: Hub, web: responses.RequestsMock, status: int, *, passes: bool) -> None:
-    """A HEAD that returns 200 or a redirect, which is not followed, proves access."""
+    """A redirect, which is not followed, proves access, and so does the file's first byte."""
     web.get(f"{MODELS}/repo/files", json=envelope({"Files": [tree("a"), blob("z"), blob("b&c")]}))
     query = {"Revision": COMMIT, "FilePath": "b&c"}
     headers = {"Location": "https://cdn.example/signed"}
     web.head(f"{MODELS}/repo", status=status, headers=headers, match=[query_param_matcher(query)])
+    if status < 300:
+        web.get(f"{MODELS}/repo", status=status, match=[query_param_matcher(query)])
     if passes:
         hub.probe("org/model", COMMIT, TOKEN)
     else:

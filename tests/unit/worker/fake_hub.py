@@ -10,7 +10,7 @@ from gpustack_delivery.ports import Hub
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.vocabulary.manifest import ManifestEntry
 from gpustack_delivery.vocabulary.node_store import HubAccess
-from gpustack_delivery.vocabulary.patterns import FileSelection
+from gpustack_delivery.vocabulary.patterns import EVERYTHING, FileSelection, Patterns
 from gpustack_delivery.vocabulary.sources import HubKind
 
 COMMIT = "c" * 40
@@ -59,7 +59,9 @@ class FakeHub(Hub):
         takes = (selection or FileSelection()).takes
         return tuple(entry for entry in self.entries if takes(entry.path))
 
-    def probe(self, repository: str, commit: str, token: Token | None) -> None:
+    def probe(
+        self, repository: str, commit: str, token: Token | None, patterns: Patterns = EVERYTHING
+    ) -> None:
         """Check access."""
         self._called(f"probe {repository}@{commit[:4]}", token)
         if self.probe_fault is not None:
