@@ -6,7 +6,7 @@ in the environment or at a metadata service. No redirect is followed.
     RequestTimeTooSkewed                       SourceUnavailable, naming the clock
     a redirect, or a signature for elsewhere   SourceUnavailable, naming the region
     a key that is unknown, wrong or expired    AccessDenied
-    401, 403, 404                              AccessDenied
+    401, 403, 404, and 400 without a key       AccessDenied
     everything else, and no response           SourceUnavailable
 """
 
@@ -195,7 +195,8 @@ class BucketFolder:
                 f"redirect is followed; use an endpoint whose URL and region= in the Setting "
                 f"{S3_ENDPOINTS.name} are the bucket's, {status_text}"
             )
-        if code in _WRONG_KEYS or response.status in {401, 403, 404}:
+        unsigned = response.status == 400 and not self.signer.key  # as some servers refuse it
+        if code in _WRONG_KEYS or unsigned or response.status in {401, 403, 404}:
             how = "with this key" if self.signer.key else "without a key"
             why = _WRONG_KEYS.get(code, f"{what} {Cause.UNREADABLE} {how}")
             return denied(response, status_text, why)

@@ -83,7 +83,7 @@ CASES = [
         for cause, start in FAILURES.items()
     ),
     *((party, *case) for party in ("Hugging Face", "OCI") for case in OF_A_HUB.items()),
-    ("S3", Cause.UNREADABLE, serving(answering(403))),
+    *(("S3", Cause.UNREADABLE, serving(answering(status))) for status in (400, 403)),
     ("content host", Cause.BLOCKED, serving(answering(403))),
 ]
 
