@@ -282,7 +282,10 @@ def _list(
     if not known:
         check_complete(selection.unlisted)
     manifest = Manifest.of(kept)
-    hub.prove(source.repository, commit, manifest.entries, token)
+    # What a model hub has sent without a credential is no secret, so there the listing suffices.
+    is_public = token is None and source.hub.record.is_model_hub and artifact.status.is_resolved
+    if not (known and is_public):
+        hub.prove(source.repository, commit, manifest.entries, token)
     revision = ListedRevision(hub, source.repository, commit, token, listed, patterns)
     signer = check.signer_of(revision) if check else ""
     return ResolvedRevision(

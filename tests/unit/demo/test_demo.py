@@ -89,7 +89,8 @@ def test_a_private_repository_arrives_through_a_proxy(tmp_path: Path) -> None:
     assert (status, stderr) == (0, "")
     assert "hf_planted" not in output
     outcome = json.loads(output.splitlines()[-1])
-    sent_bytes = sum(entry.sent_bytes for entry in logged if entry.status in {200, 206})
+    sizes = [entry.sent_bytes for entry in logged if entry.status in {200, 206}]
+    sent_bytes = sum(size for size in sizes if size > 1)  # one byte is a check of access
     assert outcome["hubBytes"] == outcome["peerBytes"] == sent_bytes == (5 << 20) + 2
 
 
