@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import shutil
 import socket
@@ -37,11 +38,23 @@ def cluster_fault() -> str:
     if not shutil.which("kubectl"):
         return "--target cluster needs kubectl on PATH"
     argv = ["kubectl", "get", "--request-timeout=20s", "nodemodelstores.worker.gpustack.ai"]
-    done = subprocess.run([*argv, "-o", "name"], capture_output=True, text=True, check=False)  # noqa: S603 - likewise
+    done = subprocess.run([*argv, "-o", "json"], capture_output=True, text=True, check=False)  # noqa: S603 - likewise
     if done.returncode:
         message = (done.stderr.strip().splitlines() or ["it failed"])[-1]
         return f"--target cluster needs a KUBECONFIG whose cluster has the product: {message}"
-    return "" if done.stdout else "no node of the cluster runs a plugin"
+    stores = json.loads(done.stdout)["items"]
+    full = [
+        store["metadata"]["name"]
+        for store in stores
+        for condition in store.get("status", {}).get("conditions") or ()
+        if (condition["type"], condition["status"]) == ("CapacityLow", "True")
+    ]
+    if full:
+        return (
+            f"CapacityLow on {', '.join(full)}: every download there would fail. Free disk space, "
+            "or raise the Setting model-store-high-watermark above USED of `kubectl get nms`"
+        )
+    return "" if stores else "no node of the cluster runs a plugin"
 
 
 def address_towards_server() -> str:

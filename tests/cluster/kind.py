@@ -22,6 +22,7 @@ from spec_tests.targets.cluster_node import IMAGE
 from tests.cluster.cluster import NAMESPACE, RELEASE
 from tests.cluster.config import ClusterUnavailable, Config, ProgramFailed
 from tests.cluster.gpu_nodes import label_gpu_nodes
+from tests.cluster.waiting import eventually
 
 NAME: Final = "gpustack-delivery"
 _REPOSITORY: Final = "docker.io/gpustack/gpustack-delivery"
@@ -125,6 +126,13 @@ class KindCluster:
             except ProgramFailed:
                 sys.stdout.write(self._kubectl("get", "pods", "--all-namespaces", "--output=wide"))
                 raise
+
+        def reported() -> bool:
+            ready = '--output=jsonpath={.items[*].status.conditions[?(@.type=="Ready")].type}'
+            return len(self._kubectl("get", "nodemodelstores", ready).split()) >= len(nodes)
+
+        # The suite begins with a look at the nodes' conditions.
+        eventually(reported, "every plugin reports its status")
 
     def run_specification(self, pytest_args: Sequence[str]) -> bool:
         """Run the target `cluster` on it; say whether it passed."""

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from spec_tests.targets.kubectl import cluster_fault
 from tests.cluster.config import ClusterUnavailable, Config
 from tests.cluster.kind import KindCluster
 from tests.house.charts import RELEASE, ours
@@ -24,6 +25,8 @@ case "${0##*/} $*" in
   "kind get nodes"*) echo one two ;;
   "docker inspect"*) echo "$NODES" ;;
   "docker build"*) echo sha256:0123456789abcdef > "${2#*=}" ;;
+  kubectl*nodemodelstores*json) echo "$STORES" ;;
+  kubectl*nodemodelstores*) echo Ready ;;
   kubectl*jsonpath*) echo worker worker2 worker3 ;;
   kubectl*--output=json) echo "$NODE_LIST" ;;
   helm*) cat > "$CALLS.values" ;;
@@ -78,3 +81,18 @@ def test_a_cluster_that_cannot_be_used_says_what_to_do(calls, monkeypatch, varia
     with pytest.raises(ClusterUnavailable, match=advice):
         kind_cluster(calls).create()
     assert "kubectl" not in calls.read_text()
+
+
+def test_no_test_begins_on_nodes_whose_disk_is_full(calls, monkeypatch):
+    """kind's nodes share the user's disk, and a full one is not the implementation's fault."""
+    stores = [
+        {
+            "metadata": {"name": name},
+            "status": {"conditions": [{"type": "CapacityLow", "status": low}]},
+        }
+        for name, low in (("full", "True"), ("roomy", "False"))
+    ]
+    monkeypatch.setenv("STORES", json.dumps({"items": stores}))
+    assert cluster_fault().startswith("CapacityLow on full: ")
+    monkeypatch.setenv("STORES", json.dumps({"items": [stores[1], {"metadata": {"name": "new"}}]}))
+    assert cluster_fault() == ""
