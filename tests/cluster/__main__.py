@@ -19,6 +19,7 @@ from rich.console import Console
 
 from conformance.demo.screen import Screen
 from gpustack_delivery.terminal import Parser
+from spec_tests.waiting import WaitTimeout
 from tests.cluster import kind, programs
 from tests.cluster.cluster import Cluster
 from tests.cluster.config import ClusterUnavailable, Config, ProgramFailed
@@ -38,7 +39,7 @@ def main() -> int:
     arguments: argparse.Namespace = parser.parse_args()
     try:
         status: int = arguments.run(Config.from_environment())
-    except ClusterUnavailable as error:
+    except (ClusterUnavailable, WaitTimeout) as error:
         sys.stderr.write(f"cluster: {error}\n")
         return 2
     return status

@@ -67,7 +67,7 @@ class KindCluster:
             if not shutil.which(program):
                 raise ClusterUnavailable(f"a kind cluster needs {program} on PATH")
         self.kubeconfig = config.downloads / "kind.kubeconfig"
-        self._run = config.run
+        self._run, self._succeeds = config.run, config.succeeds
         self._checkout = checkout
         self._node_image = node_image(os.environ)
         self._kubeconfig_flag = f"--kubeconfig={self.kubeconfig}"
@@ -79,6 +79,9 @@ class KindCluster:
         if NAME in self._run("kind", "get", "clusters").split():
             self._check_existing()
             self._run("kind", "export", "kubeconfig", *flags)
+            # After `docker start` it refuses even its administrator for a while.
+            ready = ("kubectl", self._kubeconfig_flag, "get", "--raw=/readyz")
+            eventually(lambda: self._succeeds(*ready), "the API server is ready")
         else:
             nodes = [{"role": role} for role in ("control-plane", *["worker"] * _WORKERS)]
             cluster = {"kind": "Cluster", "apiVersion": "kind.x-k8s.io/v1alpha4", "nodes": nodes}

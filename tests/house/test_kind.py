@@ -25,6 +25,7 @@ case "${0##*/} $*" in
   "kind get nodes"*) echo one two ;;
   "docker inspect"*) echo "$NODES" ;;
   "docker build"*) echo sha256:0123456789abcdef > "${2#*=}" ;;
+  kubectl*readyz) [ "$(grep -c readyz "$CALLS")" -gt 2 ] ;;
   kubectl*nodemodelstores*json) echo "$STORES" ;;
   kubectl*nodemodelstores*) echo Ready ;;
   kubectl*jsonpath*) echo worker worker2 worker3 ;;
@@ -81,6 +82,14 @@ def test_a_cluster_that_cannot_be_used_says_what_to_do(calls, monkeypatch, varia
     with pytest.raises(ClusterUnavailable, match=advice):
         kind_cluster(calls).create()
     assert "kubectl" not in calls.read_text()
+
+
+def test_a_cluster_that_was_just_started_is_waited_for(calls, monkeypatch):
+    """Nothing else is asked of its API server until that is ready, here at the third call."""
+    monkeypatch.setenv("NODES", "true kindest/node:v1.34.3")
+    kind_cluster(calls).create()
+    asked = [call for call in calls.read_text().splitlines() if call.startswith("kubectl")]
+    assert ["readyz" in call for call in asked[:4]] == [True, True, True, False]
 
 
 def test_no_test_begins_on_nodes_whose_disk_is_full(calls, monkeypatch):
