@@ -141,6 +141,12 @@ class ClusterWorld(World):
         Raises:
             Unsupported: it was there before the tests.
         """
+        if name not in self.api.namespaces:
+            ending = f"metadata.name={name},status.phase=Terminating"
+            self.until(
+                lambda: not self.api.list("v1", "Namespace", fields=ending),
+                f"an earlier run's namespace {name} is gone",
+            )
         super().namespace(name)
         if name not in self.api.namespaces:
             raise Unsupported(f"the namespace {name} is the cluster's own")

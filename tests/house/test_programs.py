@@ -19,12 +19,14 @@ from emulator.contracts import Json
 from emulator.errors import ApiError
 from spec_tests.stand_in import StandIn
 from spec_tests.targets import ProgramExited, Unsupported
+from spec_tests.targets.cluster_world import ClusterWorld
 from spec_tests.targets.kubernetes_api import KubernetesClient
 from spec_tests.targets.preloaded import ForkServer
 from spec_tests.targets.programs import Program
 from spec_tests.targets.real_cluster import preference
 from spec_tests.targets.real_time import RealTime
 from spec_tests.waiting import eventually
+from spec_tests.worlds import WorldOptions
 from tests.house.tree import PACKAGES, ROOT, imports, sources
 
 SPIN = (
@@ -122,6 +124,21 @@ def test_a_cluster_is_tested_on_its_gpu_nodes_first() -> None:
         {"metadata": {"name": "d", "labels": {"feature.gpustack.ai/acceleratable": "true"}}},
     ]
     assert [key[-1] for key in sorted(map(preference, nodes))] == ["c", "d", "b", "a"]
+
+
+def test_the_last_runs_namespace_is_not_taken_for_the_clusters_own() -> None:
+    """It is created anew once it is gone, here at the second look."""
+    client = Mock(namespaces=[])
+    client.list.side_effect = [[{"metadata": {"name": "team-a"}}], [], [{"metadata": {}}]]
+
+    def create(*_: object, **__: object) -> Json:
+        assert client.list.call_count == 2
+        client.namespaces.append("team-a")
+        return {}
+
+    client.create.side_effect = create
+    world = ClusterWorld(Mock(cluster=Mock(client=client)), WorldOptions(nodes=(), plugins=False))
+    assert world.namespace("team-a") == "team-a"
 
 
 def test_every_edit_of_the_kopf_worker_still_fits() -> None:
