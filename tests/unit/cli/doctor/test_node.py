@@ -20,6 +20,7 @@ from gpustack_delivery.vocabulary.settings import OCI_REGISTRIES, S3_ENDPOINTS
 from tests.unit.cli.doctor.test_cluster import arguments, run_doctor
 from tests.unit.fakes import refusing_address
 from tests.unit.installed.installation import API, NAMESPACE, Installation, installed
+from tests.unit.origin import Origin
 
 SETTINGS = (
     "; let firewall and proxy allow that host, and check the endpoint Setting and the proxy "
@@ -186,7 +187,7 @@ def test_a_machine_without_a_kubeconfig(
 
 
 def test_hub_connectivity(doctor_on_node: DoctorOnNode, capsys: pytest.CaptureFixture[str]) -> None:
-    """A refused connection and a missing CA bundle are reported."""
+    """A refused connection, a firewall's page and a missing CA bundle are reported."""
     endpoint = doctor_on_node.installation.hub.url
     with refusing_address() as address:
         refusing = f"http://{address}"
@@ -194,6 +195,9 @@ def test_hub_connectivity(doctor_on_node: DoctorOnNode, capsys: pytest.CaptureFi
         assert doctor_on_node.findings(capsys)["hub"] == (
             f"{refusing} does not answer without a proxy: a connection that was refused{SETTINGS}"
         )
+    with Origin(lambda _, wire: wire.respond(403, Content_Type="text/html")) as firewall:
+        doctor_on_node.set_hub_settings(firewall.url)
+        assert doctor_on_node.findings(capsys)["hub"].endswith(f"403 with a web page{SETTINGS}")
     doctor_on_node.set_hub_settings(endpoint, "hub-ca")
     assert doctor_on_node.findings(capsys)["hub"] == (
         f"the ConfigMap hub-ca, the CA bundle, has no ca.crt in {NAMESPACE}; kubectl create "
