@@ -11,9 +11,11 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Final
 
 from gpustack_delivery.causes import Cause, is_web_page
+from gpustack_delivery.errors import HubFault
 from gpustack_delivery.net.http import BODY_LIMIT_BYTES, Http
 from gpustack_delivery.ports import Hub, Signer
 from gpustack_delivery.redaction import Token
@@ -21,6 +23,7 @@ from gpustack_delivery.sources.checksums import (
     CHECKSUM_FILES,
     REMEDY,
     SIGNATURE,
+    SUMS,
     is_wanted,
     read_checksums,
     stored_path,
@@ -38,6 +41,7 @@ from gpustack_delivery.vocabulary.patterns import EVERYTHING, FileSelection, Pat
 from gpustack_delivery.vocabulary.sources import HubKind
 from gpustack_delivery.vocabulary.sources.buckets import Folder
 
+_PAGE: Final = 1000
 # Not a HEAD, which needs no right to decrypt and succeeds for an archived object.
 _FIRST_BYTE: Final = {"Range": "bytes=0-0", "Accept-Encoding": "identity"}
 
@@ -90,7 +94,7 @@ class Buckets(Hub):
             elif is_wanted(written, selection.patterns):
                 raise invalid(
                     f"{name} names {written!a:.200}, but there is no such object below the prefix: "
-                    "finish the upload, or write the checksum file anew"
+                    "finish the upload, or write the checksum file anew, inside the model's folder"
                 )
         selection.unlisted += objects.keys() - {entry.path for entry in entries}
         return tuple(entries)
@@ -159,7 +163,17 @@ def _checksum_file(bucket: BucketFolder) -> tuple[str, bytes]:
         code = error_code(response)
         if not (code == "NoSuchKey" or (code == "AccessDenied" and not bucket.lists(name))):
             raise bucket.refusal(response)
-    raise invalid(f"there is no {' or '.join(CHECKSUM_FILES)} at the prefix; {REMEDY}")
+    raise invalid(f"there is no {' or '.join(CHECKSUM_FILES)} at the prefix{_nearby(bucket)}")
+
+
+def _nearby(bucket: BucketFolder) -> str:
+    """Return what to do about a missing checksum file, going by one page of the listing."""
+    with suppress(HubFault):
+        if not (paths := bucket.first_paths(_PAGE)):
+            return ", nor any other object: name the model's folder, and check its spelling"
+        if alike := [path for path in paths if SUMS in path.upper() or path.endswith(SIGNATURE)]:
+            return f", but {alike[0]!a:.200}: correct the prefix, or that file's name"
+    return f"; {REMEDY}"
 
 
 def _entry(folder: Folder, path: str, digest: str, stored: StoredObject) -> ManifestEntry:

@@ -16,7 +16,7 @@ import re
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing
 from dataclasses import dataclass
-from itertools import count
+from itertools import count, islice
 from typing import Final
 from urllib.parse import quote, unquote_plus, urlencode, urlsplit
 from xml.etree import ElementTree
@@ -158,6 +158,11 @@ class BucketFolder:
     def lists(self, path: str) -> bool:
         """Say whether the listing has an object."""
         return bool(self.objects(lambda listed: listed == path))
+
+    def first_paths(self, most: int) -> list[str]:
+        """Return the paths with which the listing begins."""
+        prefix = self.folder.key("")
+        return [key.removeprefix(prefix) for key, _ in islice(self._listed(prefix), most)]
 
     def _listed(self, prefix: str) -> Iterator[tuple[str, StoredObject]]:
         query = {"encoding-type": "url", "list-type": "2", "prefix": prefix}

@@ -116,7 +116,7 @@ def test_console_examples_succeed(kubeconfig: Path, tmp_path: Path, command: str
 def test_shell_block_commands_are_valid(kubeconfig: Path, tmp_path: Path, command: str) -> None:
     """kubectl accepts the syntax; only the server may report errors."""
     (tmp_path / "chart").symlink_to(_ROOT / "chart")
-    for name in ("token", "corporate-ca.pem", "keys.env", "config.json"):
+    for name in ("token", "corporate-ca.pem", "keys.env"):
         (tmp_path / name).write_text("sample=1\n", encoding="utf-8")
     key = ec.generate_private_key(ec.SECP256R1()).public_key()
     pem = key.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo).decode()

@@ -153,6 +153,19 @@ def test_what_is_wrong_is_named(
     assert refusal(http, entry, fine).startswith("SourceUnavailable: this machine's clock")
 
 
+def test_a_prefix_that_is_one_level_off_is_named(minio: S3Server, http: Http) -> None:
+    """Advice to write a checksum file would mislead."""
+    minio.publish("models", "acme/v3", FILES)
+    above = sums({f"ranker/{path}": content for path, content in FILES.items()})
+    minio.upload("models", "above", FILES | {"SHA256SUMS": above})
+    for prefix, why in (
+        ("acme", "but 'v3/SHA256SUMS'"),
+        ("acme/v3/config.json", "nor any other object"),
+        ("above", "inside the model's folder"),
+    ):
+        assert why in refusal(http, minio.entry, f"lake/models/{prefix}")
+
+
 def test_a_key_is_renewed_in_mid_download(minio: S3Server) -> None:
     """The requests after a change of the Secret carry the new session, and the Pod starts."""
     files = {f"shard-{number}": bytes([number]) * 5000 for number in range(3)}
