@@ -69,9 +69,9 @@ def test_a_key_that_only_lists(tenants: Tenants, minio: S3Server) -> None:
     """The owner's own prefix does not resolve for a key that cannot read the weights."""
     lister = minio.session("shared", "team-a/SHA256SUMS")
     tenants.create("lister", "team-b", s3("shared", "team-a"), lister)
-    assert tenants.unresolved("lister", "team-b").startswith(
-        "AccessDenied: the object 'model.safetensors' does not exist or cannot be read"
-    )
+    said = tenants.unresolved("lister", "team-b")
+    assert said.startswith("AccessDenied: asking ")
+    assert "the object 'model.safetensors' does not exist or cannot be read" in said
     tenants.replace_secret("lister", "team-b", minio.session("shared", "team-a/*"))
     resolved = tenants.installation.resolved
     assert resolved("lister", "team-b") == resolved("bucket", "team-a")
