@@ -18,7 +18,7 @@ import io
 import os
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
-from typing import IO, cast
+from typing import IO, Final, cast
 
 import msgspec
 
@@ -34,6 +34,8 @@ from gpustack_delivery.store.trash import is_noted
 from gpustack_delivery.store.workers import Workers
 from gpustack_delivery.vocabulary.audience import EVERYONE
 from gpustack_delivery.vocabulary.manifest import Manifest, ManifestEntry
+
+_UNFINISHED: Final = "is missing, empty or unreadable: finish the pull or copy of its folder"
 
 ReportResult = Callable[[str, str], None]
 """Called with a tree's digest and its problem, "" if there is none."""
@@ -94,7 +96,8 @@ class Importer:
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
             manifest = None
         if manifest is None:
-            report(digest, f"its listing {LISTING} is damaged or makes another digest")
+            problem = "is damaged or makes another digest" if listing else _UNFINISHED
+            report(digest, f"its listing {LISTING} {problem}")
             return None
         destinations = (self.root.published / folder, self.root.imported / folder)
         markers = (

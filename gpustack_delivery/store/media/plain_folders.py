@@ -140,7 +140,7 @@ def _move_files(
         set_mode(tree / entry.path, 0o666 & ~umask)
         (tree / entry.path).replace(folder / entry.path)
     for name in parents:
-        workers.disk.sync_directory((folder / name).resolve())
+        workers.disk.sync_directory(folder / name)
 
 
 def _parents(entries: list[ManifestEntry]) -> list[str]:

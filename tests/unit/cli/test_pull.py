@@ -201,3 +201,24 @@ def test_a_medium_without_modes_is_written(hub, monkeypatch):
         monkeypatch.setattr(os, name, Mock(side_effect=PermissionError(errno.EPERM, "no modes")))
     assert pull() == 0
     assert files() == FILES
+
+
+def test_a_deep_path_costs_no_more_than_its_depth(hub, monkeypatch):
+    """Also in a folder that is reached by a symlink."""
+    depth = 200
+    hub.add_repository("acme/deep", {"d/" * depth + "file": b"x"})
+    Path("elsewhere").mkdir()
+    Path("out").symlink_to("elsewhere")
+    monkeypatch.setattr(os, "lstat", lstat := Mock(wraps=os.lstat))
+    assert main(["pull", "acme/deep", "out"]) == 0
+    assert lstat.call_count < 20 * depth
+
+
+def test_import_names_an_unfinished_pull(hub, capsys):
+    """It is not damaged."""
+    Path("cache/published").mkdir(parents=True)
+    Path("cache/layout").write_bytes(LAYOUT)
+    hub.faults.add(Status(403), at="resolve", path="*z*.safetensors")
+    assert pull("--medium") == 1
+    assert main(["import", "--cache-root", str(Path("cache").resolve()), "out"]) == 1
+    assert "finish the pull" in "".join(capsys.readouterr())
