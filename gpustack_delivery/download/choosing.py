@@ -1,6 +1,6 @@
 """Chooses a transfer's next request, and the requests that are too late to wait for.
 
-A free stream goes to the fastest source that has a stream to spare, and takes there
+The sources share the streams in proportion to their speeds. At its source a free stream takes
 
 1. the next bytes of a begun file that nobody leads, or else
 2. a new file, so that many files are hashed at once, or else
@@ -70,12 +70,7 @@ class Chooser:
     def choose(self, room: Room) -> RunningRequest | None:
         """Return the next request, which from now on counts as running."""
         self._forget_verified()
-        # A source that has never been asked comes first, or its speed would stay unknown.
-        offers = sorted(
-            self._awake(room.now),
-            key=lambda o: (bool(o.requests or o.received_bytes), -o.bytes_per_second, o.requests),
-        )
-        for offer in offers:
+        for offer in sorted(self._awake(room.now), key=_turn):
             if self._has_stream(offer, room) and (request := self._choose_at(offer, room)):
                 return request
         return None
@@ -205,6 +200,12 @@ class Chooser:
 
     def _is_large(self, size_bytes: int) -> bool:
         return size_bytes > AHEAD_PIECES * self._piece
+
+
+def _turn(offer: Offer) -> tuple[bool, float, int]:
+    """Share the streams by speed. A source that was never asked comes first, to learn its own."""
+    asked = bool(offer.requests or offer.received_bytes)
+    return asked, -offer.bytes_per_second / (offer.requests + 1), offer.requests
 
 
 def _may_run_ahead(offer: Offer, plan: FilePlan) -> bool:

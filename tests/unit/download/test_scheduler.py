@@ -207,6 +207,17 @@ def test_requests_to_a_slow_source_stay_short(engine: EngineHarness) -> None:
     assert {wanted.end - wanted.start for wanted in hub.asked} == {PIECE}
 
 
+def test_peers_of_nearly_one_speed_all_keep_sending(engine: EngineHarness) -> None:
+    """The two fastest could take all eight streams, but have only two of the four links."""
+    peers = [
+        MemorySource(engine.clock, ONE, name=str(n), bytes_per_second=PIECE + n) for n in range(4)
+    ]
+    running = engine.start(*entries(ONE), steer=from_peers(*peers))
+    engine.clock.advance(5)
+    assert [len(peer.open_now) for peer in peers] == [2, 2, 2, 2]
+    running.finish()
+
+
 def test_a_peers_streams_are_shared_by_all_downloads(engine: EngineHarness) -> None:
     """Sources of one name are one server."""
     peers = [MemorySource(engine.clock, {name: CONTENT}, streams=3) for name in "ab"]
