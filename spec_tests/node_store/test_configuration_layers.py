@@ -204,9 +204,10 @@ def test_a_failed_configz_read_keeps_the_last_thresholds(world: World) -> None:
 @pytest.mark.rule("NS-OWN-07")
 def test_a_new_worker_keeps_the_last_thresholds(world: World) -> None:
     """A worker that has never read a kubelet leaves the earlier reading in the spec."""
+    node = emulated_node(world)
     before = spec(world)["kubelet"]
     with world.worker_stopped():
-        emulated_node(world).stop_kubelet()
+        node.stop_kubelet()
         world.set_setting("model-store-download-concurrency", "4")
     world.expect("download.concurrency", lambda: spec(world)["download"]["concurrency"], 4)
     assert spec(world)["kubelet"] == before

@@ -48,6 +48,8 @@ def reconfigure(world: Any, node: str, change: Callable[[Json], None]) -> None:
     }
     if unknown := sorted(changed - _SETTINGS.keys()):
         raise Unsupported(f"no Setting gives a node its {unknown[0]}")
+    if any(str(new.get(field)).endswith("://") for field in changed):
+        raise Unsupported("the worker gives no node a URL without a host")
     for field in changed:
         value = new.get(field)
         text = str(value).lower() if isinstance(value, bool) else value
