@@ -29,13 +29,12 @@ def test_a_hub_artifact_is_an_inline_volume(world: World, consumer: Consumer) ->
     artifact = world.artifact()
     pod = rendered(world, consumer(world, artifact.name))
     volume = only(volumes(pod, "csi"), "CSI volume")
-    with judging("NS-MNT-01"):
-        assert (volume["driver"], volume["readOnly"]) == (contract.DRIVER, True)
-        assert volume["volumeAttributes"] == artifact.attributes
-        path = mount(pod, "csi")["mountPath"]
-        assert consumer is deploy or path == "/weights", f"the volume is mounted at {path}"
     with judging("NS-MNT-02"):
         assert volume.get("nodePublishSecretRef") is None
+    assert (volume["driver"], volume["readOnly"]) == (contract.DRIVER, True)
+    assert volume["volumeAttributes"] == artifact.attributes
+    path = mount(pod, "csi")["mountPath"]
+    assert consumer is deploy or path == "/weights", f"the volume is mounted at {path}"
 
 
 @pytest.mark.rule("NS-MNT-02")
