@@ -154,7 +154,7 @@ def _compare(first: str, second: str) -> int:
     """Print the rules whose verdicts differ; the status is 1 when a rule newly fails."""
     try:
         before, after = _verdicts(Path(first)), _verdicts(Path(second))
-    except (OSError, ValueError, KeyError, TypeError) as error:
+    except (OSError, ValueError) as error:
         return _usage_error(f"no report.json of a run: {error}")
     worse = False
     for rule in sorted(before.keys() | after.keys()):
@@ -168,8 +168,11 @@ def _compare(first: str, second: str) -> int:
 def _verdicts(report: Path) -> Mapping[str, str]:
     """Read verdicts from a report.json, or from its folder."""
     file = report / "report.json" if report.is_dir() else report
-    document: Any = json.loads(file.read_text(encoding="utf-8"))
-    return {rule["id"]: rule["verdict"] for rule in document["rules"]}
+    try:
+        document: Any = json.loads(file.read_text(encoding="utf-8"))
+        return {rule["id"]: rule["verdict"] for rule in document["rules"]}
+    except (ValueError, KeyError, TypeError) as error:
+        raise ValueError(f"{file} has no rules with verdicts") from error
 
 
 def _usage_error(message: str) -> int:

@@ -164,6 +164,10 @@ def load(file: Path) -> ProgramManifest:
     """
     try:
         table = tomllib.loads(file.read_text(encoding="utf-8-sig"))
+    except UnicodeDecodeError as error:
+        raise ManifestError(f"{file} is not UTF-8: save it in that encoding") from error
+    except IsADirectoryError as error:
+        raise ManifestError(f"{file} is a folder: name the TOML file in it") from error
     except (OSError, ValueError) as error:
         raise ManifestError(f"{file}: {error}") from error
     try:
