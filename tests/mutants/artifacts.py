@@ -75,7 +75,7 @@ def anchors_around_refusals(
 ) -> Any:
     """Treat a persistent refusal as an outage."""
     if status.resolved is None and refusal.reason is ResolutionReason.ACCESS_DENIED:
-        return resolution._unavailable(spec, status, refusal, *times)
+        return resolution._unavailable(spec, status, replace(refusal, answered=False), *times)
     return original(spec, status, refusal, *times)
 
 
