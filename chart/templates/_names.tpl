@@ -34,7 +34,7 @@ part of a name is a registry if it has a dot or a port, or is localhost. */}}
 {{- range concat (default (list) .Values.imagePullSecrets) (default (list) $global.imagePullSecrets) }}
 {{- if kindIs "string" . }}
 {{- $names = concat $names (list .) }}
-{{- else }}
+{{- else if .name }}
 {{- $names = concat $names (list .name) }}
 {{- end }}
 {{- end }}

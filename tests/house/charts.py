@@ -82,7 +82,7 @@ VALUES: Final[dict[str, dict[str, Any]]] = {
             "imageRegistry": "mirror.example/hub/",
             "imagePullSecrets": ["a", {"name": "b"}],
         },
-        "imagePullSecrets": [{"name": "b"}],
+        "imagePullSecrets": [{"name": "b"}, {}],
         "modelManager": {"registrar": {"image": "registry.k8s.io/sig-storage/registrar:1"}},
     },
     "one replica": {"worker": {"replicas": 1}},

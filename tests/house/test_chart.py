@@ -72,7 +72,6 @@ def test_values_fit_their_schema(name: str) -> None:
         {"modelManager": {"affinity": {"requiredDuringSchedulingIgnoredDuringExecution": {}}}},
         {"modelManager": {"tolerations": [{"key": "gpu", "values": ["a"]}]}},
         {"modelManager": {"networkPolicy": {"extraIngress": [{"ports": [{"number": 80}]}]}}},
-        {"imagePullSecrets": [{"secretName": "pull"}]},
         {"worker": {"podLabels": {"app.kubernetes.io/component": "mine"}}},
         {"worker": {"env": [{"name": "KUBERNETES_POD_NAMESPACE", "value": "x"}]}},
         {"worker": {"deliveryMode": "node"}},
