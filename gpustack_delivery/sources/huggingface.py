@@ -284,7 +284,7 @@ class HuggingFace(Hub):
         except HubFault as fault:
             if not isinstance(fault.__cause__, BodyTooLarge):
                 raise
-        return self._get(f"{url}?expand=sha&expand=gated", token)
+        return self._get(f"{url}?expand=sha&expand=gated&expand=private", token)
 
     def _get_with_optional_query(self, url: str, token: Token | None) -> HttpResponse:
         """GET a URL; after a 400 or 422, retry without the query."""

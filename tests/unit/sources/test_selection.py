@@ -116,7 +116,7 @@ def test_a_revision_that_names_too_many_files_resolves(http: Http, web: Web) -> 
     web.get(f"{MODELS}/revision/main", body=bytes(BODY_LIMIT_BYTES + 1))
     web.get(f"{MODELS}/revision/main", body=json.dumps({"sha": COMMIT}))
     assert HuggingFace("https://hub.example", http).resolve(REPOSITORY, "main", None) == COMMIT
-    assert "expand=sha" in str(web.calls[-1].request.url)
+    assert str(web.calls[-1].request.url).endswith("?expand=sha&expand=gated&expand=private")
 
 
 def test_a_folder_that_model_scope_cannot_list_is_not_opened(http: Http, web: Web) -> None:
