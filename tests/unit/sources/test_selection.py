@@ -106,7 +106,9 @@ def test_access_is_checked_whatever_else_is_there(http: Http, web: Web) -> None:
     """The later check finds a file to ask for, where the root has only the model card."""
     hub = hugging_face(http, web, ["README.md"], [])
     hugging_face(http, web, ["README.md", *MANY], ["data/odd"])
-    asked = web.head(f"https://hub.example/{REPOSITORY}/resolve/{COMMIT}/data/0")
+    url = f"https://hub.example/{REPOSITORY}/resolve/{COMMIT}/data/0"
+    signed = {"Location": "https://cdn.example/blob", "X-Repo-Commit": COMMIT}
+    asked = web.head(url, status=302, headers=signed)
     hub.probe(REPOSITORY, COMMIT, None)
     assert asked.call_count == 1
 
