@@ -90,12 +90,12 @@ def probes_what_is_anchored(original: Any, spec: Any, status: Any) -> Step:
 @breaks("AR-ANC-03")
 @wrapping(artifact_sources, "_query_hub")
 def lists_the_branch_again(
-    original: Any, hub: Any, artifact: Any, source: Any, action: Any, token: Any
+    original: Any, hub: Any, artifact: Any, source: Any, action: Any, token: Any, **more: Any
 ) -> Any:
     """List an anchored artifact where its branch is now."""
     if action is ResolutionAction.RELIST:
         artifact = replace(artifact, status=ArtifactStatus())
-    return original(hub, artifact, source, action, token)
+    return original(hub, artifact, source, action, token, **more)
 
 
 @breaks("AR-CLM-01")

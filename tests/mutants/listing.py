@@ -55,12 +55,11 @@ def stops_at_the_first_page(patch: Patch) -> None:
 @breaks("AR-HF-01")
 @wrapping(artifact_sources, "_query_hub")
 def follows_the_branch(
-    original: Any, hub: Any, artifact: Any, source: Any, _action: Any, token: Any
+    original: Any, hub: Any, artifact: Any, source: Any, _action: Any, token: Any, **more: Any
 ) -> Any:
     """Resolve the revision again at every revalidation."""
-    return original(
-        hub, replace(artifact, status=ArtifactStatus()), source, ResolutionAction.RESOLVE, token
-    )
+    anew = replace(artifact, status=ArtifactStatus())
+    return original(hub, anew, source, ResolutionAction.RESOLVE, token, **more)
 
 
 @breaks("AR-HF-02")
@@ -111,9 +110,9 @@ def accepts_duplicate_entries(patch: Patch) -> None:
 @breaks("AR-DIG-03")
 @wrapping(artifact_sources, "_query_hub")
 def includes_the_hub_in_the_digest(
-    original: Any, hub: Any, artifact: Any, source: Any, *given: Any
+    original: Any, hub: Any, artifact: Any, source: Any, *given: Any, **more: Any
 ) -> Any:
-    outcome = original(hub, artifact, source, *given)
+    outcome = original(hub, artifact, source, *given, **more)
     if source.hub is HubKind.HUGGING_FACE or not isinstance(outcome, ResolvedRevision):
         return outcome
     salted = hashlib.sha256(f"{source.hub} {outcome.manifest_digest}".encode())

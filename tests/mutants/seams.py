@@ -5,7 +5,8 @@ from __future__ import annotations
 import copy
 from collections.abc import Callable
 from dataclasses import dataclass
-from functools import wraps
+from functools import partial, wraps
+from inspect import signature
 from typing import Any
 
 import pytest
@@ -38,13 +39,34 @@ def breaks(*rules: str) -> Callable[[Mutation], Mutant]:
 
 def replacing(owner: object, name: str) -> Callable[[Callable[..., Any]], Mutation]:
     """Put the decorated function in place of a module's function or a class's method."""
-    return lambda new: wraps(new)(lambda patch: patch.setattr(owner, name, new))
+
+    def replace(new: Callable[..., Any]) -> Mutation:
+        _check_arguments(new, getattr(owner, name))
+        return wraps(new)(lambda patch: patch.setattr(owner, name, new))
+
+    return replace
 
 
 def wrapping(owner: object, name: str) -> Callable[[Callable[..., Any]], Mutation]:
     """Like `replacing`, but the decorated function gets the original as its first argument."""
     original, replace = getattr(owner, name), replacing(owner, name)
-    return lambda new: replace(wraps(new)(lambda *args, **kwargs: new(original, *args, **kwargs)))
+
+    def wrap(new: Callable[..., Any]) -> Any:
+        _check_arguments(partial(new, original), original)
+        return replace(wraps(new)(lambda *args, **kwargs: new(original, *args, **kwargs)))
+
+    return wrap
+
+
+def _check_arguments(new: Callable[..., Any], original: Callable[..., Any]) -> None:
+    """Fail at once where a function has got a new argument: its mutant would only crash."""
+    needed = [one for one in signature(original).parameters.values() if one.default is one.empty]
+    positional = [None for one in needed if one.kind is one.POSITIONAL_OR_KEYWORD]
+    by_name = {one.name: None for one in needed if one.kind is one.KEYWORD_ONLY}
+    try:
+        signature(new).bind_partial(*positional, **by_name)
+    except TypeError as error:
+        raise TypeError(f"{new} does not fit {original.__qualname__}: {error}") from None
 
 
 class Overridden:
