@@ -86,7 +86,7 @@ def drops_thresholds_on_failure(
 ) -> tuple[ThresholdReading, float]:
     """Clear the thresholds when kubelet does not respond."""
     reading, again = original(self, node, None)
-    return ThresholdReading(reading.thresholds or KubeletThresholds()), again
+    return replace(reading, hard=reading.hard or KubeletThresholds()), again
 
 
 @breaks("NS-RES-03")
