@@ -79,6 +79,8 @@ def test_progress_sums_node_statuses(world: World) -> None:
     assert counts(progress(world, artifact)) == (0, 0, 0, 0), "counts before any node reported"
     size = report(world, artifact)
     answer = progress(world, artifact)
+    with judging("VW-PRG-03"):
+        assert not [node for node in NODES if node in json.dumps(answer)]
     assert answer["kind"] == "ModelArtifactProgress"
     assert answer["metadata"]["name"] == artifact.name
     assert answer["metadata"]["namespace"] == artifact.namespace
@@ -93,8 +95,6 @@ def test_progress_sums_node_statuses(world: World) -> None:
     assert answer["failureReasons"] == [{"reason": "SourceUnavailable", "count": 1}]
     assert answer["timestamp"].endswith("Z")
     assert not answer.get("reason")
-    with judging("VW-PRG-03"):
-        assert not [node for node in NODES if node in json.dumps(answer)]
 
 
 @pytest.mark.rule("VW-PRG-01")
