@@ -54,6 +54,7 @@ class PeerClient:
         (pod,) = [pod for pod in plugin_pods(world) if pod["spec"]["nodeName"] == place]
         self.pod: str = pod["metadata"]["name"]
         self.address: str = pod["status"]["podIP"]
+        world.need_route(self.address, world.options.peer_port)
         self.own_token = self.token()
 
     def token(

@@ -188,6 +188,9 @@ class World(AccessWorld):
 
     # objects
 
+    def need_route(self, address: str, port: int) -> None:
+        """Raise Unsupported unless tests can connect to a Pod's port; on loopback they can."""
+
     def namespace(self, name: str) -> str:
         """Create a namespace if it is not there yet, and return its name."""
         self.create_if_absent({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}})

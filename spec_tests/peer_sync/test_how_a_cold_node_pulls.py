@@ -26,13 +26,14 @@ FIVE_NODES: Final = tuple(f"node-{letter}" for letter in "abcde")
 
 def mounted_everywhere(world: World, artifact: Artifact, nodes: Iterable[SpecNode]) -> None:
     """Request an artifact on all nodes at once, and wait until each has it."""
-    left = {node.name: node.call(artifact) for node in nodes}
+    left = [(node, node.call(artifact)) for node in nodes]
     for _ in range(120):
-        left = {name: call for name, call in left.items() if not world.nodes[name].publish(call).ok}
+        left = [(node, call) for node, call in left if not node.publish(call).ok]
         if not left:
             return
         world.advance(1)
-    raise AssertionError(f"still without the tree after two minutes: {sorted(left)}")
+    names = sorted(node.name for node, _ in left)
+    raise AssertionError(f"still without the tree after two minutes: {names}")
 
 
 @pytest.mark.rule("PS-CLI-01", "NS-REQ-05")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
@@ -30,6 +31,7 @@ from spec_tests.worlds import TINY, HubRepository, WorldOptions
 Found = TypeVar("Found")
 _TIMEOUT_SECONDS: Final = 60
 _POLL_SECONDS: Final = 0.2
+_CONNECT_SECONDS: Final = 5
 _MARKED_BYTES: Final = 8
 
 
@@ -134,6 +136,18 @@ class ClusterWorld(World):
         node = self.backend.node_names()[0]
         reconfigure(self, node, lambda spec: spec["hub"].update(modelScopeEndpoint=hub.url))
         return hub
+
+    def need_route(self, address: str, port: int) -> None:
+        """Raise Unsupported if this machine is outside the Pods' network or their policy."""
+        try:
+            socket.create_connection((address, port), _CONNECT_SECONDS).close()
+        except ConnectionRefusedError:
+            return  # the Pod answers, and the test judges that it does not listen
+        except OSError:
+            raise Unsupported(
+                "this machine does not reach the plugins' peer port: it has no route to Pods, or "
+                "their NetworkPolicy shuts it out"
+            ) from None
 
     def namespace(self, name: str) -> str:
         """Create a namespace if needed, wait for its ServiceAccount, and return its name.

@@ -141,6 +141,20 @@ def test_the_last_runs_namespace_is_not_taken_for_the_clusters_own() -> None:
     assert world.namespace("team-a") == "team-a"
 
 
+@pytest.mark.parametrize("error", [TimeoutError(), OSError(101, "Network is unreachable")])
+def test_a_pod_that_cannot_be_reached_is_not_judged(
+    monkeypatch: pytest.MonkeyPatch, error: OSError
+) -> None:
+    """kind's host has no route to Pods. A Pod that refuses the connection is judged."""
+    world = ClusterWorld(Mock(), WorldOptions(nodes=(), plugins=False))
+    monkeypatch.setattr(
+        "socket.create_connection", Mock(side_effect=[error, ConnectionRefusedError])
+    )
+    with pytest.raises(Unsupported, match="no route to Pods"):
+        world.need_route("127.0.0.1", 1)
+    world.need_route("127.0.0.1", 1)
+
+
 def test_every_edit_of_the_kopf_worker_still_fits() -> None:
     """`make promises` is slow, so this finds an edit that a change of the worker has outdated."""
     faults = prove_worker.edits("faults")
