@@ -9,7 +9,6 @@ from gpustack_delivery.decisions.node import reporting
 from gpustack_delivery.errors import AttemptFault, NotReady
 from gpustack_delivery.node import configuration, reporter
 from gpustack_delivery.node.attempt import Attempt
-from gpustack_delivery.node.attempts import Attempts
 from gpustack_delivery.node.csi.mounting import Mounter
 from gpustack_delivery.store.ledger.references import References
 from gpustack_delivery.store.markers import Marker
@@ -93,12 +92,13 @@ def reports_an_unknown_source_as_hub(original: Any, wire: Any) -> Any:
 
 
 @breaks("NS-RES-14")
-@wrapping(Attempts, "_outcome")
-def puts_the_error_detail_in_the_status(
-    original: Any, self: Any, attempt: Any
-) -> AttemptFault | None:
-    fault = original(self, attempt)
-    return fault and AttemptFault(fault.reason, f"{fault} {fault.detail}", detail=fault.detail)
+@wrapping(Attempt, "tries")
+def puts_the_error_detail_in_the_status(original: Any, self: Any) -> Any:
+    return [
+        replace(one, fault=AttemptFault(one.fault.reason, f"{one.fault} {one.fault.detail}"))
+        for one in original(self)
+        if one.fault
+    ]
 
 
 @breaks("NS-RES-16")
