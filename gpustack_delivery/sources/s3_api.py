@@ -16,6 +16,7 @@ import re
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing
 from dataclasses import dataclass
+from functools import partial
 from itertools import count, islice
 from typing import Final
 from urllib.parse import quote, unquote_plus, urlencode, urlsplit
@@ -120,7 +121,17 @@ class BucketFolder:
 
     def get(self, path: str, headers: Mapping[str, str] | None = None) -> HttpResponse:
         """Request an object that fits in memory; the response may have any status."""
-        return call(self._http, "GET", self.url(path), self.signer, follow=False, headers=headers)
+        return self._get(self.url(path), headers)
+
+    def _get(self, url: str, headers: Mapping[str, str] | None = None) -> HttpResponse:
+        """Ask once more after a reset: a store may close a kept connection as we use it again."""
+        ask = partial(call, self._http, "GET", url, self.signer, follow=False, headers=headers)
+        try:
+            return ask()
+        except HubFault as fault:
+            if Cause.RESET not in str(fault):
+                raise
+        return ask()
 
     def read(self, path: str, stored: StoredObject) -> Iterator[memoryview]:
         """Yield an object's content; each piece is valid until the next.
@@ -168,7 +179,7 @@ class BucketFolder:
         query = {"encoding-type": "url", "list-type": "2", "prefix": prefix}
         for number in count(1):
             url = f"{self._url}/?{urlencode(sorted(query.items()), quote_via=quote)}"
-            response = call(self._http, "GET", url, self.signer, follow=False)
+            response = self._get(url)
             if response.status != 200:
                 raise self.refusal(response)
             page = _xml(response)
