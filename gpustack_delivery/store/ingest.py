@@ -330,6 +330,9 @@ class Ingest(IngestProgress):
             if _is_untouched(info, entries[path]):
                 self._found(entries[path], info.st_size)
             else:
+                with suppress(FileNotFoundError):  # a power cut can bring its checkpoint back
+                    self._checkpoint(entries[path]).unlink()
+                    self._workers.disk.sync_directory(self._state)
                 _move(self._verified / path, self._incoming / path)
         unproved = [
             entries[path]

@@ -188,6 +188,23 @@ def test_a_verified_file_that_changes_is_fetched_again(
     assert folder.complete() == FILES
 
 
+@pytest.mark.parametrize(("change", "missing"), [(os.utime, {}), (flip, {"w/large": 0})])
+def test_a_checkpoint_that_a_power_cut_brings_back_says_nothing_of_a_verified_file(
+    folder: Folder, change: Callable[[Path], object], missing: dict[str, int]
+) -> None:
+    with folder.open() as ingest:
+        folder.send(ingest, "small")
+        folder.send(ingest, "w/large", 0, PIECE)
+    (checkpoint,) = folder.path.glob("state/*.json")
+    record = checkpoint.read_bytes()
+    with folder.open() as ingest:
+        folder.send(ingest, "w/large", PIECE)
+    checkpoint.write_bytes(record)
+    change(folder.verified / "w/large")
+    assert folder.offsets() == missing
+    assert folder.complete() == FILES
+
+
 def test_a_resume_reads_no_content(folder: Folder, monkeypatch: pytest.MonkeyPatch) -> None:
     """Neither of a verified file nor before a checkpoint."""
     with folder.open() as ingest:
