@@ -27,12 +27,17 @@ def use_tracked_connections(manager: urllib3.PoolManager) -> urllib3.PoolManager
     return manager
 
 
+class KeptConnectionClosed(ConnectionError):
+    """The server closed a connection that had served before, instead of responding."""
+
+
 class _TrackedConnection:
     """A mixin that registers the socket with the thread's `OpenRequest` before blocking."""
 
     sock: Any
     response_class: Any = DeadlineResponse
     _peer_address: Any = None
+    _has_served = False
 
     def _new_conn(self: Any) -> Any:
         self._peer_address = None
@@ -44,6 +49,7 @@ class _TrackedConnection:
         return connection
 
     def connect(self) -> None:
+        self._has_served = False
         with self._deprioritized_on_timeout():
             super().connect()  # type: ignore[misc]  # a mixin
 
@@ -52,8 +58,15 @@ class _TrackedConnection:
         if open_request is not None:
             # Through an https proxy, `sock` is urllib3's wrapper around the real socket.
             open_request.wait_on(getattr(self.sock, "socket", self.sock))
-        with self._deprioritized_on_timeout():
-            return super().getresponse()  # type: ignore[misc]  # a mixin
+        try:
+            with self._deprioritized_on_timeout():
+                response = super().getresponse()  # type: ignore[misc]  # a mixin
+        except ConnectionError as error:
+            if self._has_served and not (open_request and open_request.aborted):
+                raise KeptConnectionClosed(*error.args) from error
+            raise
+        self._has_served = True
+        return response
 
     @contextmanager
     def _deprioritized_on_timeout(self) -> Iterator[None]:

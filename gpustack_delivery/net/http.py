@@ -12,9 +12,9 @@ from __future__ import annotations
 import http.client
 import os
 import threading
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
-from typing import Any, Final
+from typing import Any, Final, ParamSpec, TypeVar
 from urllib.parse import urlsplit
 
 import urllib3
@@ -22,6 +22,7 @@ from urllib3.exceptions import HTTPError
 
 from gpustack_delivery.causes import Cause
 from gpustack_delivery.net.body_reader import BodyReader
+from gpustack_delivery.net.connections import KeptConnectionClosed
 from gpustack_delivery.net.deadlines import deadline_in
 from gpustack_delivery.net.open_requests import OpenRequest, released, tracked_by
 from gpustack_delivery.net.pools import new_pool_manager, new_session
@@ -37,6 +38,7 @@ from gpustack_delivery.net.transport import (
     RateLimited,
     TooSlow,
     TransportFault,
+    causes_of,
     tls_context,
     transport_fault,
 )
@@ -54,6 +56,8 @@ __all__ = [
 BODY_LIMIT_BYTES: Final = 16 << 20
 TIMEOUT_SECONDS: Final = 30.0
 _DRAINED_BYTES: Final = 64 << 10
+_P = ParamSpec("_P")
+_Response = TypeVar("_Response")
 
 
 class ResponseStream:
@@ -187,7 +191,8 @@ class Http:
             while True:
                 self._check_rate_limit(chain)
                 proxy = self._proxies.proxy_for(chain.url)
-                with self._session.request(
+                with _send(
+                    self._session.request,
                     method,
                     chain.url,
                     headers=chain.headers(method, headers),
@@ -262,7 +267,8 @@ class Http:
         """Send one hop of a chain."""
         self._check_rate_limit(chain)
         sent = chain.headers("GET", headers)
-        response = self._manager(self._proxies.proxy_for(chain.url)).urlopen(
+        response = _send(
+            self._manager(self._proxies.proxy_for(chain.url)).urlopen,
             "GET",
             chain.url,
             headers={**sent, "Accept-Encoding": "identity"},
@@ -315,6 +321,19 @@ class Http:
             if proxy not in self._managers:
                 self._managers[proxy] = new_pool_manager(proxy, self._context)
             return self._managers[proxy]
+
+
+def _send(request: Callable[_P, _Response], *args: _P.args, **kwargs: _P.kwargs) -> _Response:
+    """Send a request, and once more if the server closed a kept connection just as we used it.
+
+    All our requests only read, so they may be repeated (RFC 9112, section 9.3.1).
+    """
+    try:
+        return request(*args, **kwargs)
+    except (HTTPError, OSError) as error:
+        if not any(isinstance(cause, KeptConnectionClosed) for cause in causes_of(error)):
+            raise
+    return request(*args, **kwargs)
 
 
 def _follows(chain: RedirectChain, response: urllib3.HTTPResponse) -> bool:

@@ -109,7 +109,7 @@ def tls_context(ca_pem: str, *, verify: bool) -> ssl.SSLContext:
 
 def transport_fault(error: Exception) -> TransportFault:
     """Summarize a transport error; the detail has only class names and errno codes."""
-    causes = list(_causes(error))
+    causes = list(causes_of(error))
     names = [type(cause).__name__ for cause in causes]
     refused = next(
         (cause for cause in causes if isinstance(cause, ssl.SSLCertVerificationError)), None
@@ -147,7 +147,7 @@ _SIGNS: Final = {
 }
 
 
-def _causes(error: BaseException) -> Iterator[BaseException]:
+def causes_of(error: BaseException) -> Iterator[BaseException]:
     """Yield an error and all it wraps: causes, contexts, and errors that libraries keep inside."""
     seen: set[int] = set()
     queue: list[object] = [error]

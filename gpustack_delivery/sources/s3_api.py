@@ -16,7 +16,6 @@ import re
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing
 from dataclasses import dataclass
-from functools import partial
 from itertools import count, islice
 from typing import Final
 from urllib.parse import quote, unquote_plus, urlencode, urlsplit
@@ -121,17 +120,7 @@ class BucketFolder:
 
     def get(self, path: str, headers: Mapping[str, str] | None = None) -> HttpResponse:
         """Request an object that fits in memory; the response may have any status."""
-        return self._get(self.url(path), headers)
-
-    def _get(self, url: str, headers: Mapping[str, str] | None = None) -> HttpResponse:
-        """Ask once more after a reset: a store may close a kept connection as we use it again."""
-        ask = partial(call, self._http, "GET", url, self.signer, follow=False, headers=headers)
-        try:
-            return ask()
-        except HubFault as fault:
-            if Cause.RESET not in str(fault):
-                raise
-        return ask()
+        return call(self._http, "GET", self.url(path), self.signer, follow=False, headers=headers)
 
     def read(self, path: str, stored: StoredObject) -> Iterator[memoryview]:
         """Yield an object's content; each piece is valid until the next.
@@ -179,7 +168,7 @@ class BucketFolder:
         query = {"encoding-type": "url", "list-type": "2", "prefix": prefix}
         for number in count(1):
             url = f"{self._url}/?{urlencode(sorted(query.items()), quote_via=quote)}"
-            response = self._get(url)
+            response = call(self._http, "GET", url, self.signer, follow=False)
             if response.status != 200:
                 raise self.refusal(response)
             page = _xml(response)

@@ -176,3 +176,27 @@ def test_aborting_a_finished_request_has_no_effect(http: Http) -> None:
         assert read_all(again) == b"ok"
         again.close()
         assert origin.connections == 1
+
+
+@call_and_stream
+def test_a_kept_connection_that_the_server_closes_hides_no_answer(http: Http, via: str) -> None:
+    """MinIO sometimes resets the next request after a refusal, and any server ends idle ones."""
+
+    def answer(seen: ReceivedRequest, wire: ResponseWriter) -> str | None:
+        return HANG_UP if len(origin.seen) == 2 else wire.respond(200, b"ok")
+
+    with Origin(answer) as origin:
+        assert [get(http, via, origin.url) for _ in range(2)] == [b"ok", b"ok"]
+        assert origin.connections == 2
+
+
+@call_and_stream
+def test_a_new_connection_that_the_server_closes_is_a_fault(http: Http, via: str) -> None:
+    def answer(seen: ReceivedRequest, wire: ResponseWriter) -> str | None:
+        return HANG_UP if len(origin.seen) > 1 else wire.respond(200, b"ok")
+
+    with Origin(answer) as origin:
+        get(http, via, origin.url)
+        with pytest.raises(TransportFault, match="a connection"):
+            get(http, via, origin.url)
+        assert len(origin.seen) == 3

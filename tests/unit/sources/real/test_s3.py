@@ -9,7 +9,6 @@ from collections.abc import Mapping
 from contextlib import closing
 from datetime import UTC, datetime
 from http.client import HTTPConnection
-from itertools import cycle
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -17,10 +16,9 @@ import botocore.auth
 import pytest
 
 from gpustack_delivery.__main__ import main
-from gpustack_delivery.causes import Cause
 from gpustack_delivery.decisions.authorization import HUB_CACHE
 from gpustack_delivery.errors import HubFault
-from gpustack_delivery.net.http import Http, TransportFault
+from gpustack_delivery.net.http import Http
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.sources.s3 import Buckets
 from gpustack_delivery.vocabulary.manifest import Manifest
@@ -153,21 +151,6 @@ def test_what_is_wrong_is_named(
     long_ago = datetime(2020, 1, 1, tzinfo=UTC)
     monkeypatch.setattr(botocore.auth, "get_current_datetime", lambda: long_ago)
     assert refusal(http, entry, fine).startswith("SourceUnavailable: this machine's clock")
-
-
-def test_a_kept_connection_that_is_reset_hides_no_answer(
-    minio: S3Server, http: Http, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """MinIO sometimes resets the next request after a refusal."""
-    resets, call = cycle([True, False]), http.call
-
-    def every_other(*args, **kwargs):
-        if next(resets):
-            raise TransportFault(Cause.RESET)
-        return call(*args, **kwargs)
-
-    monkeypatch.setattr(http, "call", every_other)
-    assert refusal(http, minio.entry, "lake/missing").endswith("HTTP 404 NoSuchBucket")
 
 
 def test_a_prefix_that_is_one_level_off_is_named(minio: S3Server, http: Http) -> None:
