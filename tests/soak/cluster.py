@@ -114,9 +114,11 @@ class SoakCluster:
         return total
 
     def forget_requests(self) -> None:
-        """Wait until a killed plugin's requests have ended, then clear the request log."""
+        """End a killed plugin's requests, also those that are still unread, and clear the log."""
+        self.hub.stop()
         eventually(lambda: not self.hub.requests.in_flight, "the end of a dead process's requests")
         self.hub.requests.clear()
+        self.hub.start()
 
     def reports(self, ready: Set[str], referenced: Set[str]) -> bool:
         """Return whether the node reports exactly these digests as published and in use."""
