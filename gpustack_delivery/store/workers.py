@@ -29,7 +29,6 @@ SYNCERS: Final = 32
 BATCH_FILES: Final = 128
 BATCH_BYTES: Final = 64 << 20
 _BATCHED_FILE_BYTES: Final = 4 << 20
-SPARE_BUFFERS: Final = 8
 _SMALLEST_BUFFER_BYTES: Final = 64 << 10
 
 Task = Callable[[], None]
@@ -147,15 +146,15 @@ class Workers:
         size_bytes = max(1 << (size_bytes - 1).bit_length(), _SMALLEST_BUFFER_BYTES)
         with suppress(IndexError):
             return self._buffers[size_bytes].pop()
+        self._drop_buffers(size_bytes)
         memory = mmap.mmap(-1, size_bytes, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)
         with suppress(OSError):  # a kernel without huge pages
             memory.madvise(mmap.MADV_HUGEPAGE)
         return memoryview(memory)
 
     def return_buffer(self, buffer: memoryview) -> None:
-        """Keep a buffer for the next piece, unless enough are spare."""
-        if len(spare := self._buffers[len(buffer)]) < SPARE_BUFFERS:
-            spare.append(buffer)
+        """Keep a buffer for the next piece: the kernel would have to zero a new one."""
+        self._buffers[len(buffer)].append(buffer)
 
     def fitted(self, buffer: memoryview, size_bytes: int) -> memoryview:
         """Exchange a buffer that is mostly empty for a smaller one with the same content."""
@@ -193,6 +192,13 @@ class Workers:
         """Wait while two batches are unsynced: each of their files holds a descriptor."""
         with self._synced:
             wait_until(self.clock, self._synced, lambda: self._unsynced < 2 * BATCH_FILES)
+
+    def _drop_buffers(self, size_bytes: int) -> None:
+        """Make room for a new buffer, so that all together stay below the most that was lent."""
+        for spare in list(self._buffers.values()):
+            with suppress(IndexError):
+                while size_bytes > 0:
+                    size_bytes -= len(spare.pop())
 
     def _sync_batch(self) -> None:
         with self._synced:

@@ -1,0 +1,38 @@
+"""The buffers that all downloads share."""
+
+from __future__ import annotations
+
+import weakref
+
+import pytest
+
+from gpustack_delivery.store.workers import PIECE_BYTES, Workers
+from tests.unit.store.ingesting import Folder
+
+
+@pytest.fixture
+def workers(tmp_path) -> Workers:
+    return Folder(tmp_path, {}).workers
+
+
+def lend(workers: Workers, count: int, size_bytes: int) -> list[weakref.ref]:
+    """Take buffers all at once and return them; the references live while they are kept."""
+    buffers = [workers.take_buffer(size_bytes) for _ in range(count)]
+    for buffer in buffers:
+        workers.return_buffer(buffer)
+    return [weakref.ref(buffer) for buffer in buffers]
+
+
+def test_ranges_ahead_use_the_same_memory_again_until_the_last_download_ends(workers) -> None:
+    with workers.used():
+        lent = lend(workers, 64, PIECE_BYTES) + lend(workers, 64, PIECE_BYTES)
+        assert all(buffer() is not None for buffer in lent)
+        assert len({id(buffer()) for buffer in lent}) == 64
+    assert all(buffer() is None for buffer in lent)
+
+
+def test_buffers_of_all_sizes_together_stay_below_the_most_that_was_lent(workers) -> None:
+    with workers.used():
+        lent = [one for n in (1, 2, 32, 4, 1) for one in lend(workers, 8 * n, PIECE_BYTES // n)]
+        kept = {id(buffer()): len(buffer()) for buffer in lent if buffer() is not None}
+        assert sum(kept.values()) == 8 * PIECE_BYTES
