@@ -239,6 +239,8 @@ class IncomingFile:
 
     def _save(self, checkpoint: Checkpoint) -> None:
         self._sync(lambda: self._workers.disk.sync_file(self.path))
+        if not self._saved:  # or a power cut could give the name back to an earlier try
+            self._workers.disk.sync_directory(self.path.parent)
         _write_checkpoint(self._record, self.entry, checkpoint, self._workers.disk)
         self._saved = checkpoint.offset
 

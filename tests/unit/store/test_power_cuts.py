@@ -1,0 +1,34 @@
+"""A name that was changed and not synced may come back, and must not vouch for other bytes."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from spec_tests.waiting import eventually
+from tests.unit.store.ingesting import CHECKPOINT, PIECE, Folder, noise, put
+
+FILES = {"w/large": noise(3 * CHECKPOINT)}
+
+
+@pytest.fixture
+def folder(tmp_path: Path) -> Folder:
+    """Return an empty directory for FILES."""
+    return Folder(tmp_path / "1", FILES)
+
+
+def test_a_checkpoint_is_not_applied_to_the_try_before(folder: Folder) -> None:
+    """Both tries have one name, and the first was deleted for its wrong bytes."""
+    entry, path = folder.entries["w/large"], folder.incoming / "w/large"
+    with folder.open() as ingest:
+        put(ingest, entry, 0, bytes(PIECE))
+    wrong = path.read_bytes()
+    with folder.open() as ingest:
+        folder.send(ingest, "w/large", PIECE)
+        eventually(ingest.take_mismatches)
+        folder.disk.synced.clear()
+        folder.send(ingest, "w/large", 0, PIECE)
+    if path.parent not in folder.disk.synced:
+        path.write_bytes(wrong)
+    assert folder.complete() == FILES
