@@ -20,6 +20,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from gpustack_delivery.errors import HostFault
 from gpustack_delivery.host.hashing import Hasher, HashState
 from gpustack_delivery.ports import Disk
 from gpustack_delivery.store.files import FILE_MODE, content_of, write_new_file
@@ -210,6 +211,13 @@ class IncomingFile:
                     self._grew(-writer.close())
                     self.path.unlink(missing_ok=True)
 
+    def try_stop(self) -> None:
+        """Stop; a failure is only logged, since the checkpoint before stays valid."""
+        try:
+            self.stop()
+        except (OSError, HostFault) as error:
+            _log.warning("last checkpoint failed: path=%a error=%s", self.entry.path, error)
+
     def discard(self) -> bool:
         """Delete the content, unless it was accepted or discarded; say whether it did."""
         with self._lock:
@@ -262,9 +270,14 @@ class IncomingFile:
             self._writer.close()
 
 
-def key_of(entry: ManifestEntry) -> str:
+def key_of(path: str) -> str:
     """Return a file name that stands for an entry's path."""
-    return hashlib.sha256(entry.path.encode()).hexdigest()
+    return hashlib.sha256(path.encode(errors="surrogateescape")).hexdigest()
+
+
+def checkpoint_of(state: Path, path: str) -> Path:
+    """Return where the checkpoint of an entry's path is kept."""
+    return state / f"{key_of(path)}.json"
 
 
 def _write_checkpoint(path: Path, entry: ManifestEntry, checkpoint: Checkpoint, disk: Disk) -> None:

@@ -16,12 +16,12 @@ from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import Final, Self, TypeVar
+from typing import Final, Self
 
 from gpustack_delivery.errors import AttemptFault, FailureReason, HostFault
 from gpustack_delivery.host.hashing import Hasher
@@ -41,17 +41,22 @@ from gpustack_delivery.store.files import (
     walk,
     write_new_file,
 )
-from gpustack_delivery.store.incoming import IncomingFile, Piece, key_of, read_checkpoint
+from gpustack_delivery.store.incoming import (
+    IncomingFile,
+    Piece,
+    checkpoint_of,
+    key_of,
+    read_checkpoint,
+)
 from gpustack_delivery.store.markers import Marker, write_listing, write_marker
 from gpustack_delivery.store.progress import IngestProgress
 from gpustack_delivery.store.sharing import Copy, allows_links, share, suits_new_tree
-from gpustack_delivery.store.workers import Pool, Workers
+from gpustack_delivery.store.workers import Workers
 from gpustack_delivery.vocabulary.audience import NOBODY, Audience
 from gpustack_delivery.vocabulary.manifest import Folders, Manifest, ManifestEntry
 from gpustack_delivery.vocabulary.node_store import ByteSource
 
 _NANOSECONDS: Final = 10**9
-_T = TypeVar("_T")
 _log = logging.getLogger(__name__)
 
 
@@ -235,7 +240,8 @@ class Ingest(IngestProgress):
             self._check_verified()
             self._each(self._workers.hashers, self._place_borrowed, self._borrowed)
             folders = [Path(f.path) for f in walk(self._verified) if f.is_dir()]
-            self._each(self._workers.syncers, disk.sync_directory, [*folders, self._verified])
+            folders += [self._verified, self._state]  # no checkpoint may come back beside `tree`
+            self._each(self._workers.syncers, disk.sync_directory, folders)
             write_listing(self._directory, manifest, disk)
             write_marker(self._directory, marker, disk)
             self._verified.rename(self._directory / "tree")
@@ -330,16 +336,13 @@ class Ingest(IngestProgress):
             if _is_untouched(info, entries[path]):
                 self._found(entries[path], info.st_size)
             else:
-                with suppress(FileNotFoundError):  # a power cut can bring its checkpoint back
-                    self._checkpoint(entries[path]).unlink()
-                    self._workers.disk.sync_directory(self._state)
-                _move(self._verified / path, self._incoming / path)
+                _doubt(self._state, path, self._workers.disk)
         unproved = [
             entries[path]
             for path, info in keep_listed(self._incoming, self.manifest).items()
             if not self._resume_file(entries[path], info.st_size)
         ]
-        kept = {self._checkpoint(file.entry) for file in self._files.values()}
+        kept = {checkpoint_of(self._state, path) for path in self._files}
         for found in set(self._state.iterdir()) - kept - set(own):
             delete_tree(found)
         self._workers.disk.sync_directory(self._state)  # a checkpoint that is gone must stay so
@@ -356,7 +359,7 @@ class Ingest(IngestProgress):
 
     def _resume_file(self, entry: ManifestEntry, length: int) -> bool:
         """Continue a file at its checkpoint, if it has one."""
-        checkpoint = read_checkpoint(self._checkpoint(entry), entry, length)
+        checkpoint = read_checkpoint(checkpoint_of(self._state, entry.path), entry, length)
         if checkpoint is None or self.is_verified(entry):
             return False
         offset, hashing = checkpoint.offset, self._workers.hashing
@@ -405,7 +408,7 @@ class Ingest(IngestProgress):
         self._left = True  # Ctrl-C does not wait for local files to be hashed
         self._wait_for_tasks()
         for file in self._files.values():
-            self._run(self._workers.syncers, partial(_stop, file))
+            self._run(self._workers.syncers, file.try_stop)
         self._wait_for_tasks()
         if self._borrowed:
             drop_borrowed(self._directory)
@@ -413,15 +416,12 @@ class Ingest(IngestProgress):
     def _begin(
         self, entry: ManifestEntry, resumed: tuple[int, Hasher] | None = None
     ) -> IncomingFile:
-        paths = self._incoming / entry.path, self._checkpoint(entry)
+        paths = self._incoming / entry.path, checkpoint_of(self._state, entry.path)
         self._files[entry.path] = IncomingFile(entry, paths, self._workers, self._grew, resumed)
         return self._files[entry.path]
 
-    def _checkpoint(self, entry: ManifestEntry) -> Path:
-        return self._state / f"{key_of(entry)}.json"
-
     def _loan(self, entry: ManifestEntry) -> Path:
-        return self._loans / key_of(entry)
+        return self._loans / key_of(entry.path)
 
     def _difference(
         self, path: Path, entry: ManifestEntry, hashed: Callable[[int], None] = lambda _: None
@@ -441,13 +441,6 @@ class Ingest(IngestProgress):
     def _advance(self, entry: ManifestEntry, offset: int) -> None:
         with self._changing():
             self._set_offset(entry, offset)
-
-    def _each(self, pool: Pool, task: Callable[[_T], None], items: Iterable[_T]) -> None:
-        """Run a task for each item, and wait for these and all earlier tasks."""
-        for item in items:
-            self._run(pool, partial(task, item))
-        self._wait_for_tasks()
-        self.check()
 
 
 def drop_borrowed(directory: Path) -> None:
@@ -469,25 +462,26 @@ def drop_borrowed(directory: Path) -> None:
 
 def hand_over(directory: Path, to: Path, disk: Disk) -> None:
     """Rename an idle ingest's directory for another manifest, for which nothing is verified."""
-    verified, incoming = directory / "state" / "verified", directory / "state" / "incoming"
+    verified = directory / "state" / "verified"
     if verified.is_dir():
         for found in walk(verified):
             if found.is_file(follow_symlinks=False):
-                _move(Path(found.path), incoming / os.path.relpath(found.path, verified))
+                _doubt(verified.parent, os.path.relpath(found.path, verified), disk)
         delete_tree(verified)
         disk.sync_directory(verified.parent)
     directory.rename(to)
 
 
+def _doubt(state: Path, path: str, disk: Disk) -> None:
+    """Have a verified file hashed again, whatever checkpoint a crash has left of it."""
+    with suppress(FileNotFoundError):
+        checkpoint_of(state, path).unlink()
+        disk.sync_directory(state)
+    _move(state / "verified" / path, state / "incoming" / path)
+
+
 def _move(source: Path, destination: Path) -> None:
     in_folders(destination, lambda: source.rename(destination))
-
-
-def _stop(file: IncomingFile) -> None:
-    try:
-        file.stop()
-    except (OSError, HostFault) as error:  # the checkpoint before it stays valid
-        _log.warning("last checkpoint failed: path=%a error=%s", file.entry.path, error)
 
 
 def _is_untouched(info: os.stat_result, entry: ManifestEntry) -> bool:

@@ -4,14 +4,18 @@ from __future__ import annotations
 
 import threading
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
+from typing import TypeVar
 
 from gpustack_delivery.errors import HostFault
 from gpustack_delivery.store.files import disk_fault
 from gpustack_delivery.store.workers import Pool, Task, Workers
 from gpustack_delivery.vocabulary.manifest import Manifest, ManifestEntry
 from gpustack_delivery.waiting import wait_until
+
+_T = TypeVar("_T")
 
 
 class IngestProgress:
@@ -140,6 +144,13 @@ class IngestProgress:
 
     def _run(self, pool: Pool, task: Task) -> None:
         pool.submit(self._counted(task))
+
+    def _each(self, pool: Pool, task: Callable[[_T], None], items: Iterable[_T]) -> None:
+        """Run a task for each item, and wait for these and all earlier tasks."""
+        for item in items:
+            self._run(pool, partial(task, item))
+        self._wait_for_tasks()
+        self.check()
 
     def _wait_for_tasks(self) -> None:
         with self._workers.without_batches():

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from gpustack_delivery.store.ingest import hand_over
 from spec_tests.waiting import eventually
 from tests.unit.store.ingesting import CHECKPOINT, PIECE, Folder, noise, put
 
@@ -32,3 +33,34 @@ def test_a_checkpoint_is_not_applied_to_the_try_before(folder: Folder) -> None:
     if path.parent not in folder.disk.synced:
         path.write_bytes(wrong)
     assert folder.complete() == FILES
+
+
+def begin(folder: Folder) -> tuple[Path, bytes]:
+    """Leave a piece of the file; return its checkpoint's path and content."""
+    with folder.open() as ingest:
+        folder.send(ingest, "w/large", 0, PIECE)
+    (checkpoint,) = folder.path.glob("state/*.json")
+    return checkpoint, checkpoint.read_bytes()
+
+
+def test_a_file_that_is_handed_over_is_hashed_and_kept(folder: Folder, tmp_path: Path) -> None:
+    """A kill right after its move to `verified` has left its checkpoint."""
+    checkpoint, record = begin(folder)
+    with folder.open() as ingest:
+        folder.send(ingest, "w/large", PIECE)
+    checkpoint.write_bytes(record)
+    moved = Folder(tmp_path / "2", FILES | {"new": b"x"})
+    hand_over(folder.path, moved.path, folder.disk)
+    assert moved.offsets() == {"new": 0}
+
+
+def test_a_sealed_file_is_hashed_and_kept(folder: Folder) -> None:
+    """The power fails when `verified` has become `tree`."""
+    checkpoint, record = begin(folder)
+    with folder.open() as ingest:
+        folder.disk.synced.clear()
+        folder.finish(ingest)
+    if checkpoint.parent not in folder.disk.synced:
+        checkpoint.parent.mkdir()
+        checkpoint.write_bytes(record)
+    assert folder.offsets() == {}
