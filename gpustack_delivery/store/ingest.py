@@ -470,6 +470,7 @@ def hand_over(directory: Path, to: Path, disk: Disk) -> None:
         delete_tree(verified)
         disk.sync_directory(verified.parent)
     directory.rename(to)
+    disk.sync_directory(to.parent)  # its name says for which manifest files are verified
 
 
 def _doubt(state: Path, path: str, disk: Disk) -> None:

@@ -64,3 +64,18 @@ def test_a_sealed_file_is_hashed_and_kept(folder: Folder) -> None:
         checkpoint.parent.mkdir()
         checkpoint.write_bytes(record)
     assert folder.offsets() == {}
+
+
+def test_files_of_the_next_revision_do_not_count_for_the_one_before(
+    folder: Folder, tmp_path: Path
+) -> None:
+    """Only the name of a directory says for which manifest its files are verified."""
+    begin(folder)
+    moved = Folder(tmp_path / "2", {"w/large": FILES["w/large"][::-1]})
+    folder.disk.synced.clear()
+    hand_over(folder.path, moved.path, folder.disk)
+    with moved.open() as ingest:
+        moved.send(ingest, "w/large")
+    if tmp_path not in folder.disk.synced:
+        moved.path.rename(folder.path)
+    assert folder.complete() == FILES
