@@ -53,6 +53,15 @@ class _TrackedConnection:
         with self._deprioritized_on_timeout():
             super().connect()  # type: ignore[misc]  # a mixin
 
+    def request(self, *args: Any, **kwargs: Any) -> None:
+        try:
+            super().request(*args, **kwargs)  # type: ignore[misc]  # a mixin
+        except ssl.SSLEOFError as error:  # a reset; without TLS, urllib3 goes on to the response
+            if self._was_kept():
+                # Only the cause: for a ConnectionError, urllib3 would not repeat an unsent POST.
+                raise error from KeptConnectionClosed()
+            raise
+
     def getresponse(self) -> Any:
         open_request = current_request()
         if open_request is not None:
@@ -62,11 +71,16 @@ class _TrackedConnection:
             with self._deprioritized_on_timeout():
                 response = super().getresponse()  # type: ignore[misc]  # a mixin
         except ConnectionError as error:
-            if self._has_served and not (open_request and open_request.aborted):
+            if self._was_kept():
                 raise KeptConnectionClosed(*error.args) from error
             raise
         self._has_served = True
         return response
+
+    def _was_kept(self) -> bool:
+        """Say whether the connection has served before, and no abort has ended it."""
+        open_request = current_request()
+        return self._has_served and not (open_request and open_request.aborted)
 
     @contextmanager
     def _deprioritized_on_timeout(self) -> Iterator[None]:

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import select
 import socket
 import ssl
+import struct
 import threading
+from contextlib import closing
+from typing import Any
 from unittest.mock import Mock
 
 import pytest
@@ -200,3 +204,31 @@ def test_a_new_connection_that_the_server_closes_is_a_fault(http: Http, via: str
         with pytest.raises(TransportFault, match="a connection"):
             get(http, via, origin.url)
         assert len(origin.seen) == 3
+
+
+@call_and_stream
+def test_a_kept_tls_connection_that_is_reset_before_the_request_hides_no_answer(
+    via: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The reset arrives right after the pool has found the connection alive."""
+    context, ca_pem = tls_context_and_ca()
+    taken = threading.Event()
+
+    def answer(seen: ReceivedRequest, wire: ResponseWriter) -> str:
+        wire.respond(200, b"ok")
+        if len(origin.seen) == 1:
+            wire._sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+            taken.wait(10)
+        return HANG_UP
+
+    def dropped(connection: Any) -> bool:
+        taken.set()
+        select.select([connection.sock], [], [], 10)
+        return False
+
+    monkeypatch.setattr("urllib3.connectionpool.is_connection_dropped", dropped)
+    with (
+        Origin(answer, tls=context) as origin,
+        closing(Http(ca_pem=ca_pem, environment={})) as http,
+    ):
+        assert [get(http, via, origin.url) for _ in range(2)] == [b"ok", b"ok"]
