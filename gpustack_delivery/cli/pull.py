@@ -91,7 +91,8 @@ def run(args: argparse.Namespace) -> int:
             download = _Download(args, origin, clock, display)
             download.show(Stage.WAITING, "checking what the folder has")
             if args.medium:
-                fill_medium(folder, manifest, workers, download.fill)
+                request = repr((args.source, args.hub, args.endpoint, args.allow, args.ignore))
+                fill_medium(folder, manifest, workers, download.fill, request=request)
             else:
                 fill_folder(folder, manifest, workers, download.fill, overwrite=args.overwrite)
             download.show(Stage.READY, download.summary(manifest))

@@ -21,6 +21,7 @@ from typing import Final
 from gpustack_delivery.errors import ConfigurationFault, HostFault
 from gpustack_delivery.store.check import compare
 from gpustack_delivery.store.files import make_folders, set_mode, subdirectories, try_delete_tree
+from gpustack_delivery.store.incoming import key_of
 from gpustack_delivery.store.ingest import Ingest, hand_over
 from gpustack_delivery.store.layout import digest_of, hex_of
 from gpustack_delivery.store.markers import encode_listing
@@ -30,6 +31,7 @@ from gpustack_delivery.store.workers import Workers
 from gpustack_delivery.vocabulary.manifest import Folders, Manifest, ManifestEntry
 
 _UNFINISHED: Final = ".pull-"
+_REQUESTED: Final = ".request-"
 
 Fill = Callable[[Ingest], None]
 """Completes an ingest, or raises."""
@@ -63,14 +65,41 @@ def fill_folder(
             try_delete_tree(found)
 
 
-def fill_medium(medium: Path, manifest: Manifest, workers: Workers, fill: Fill) -> None:
-    """Add a tree to a folder that `import` takes; raises as `fill_folder` does."""
+def fill_medium(
+    medium: Path, manifest: Manifest, workers: Workers, fill: Fill, *, request: str
+) -> None:
+    """Add a tree to a folder that `import` takes; raises as `fill_folder` does.
+
+    Args:
+        request: what was asked for. Only an unfinished download of the same request is taken
+            over, since a medium holds other models too.
+    """
     name, listing = hex_of(manifest.digest), encode_listing(manifest)
+    note = medium / name / f"{_REQUESTED}{key_of(request)}"
+    if not note.parent.exists():
+        _take_over(note, manifest)
+        note.parent.mkdir(parents=True, exist_ok=True)
+        note.touch()
     fill_folder(medium / name / "tree", manifest, workers, fill, overwrite=True)
+    for found in note.parent.glob(f"{_REQUESTED}*"):
+        found.unlink(missing_ok=True)
     with write_medium(f"{medium}/") as writer:  # the slash makes any name a folder's
         writer.add(f"{name}/{LISTING}", len(listing), io.BytesIO(listing))
     for folder in (medium / name, medium):
         workers.disk.sync_directory(folder)
+
+
+def _take_over(note: Path, manifest: Manifest) -> None:
+    """Give a note's folder what another folder of the medium has begun under the same note."""
+    for earlier in subdirectories(note.parent.parent):
+        tree = earlier / "tree"
+        with suppress(OSError):  # it is running, or has not begun
+            if digest_of(earlier.name) and (earlier / note.name).exists():
+                with import_lock(tree):
+                    # Files that are in place might not belong to this revision.
+                    if set(tree.iterdir()) == set(_unfinished(tree, manifest)):
+                        earlier.rename(note.parent)
+                        return
 
 
 @contextmanager

@@ -164,6 +164,33 @@ def test_a_branch_that_moved_costs_only_what_changed(hub):
     assert asked(hub, "a.safetensors") == 1
 
 
+def test_a_branch_that_moved_costs_a_medium_only_what_changed(hub, capsys):
+    """Nothing of the first revision is left for `import` to complain of."""
+    rule = hub.faults.add(Status(403), at="resolve", path="*z*.safetensors")
+    assert pull("--medium", "--concurrency", "1") == 1
+    hub.faults.remove(rule)
+    changed = FILES | {"config.json": b"[]"}
+    hub.find_repository("acme/model").commit(changed)
+    assert pull("--medium", "-q") == 0
+    name = capsys.readouterr().out.strip().rpartition("sha256:")[2]
+    found = files()
+    del found[f"{name}/manifest.json"]
+    assert found == {f"{name}/tree/{path}": content for path, content in changed.items()}
+    assert asked(hub, "a.safetensors") == 1
+
+
+@pytest.mark.parametrize("other", [["acme/other"], ["acme/model", "--allow", "*.json"]])
+def test_another_pull_into_a_medium_leaves_an_unfinished_one_alone(hub, other):
+    """Another model, or other files of the same one."""
+    hub.add_repository("acme/other", {"config.json": b"[]"})
+    rule = hub.faults.add(Status(403), at="resolve", path="*z*.safetensors")
+    assert pull("--medium", "--concurrency", "1") == 1
+    hub.faults.remove(rule)
+    assert main(["pull", "--medium", other[0], "out", *other[1:]]) == 0
+    assert pull("--medium") == 0
+    assert asked(hub, "a.safetensors") == 1
+
+
 @pytest.mark.parametrize("flags", [(), ("--overwrite",)])
 @pytest.mark.parametrize("mine", ["deep", "config.json/notes.txt"])
 def test_what_stands_in_the_way_is_named_before_the_download(hub, capsys, mine, flags):
