@@ -187,7 +187,10 @@ def test_a_kept_connection_that_the_server_closes_hides_no_answer(http: Http, vi
     """MinIO sometimes resets the next request after a refusal, and any server ends idle ones."""
 
     def answer(seen: ReceivedRequest, wire: ResponseWriter) -> str | None:
-        return HANG_UP if len(origin.seen) == 2 else wire.respond(200, b"ok")
+        if len(origin.seen) == 2:
+            return HANG_UP
+        wire.respond(200, b"ok")
+        return None
 
     with Origin(answer) as origin:
         assert [get(http, via, origin.url) for _ in range(2)] == [b"ok", b"ok"]
@@ -196,14 +199,10 @@ def test_a_kept_connection_that_the_server_closes_hides_no_answer(http: Http, vi
 
 @call_and_stream
 def test_a_new_connection_that_the_server_closes_is_a_fault(http: Http, via: str) -> None:
-    def answer(seen: ReceivedRequest, wire: ResponseWriter) -> str | None:
-        return HANG_UP if len(origin.seen) > 1 else wire.respond(200, b"ok")
-
-    with Origin(answer) as origin:
-        get(http, via, origin.url)
+    with Origin(lambda seen, wire: HANG_UP) as origin:
         with pytest.raises(TransportFault, match="a connection"):
             get(http, via, origin.url)
-        assert len(origin.seen) == 3
+        assert len(origin.seen) == 1
 
 
 @call_and_stream

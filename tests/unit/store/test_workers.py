@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import weakref
+from pathlib import Path
 
 import pytest
 
@@ -11,11 +12,11 @@ from tests.unit.store.ingesting import Folder
 
 
 @pytest.fixture
-def workers(tmp_path) -> Workers:
+def workers(tmp_path: Path) -> Workers:
     return Folder(tmp_path, {}).workers
 
 
-def lend(workers: Workers, count: int, size_bytes: int) -> list[weakref.ref]:
+def lend(workers: Workers, count: int, size_bytes: int) -> list[weakref.ref[memoryview]]:
     """Take buffers all at once and return them; the references live while they are kept."""
     buffers = [workers.take_buffer(size_bytes) for _ in range(count)]
     for buffer in buffers:
@@ -23,7 +24,7 @@ def lend(workers: Workers, count: int, size_bytes: int) -> list[weakref.ref]:
     return [weakref.ref(buffer) for buffer in buffers]
 
 
-def test_ranges_ahead_use_the_same_memory_again_until_the_last_download_ends(workers) -> None:
+def test_ranges_ahead_use_the_same_memory_again_while_downloads_run(workers: Workers) -> None:
     with workers.used():
         lent = lend(workers, 64, PIECE_BYTES) + lend(workers, 64, PIECE_BYTES)
         assert all(buffer() is not None for buffer in lent)
@@ -31,8 +32,8 @@ def test_ranges_ahead_use_the_same_memory_again_until_the_last_download_ends(wor
     assert all(buffer() is None for buffer in lent)
 
 
-def test_buffers_of_all_sizes_together_stay_below_the_most_that_was_lent(workers) -> None:
+def test_buffers_of_all_sizes_together_stay_below_the_most_that_was_lent(workers: Workers) -> None:
     with workers.used():
         lent = [one for n in (1, 2, 32, 4, 1) for one in lend(workers, 8 * n, PIECE_BYTES // n)]
-        kept = {id(buffer()): len(buffer()) for buffer in lent if buffer() is not None}
+        kept = {id(view): len(view) for buffer in lent if (view := buffer())}
         assert sum(kept.values()) == 8 * PIECE_BYTES
