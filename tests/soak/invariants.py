@@ -145,6 +145,8 @@ class NodeState:
         for file, content in files.items():
             if content == _content(state / "verified" / file):
                 safe[file] = len(content)
+            elif content == _content(state / "incoming" / file):  # it is hashed again
+                safe.setdefault(file, len(content))
         return sum(safe.values())
 
     def _recorded(self) -> dict[str, str]:
