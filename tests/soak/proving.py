@@ -13,8 +13,9 @@ from tests.soak.power import PowerCut
 from tests.soak.races import race
 from tests.soak.scenario import run_scenario, scenario_cluster
 
-_RUNS: Final = {"crash": 2, "power": 120}
-"""The most runs per mutant; a power cut loses a given unsynced name only once in twelve."""
+_RUNS: Final = {"crash": 12, "power": 120}
+"""The most runs per mutant. Threads decide what is on the disk at a kill, and a power cut loses a
+given unsynced name only once in twelve."""
 
 _RACE_ITERATIONS: Final = 400
 
