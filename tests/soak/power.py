@@ -8,7 +8,8 @@ directory's entries and mode. Later changes are decided for each inode independe
     mode      the durable or the current one
 
 As on a real filesystem, a rename is atomic: neither its source nor its target is left without a
-name unless the target is replaced, and no inode appears twice.
+name unless the target is replaced, and the file has not both. Each name of a file with hard links
+survives or not by itself, as a copy.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from __future__ import annotations
 import json
 import random
 import stat
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
@@ -52,8 +53,9 @@ class PowerCut:
     def __call__(self, cache: Path, journal: Path) -> None:
         """Replace a cache by what the disk holds after a cut, all of it durable from now on."""
         inodes: dict[int, Inode] = {}
-        _read_present(cache, inodes)
-        _read_durable(journal, inodes)
+        links: dict[Dentry, int] = {}
+        _read_present(cache, inodes, links)
+        _split_links(inodes, links, _read_durable(journal, inodes))
         children: dict[int, list[tuple[str, int]]] = {}
         for number, (parent, name) in self._dentries(inodes).items():
             children.setdefault(parent, []).append((name, number))
@@ -123,7 +125,7 @@ class PowerCut:
         return b"".join(pages)
 
 
-def _read_present(folder: Path, inodes: dict[int, Inode]) -> None:
+def _read_present(folder: Path, inodes: dict[int, Inode], links: dict[Dentry, int]) -> None:
     parent = folder.stat().st_ino
     for path in folder.iterdir():
         info = path.lstat()
@@ -133,12 +135,26 @@ def _read_present(folder: Path, inodes: dict[int, Inode]) -> None:
             present_mode=stat.S_IMODE(info.st_mode),
         )
         if inode.directory:
-            _read_present(path, inodes)
+            _read_present(path, inodes, links)
         else:
             inode.present_bytes = path.read_bytes()
+            if info.st_nlink > 1:
+                links[parent, path.name] = info.st_ino
 
 
-def _read_durable(journal: Path, inodes: dict[int, Inode]) -> None:
+def _split_links(
+    inodes: dict[int, Inode], links: dict[Dentry, int], synced: dict[Dentry, int]
+) -> None:
+    """Give each name of a file with hard links an inode of its own, with a negative number."""
+    for count, (dentry, number) in enumerate(links.items(), 1):
+        durable = dentry if synced.get(dentry) == number else None
+        inodes[-count] = replace(inodes[number], present=dentry, durable=durable)
+    for number in set(links.values()):
+        del inodes[number]
+
+
+def _read_durable(journal: Path, inodes: dict[int, Inode]) -> dict[Dentry, int]:
+    """Add what the journal says to the inodes; return all names that were synced."""
     listings = []
     for path in journal.iterdir():
         if path.name.startswith("f") and path.name[1:].isdigit():
@@ -157,6 +173,11 @@ def _read_durable(journal: Path, inodes: dict[int, Inode]) -> None:
         for name, child in listing["entries"].items():
             if child in inodes:  # or it was never synced and is gone
                 inodes[child].durable = (number, name)
+    return {
+        (number, name): child
+        for listing, number in listings
+        for name, child in listing["entries"].items()
+    }
 
 
 def _empty(folder: Path) -> None:

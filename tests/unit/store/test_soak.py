@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import random
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
 from tests.soak.cluster import SoakCluster
 from tests.soak.node import SoakNode
-from tests.soak.power import PowerCut
+from tests.soak.power import PowerCut, _record_all
 from tests.soak.races import race
 from tests.soak.scenario import run_scenario, scenario_cluster
 from tests.soak.steps import KillPlan
@@ -51,6 +52,18 @@ def test_power_cuts_mount_no_wrong_byte(cluster: SoakCluster) -> None:
     with SoakNode(cluster, PowerCut(random.Random(1))) as node:  # noqa: S311 - repeatable
         run_scenario(node, [PLANS[1], PLANS[0], PLANS[2], PLANS[3], PLANS[4]])
         assert node.kills == 5
+
+
+def test_a_power_cut_keeps_every_synced_name_of_a_file(tmp_path: Path) -> None:
+    """A repaired tree shares its files with the damaged one in the trash."""
+    cache, journal = tmp_path / "cache", tmp_path / "journal"
+    for folder in (cache, journal):
+        folder.mkdir()
+    (cache / "a").write_bytes(b"weights")
+    (cache / "b").hardlink_to(cache / "a")
+    _record_all(cache, journal)
+    PowerCut(random.Random(1))(cache, journal)  # noqa: S311 - repeatable
+    assert [path.read_bytes() for path in cache.iterdir()] == [b"weights"] * 2
 
 
 @pytest.mark.needs("kernel-mounts")
