@@ -199,6 +199,7 @@ def test_a_kept_connection_that_the_server_closes_hides_no_answer(http: Http, vi
 
 @call_and_stream
 def test_a_new_connection_that_the_server_closes_is_a_fault(http: Http, via: str) -> None:
+    """It has not raced with an idle timeout, so the request is not sent again."""
     with Origin(lambda seen, wire: HANG_UP) as origin:
         with pytest.raises(TransportFault, match="a connection"):
             get(http, via, origin.url)

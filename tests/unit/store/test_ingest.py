@@ -192,6 +192,7 @@ def test_a_verified_file_that_changes_is_fetched_again(
 def test_a_checkpoint_that_a_power_cut_brings_back_says_nothing_of_a_verified_file(
     folder: Folder, change: Callable[[Path], object], missing: dict[str, int]
 ) -> None:
+    """A touched file is hashed whole: it is kept if it is right, and begins again if not."""
     with folder.open() as ingest:
         folder.send(ingest, "small")
         folder.send(ingest, "w/large", 0, PIECE)

@@ -25,6 +25,7 @@ def lend(workers: Workers, count: int, size_bytes: int) -> list[weakref.ref[memo
 
 
 def test_ranges_ahead_use_the_same_memory_again_while_downloads_run(workers: Workers) -> None:
+    """New pages cost as much as a copy; the last download gives the memory back."""
     with workers.used():
         lent = lend(workers, 64, PIECE_BYTES) + lend(workers, 64, PIECE_BYTES)
         assert all(buffer() is not None for buffer in lent)
@@ -33,6 +34,7 @@ def test_ranges_ahead_use_the_same_memory_again_while_downloads_run(workers: Wor
 
 
 def test_buffers_of_all_sizes_together_stay_below_the_most_that_was_lent(workers: Workers) -> None:
+    """The stated memory holds when large and small files take turns."""
     with workers.used():
         lent = [one for n in (1, 2, 32, 4, 1) for one in lend(workers, 8 * n, PIECE_BYTES // n)]
         kept = {id(view): len(view) for buffer in lent if (view := buffer())}
