@@ -27,7 +27,7 @@ def use_tracked_connections(manager: urllib3.PoolManager) -> urllib3.PoolManager
     return manager
 
 
-class KeptConnectionClosed(ConnectionError):
+class KeptConnectionClosed(Exception):
     """The server closed a connection that had served before, instead of responding."""
 
 
@@ -54,33 +54,29 @@ class _TrackedConnection:
             super().connect()  # type: ignore[misc]  # a mixin
 
     def request(self, *args: Any, **kwargs: Any) -> None:
-        try:
+        with self._noting_a_close():
             super().request(*args, **kwargs)  # type: ignore[misc]  # a mixin
-        except ssl.SSLEOFError as error:  # a reset; without TLS, urllib3 goes on to the response
-            if self._was_kept():
-                # Only the cause: for a ConnectionError, urllib3 would not repeat an unsent POST.
-                raise error from KeptConnectionClosed()
-            raise
 
     def getresponse(self) -> Any:
         open_request = current_request()
         if open_request is not None:
             # Through an https proxy, `sock` is urllib3's wrapper around the real socket.
             open_request.wait_on(getattr(self.sock, "socket", self.sock))
-        try:
-            with self._deprioritized_on_timeout():
-                response = super().getresponse()  # type: ignore[misc]  # a mixin
-        except ConnectionError as error:
-            if self._was_kept():
-                raise KeptConnectionClosed(*error.args) from error
-            raise
+        with self._noting_a_close(), self._deprioritized_on_timeout():
+            response = super().getresponse()  # type: ignore[misc]  # a mixin
         self._has_served = True
         return response
 
-    def _was_kept(self) -> bool:
-        """Say whether the connection has served before, and no abort has ended it."""
-        open_request = current_request()
-        return self._has_served and not (open_request and open_request.aborted)
+    @contextmanager
+    def _noting_a_close(self) -> Iterator[None]:
+        """Set only the error's cause, because urllib3 decides by its class what it may repeat."""
+        try:
+            yield
+        except (ConnectionError, ssl.SSLError) as error:  # which one depends on Python's version
+            open_request = current_request()
+            if self._has_served and not (open_request and open_request.aborted):
+                raise error from KeptConnectionClosed()
+            raise
 
     @contextmanager
     def _deprioritized_on_timeout(self) -> Iterator[None]:
