@@ -17,7 +17,7 @@ from spec_tests.contract import one_file
 from spec_tests.judging import judging
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World
-from spec_tests.targets import Unsupported
+from spec_tests.targets import Inapplicable, Unsupported
 from spec_tests.worlds import OTHER_HOST, TINY, HubRepository
 
 HEADER: Final = re.compile(r"authorization\W{1,4}(bearer|basic) +\w", re.IGNORECASE)
@@ -171,7 +171,7 @@ def redirected(
 
 
 @pytest.mark.rule("NS-DL-23")
-def test_a_redirect_to_http_drops_the_credential(world: World) -> None:
+def test_a_redirect_to_http_drops_the_credential(world: World, target: Any) -> None:
     """A redirect from https to http on the same host loses the credential on its way."""
     authority = Authority("a private authority")
     with world.another_hub(authority=authority) as hub:
@@ -192,12 +192,14 @@ def test_a_redirect_to_http_drops_the_credential(world: World) -> None:
         target = f"{world.hub.url}/acme/copy/resolve/main/config.json"
         hub.faults.add(Redirect(target), path="config.json")
         world.node.publish(world.node.call(artifact))
-        state = world.until(
+        world.until(
             lambda: {"Ready", "Failed"} & {world.node.entry(artifact.digest).get("state")},
             "the attempt has ended",
             within_seconds=30,
         )
         if not hub.requests.entries():
-            raise Unsupported(f"it reaches no https hub of a private authority: {state}")
+            # Only the level `downloads` promises a CA bundle (NS-DL-11).
+            left_out = Unsupported if "downloads" in target.levels else Inapplicable
+            raise left_out("it reaches no https hub of a private authority")
     logged = world.hub_requests("/acme/copy/*")
     assert not [entry for entry in logged if entry.authorized]
