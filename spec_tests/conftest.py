@@ -19,6 +19,7 @@ from emulator.clock import SystemClock
 from spec_tests.assertions import comparison
 from spec_tests.levels import level_of, not_claimed
 from spec_tests.limits import limited
+from spec_tests.plugin import needed_features
 from spec_tests.report.run_info import COMMAND, RunInfo
 from spec_tests.scenario import World
 from spec_tests.stash import MANIFEST, RIGHTS, RUN_INFO, WORKER_RIGHTS
@@ -27,7 +28,7 @@ from spec_tests.targets.cluster.description import description
 from spec_tests.targets.cluster.plan import PLANNED
 from spec_tests.targets.cluster.target import RealCluster
 from spec_tests.targets.in_process import InProcess
-from spec_tests.targets.manifest import ProgramManifest, features_of
+from spec_tests.targets.manifest import ProgramManifest
 from spec_tests.targets.processes import Processes
 from spec_tests.worlds import WorldOptions
 
@@ -118,13 +119,11 @@ def _features(request: pytest.FixtureRequest, target: Target) -> None:
     """Skip a test as unsupported if it needs an undeclared feature or level."""
     node = request.node
     node.user_properties.append(("run-info", asdict(request.config.stash[RUN_INFO])))
-    needed = {str(name) for mark in node.iter_markers("feature") for name in mark.args}
     rules = [str(rule) for mark in node.iter_markers("rule") for rule in mark.args]
-    needed.update(*(features_of(rule) for rule in rules))
     levels = {level_of(rule) for rule in rules}
     if levels.isdisjoint(target.levels):
         raise Unsupported(not_claimed(min(levels)))
-    if missing := needed - set(target.features):
+    if missing := needed_features(node) - set(target.features):
         feature = min(missing & levels or missing)
         raise Missing(feature, f"the feature {feature} is not declared")
     if isinstance(target, RealCluster):

@@ -20,10 +20,18 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from traceback import walk_tb
+from typing import Final
 
 import pytest
 
 from spec_tests.targets import Unsupported
+
+WITH_ADDITION: Final = pytest.mark.parametrize(
+    "addition",
+    [False, pytest.param(True, marks=pytest.mark.feature("additions"))],
+    ids=["contract", "addition"],
+)
+"""Runs a test for the contract, and again with what we add to it, which counts for no level."""
 
 
 @dataclass

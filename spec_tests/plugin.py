@@ -38,7 +38,7 @@ from spec_tests.strict_lists import expected_failures
 from spec_tests.targets import KINDS, Inapplicable, Missing, Unsupported, preflight
 from spec_tests.targets.cluster import plan
 from spec_tests.targets.cluster.kubectl import PROXY, cluster_fault
-from spec_tests.targets.manifest import ManifestError, ProgramManifest
+from spec_tests.targets.manifest import ManifestError, ProgramManifest, features_of
 from spec_tests.targets.manifest import load as load_manifest
 from spec_tests.targets.rights import Rights
 
@@ -232,6 +232,12 @@ def _count(items: list[pytest.Item]) -> None:
         counts = {rule: of_rules[rule] for rule in _marker_args(item, "rule")}
         item.user_properties.append(("tests-of-rules", counts))
         item.user_properties.append(("proves", expectation(item)))
+        item.user_properties.append(("addition", "additions" in needed_features(item)))
+
+
+def needed_features(item: pytest.Item) -> set[str]:
+    """Return the features that a test names, and those that its rules are about."""
+    return set(_marker_args(item, "feature")).union(*map(features_of, _marker_args(item, "rule")))
 
 
 def _marker_args(item: pytest.Item, marker: str) -> list[str]:

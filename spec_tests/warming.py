@@ -76,20 +76,24 @@ class PrefetchWorld:
     def deployment(self, name: str, artifact: Artifact, *instance_types: str) -> Json:
         """Create a ModelDeployment that runs an artifact on InstanceTypes."""
         self.define("ModelDeployment")
-        spec = {
-            "model": {"artifactRef": {"name": artifact.name}},
-            "roles": [{"name": kind, "instanceType": kind} for kind in instance_types],
-        }
+        spec = dict(self.world.consumer_specs.get("ModelDeployment", {"roles": []}))
+        spec["model"] = {**spec.get("model", {}), "artifactRef": {"name": artifact.name}}
+        if instance_types:
+            role: Json = next(iter(spec.get("roles", ())), {})
+            spec["roles"] = [
+                {**role, "name": each, "instanceType": each} for each in instance_types
+            ]
         return self._create("ModelDeployment", name, artifact.namespace, spec)
 
     def instance(self, name: str, artifact: Artifact, *others: Artifact) -> Json:
         """Create an Instance that has artifacts among its volumes, this one last."""
         self.define("Instance")
         volumes = [
-            {"name": each.name, "model": {"artifactRef": {"name": each.name}}}
-            for each in (*others, artifact)
+            {"name": each, "mountPath": f"/{each}", "model": {"artifactRef": {"name": each}}}
+            for each in (*(other.name for other in others), artifact.name)
         ]
-        return self._create("Instance", name, artifact.namespace, {"additionalVolumes": volumes})
+        spec = {**self.world.consumer_specs.get("Instance", {}), "additionalVolumes": volumes}
+        return self._create("Instance", name, artifact.namespace, spec)
 
     def change(self, kind: str, name: str, namespace: str = NAMESPACE, **spec: Any) -> None:
         """Change fields of an object's spec; None removes one."""

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
 
 import pytest
 
 from spec_tests import contract
 from spec_tests.consumers import Created, deploy, instance, mount, rendered, volumes
-from spec_tests.judging import judging
+from spec_tests.judging import WITH_ADDITION, judging
 from spec_tests.scenario import World, Worlds
 from spec_tests.strict_dict import only
 
@@ -60,7 +59,8 @@ def test_a_private_artifacts_volume_references_its_secret(world: World, consumer
 
 @pytest.mark.rule("NS-REQ-02")
 @pytest.mark.parametrize("consumer", [deploy, instance])
-def test_a_claim_is_mounted_directly(world: World, target: Any, consumer: Consumer) -> None:
+@WITH_ADDITION
+def test_a_claim_is_mounted_directly(world: World, consumer: Consumer, *, addition: bool) -> None:
     """The Pod has the claim itself, read-only and at the artifact's path, and no CSI volume."""
     world.namespace("team-a")
     claim = {
@@ -84,7 +84,7 @@ def test_a_claim_is_mounted_directly(world: World, target: Any, consumer: Consum
     volume = only(volumes(pod, "persistentVolumeClaim"), "volume of a claim")
     found = mount(pod, "persistentVolumeClaim")
     assert volume["claimName"] == "weights"
-    if "additions" in target.features:
+    if addition:
         assert found["subPath"] == "models/tiny"
         assert volume.get("readOnly") or found.get("readOnly"), "the claim is mounted writable"
 

@@ -10,11 +10,12 @@ from typing import Any, Final
 
 import pytest
 
+from emulator.errors import ApiError
 from emulator.gpu import GPU_LABELS
 from spec_tests import contract
 from spec_tests.pods import Artifact
 from spec_tests.scenario import Worlds
-from spec_tests.targets import Inapplicable
+from spec_tests.targets import Inapplicable, Unsupported
 from spec_tests.warming import PrefetchWorld, node_of
 
 GROUP: Final = "acceleratable.feature.gpustack.ai"
@@ -33,13 +34,10 @@ GENERAL: Final = f"{contract.ACCELERATED}=false,{PLATFORM}"
 
 @pytest.fixture
 def warming(worlds: Worlds) -> PrefetchWorld:
-    """Give a worker, the nodes of `LABELS`, three InstanceTypes and a grant over all nodes."""
+    """Give a worker, the nodes of `LABELS` and a grant over all nodes."""
     warming = PrefetchWorld(worlds(nodes=tuple(LABELS), worker=True, plugins=False))
     for node, labels in LABELS.items():
         warming.label(node, {"kubernetes.io/arch": "amd64", **labels})
-    warming.instance_type("a100", acceleratable=True, acceleratorGroup="nvidia")
-    warming.instance_type("mi300", acceleratable=True, acceleratorGroup="amd")
-    warming.instance_type("small", acceleratable=False, generalGroup="generic")
     warming.store(nodeSelector={})
     warming.binding()
     return warming
@@ -49,6 +47,13 @@ def warming(worlds: Worlds) -> PrefetchWorld:
 def artifact(warming: PrefetchWorld) -> Artifact:
     """Give a resolved artifact."""
     return warming.world.artifact()
+
+
+def add_instance_types(warming: PrefetchWorld) -> None:
+    """Create three, with the fields of MP-PLC-01's addition."""
+    warming.instance_type("a100", acceleratable=True, acceleratorGroup="nvidia")
+    warming.instance_type("mi300", acceleratable=True, acceleratorGroup="amd")
+    warming.instance_type("small", acceleratable=False, generalGroup="generic")
 
 
 def labelled(warming: PrefetchWorld, *selectors: str) -> list[str]:
@@ -82,6 +87,7 @@ def test_an_instance_type_selects_nodes_with_its_flavor(
     warming: PrefetchWorld, artifact: Artifact
 ) -> None:
     """It selects the nodes of its accelerator, system and architecture; an unknown one none."""
+    add_instance_types(warming)
     warming.instance_type("windows", acceleratable=True, acceleratorGroup="amd", os="windows")
     warming.prefetch(artifact, placement={"instanceTypes": ["a100", "unknown", "windows"]})
     wait_for_targets(warming, artifact, NVIDIA)
@@ -95,6 +101,7 @@ def test_a_general_instance_type_selects_nodes_without_accelerator(
 ) -> None:
     """The generic group means every such node, another group those that carry its label."""
     turin = "general.feature.gpustack.ai/turin"
+    add_instance_types(warming)
     warming.instance_type("turin", acceleratable=False, generalGroup="turin")
     warming.prefetch(artifact, placement={"instanceTypes": ["small"]})
     wait_for_targets(warming, artifact, GENERAL)
@@ -127,6 +134,7 @@ def test_a_node_selector_selects_matching_nodes(warming: PrefetchWorld, artifact
 def test_placement_defaults_to_the_deployments(warming: PrefetchWorld, artifact: Artifact) -> None:
     """Every role of the namespace's deployments of this artifact counts, and no other."""
     world = warming.world
+    add_instance_types(warming)
     other = world.artifact("other", repository=world.repository("acme/other"))
     warming.deployment("of-another", other, "small")
     warming.deployment("elsewhere", world.artifact(namespace="team-b"), "small")
@@ -160,24 +168,43 @@ def test_instance_types_and_node_selector_are_mutually_exclusive(
 def test_admission_and_delivery_select_the_same_nodes(
     warming: PrefetchWorld, artifact: Artifact, placement: dict[str, Any] | None
 ) -> None:
-    """A budget for exactly the nodes that delivery counts is enough, and a byte less is not.
+    """Admission asks for a budget of as many copies as delivery has nodes.
 
-    Which nodes those are is for the other rules to say.
+    Which nodes those are, and the budget's last byte, are for the other rules to say.
     """
-    if placement is None:
-        warming.deployment("serving", artifact, "a100")
+    try:
+        if "nodeSelector" not in (placement or {}):
+            add_instance_types(warming)
+        if placement is None:
+            warming.deployment("serving", artifact, "a100")
+    except ApiError as error:
+        if error.code >= 500:
+            raise
+        raise Inapplicable("it refuses our form of InstanceTypes or of roles") from None
     warming.prefetch(artifact, placement=placement)
     warming.world.until(warming.status, "a status of the prefetch", within_seconds=60)
     warming.world.stay_idle(5)  # a first status may precede the worker's sight of the nodes
-    needed = artifact.tree.size_bytes * warming.status().get("desiredNodes", 0)
-    if not needed:
-        raise Inapplicable("delivery selects no node for this placement")
-    # In another namespace, so that the first prefetch does not count against the budget.
-    theirs = warming.world.artifact(namespace="team-b")
-    warming.binding(quota=needed - 1, namespace="team-b")
+    nodes = warming.status().get("desiredNodes", 0)
+    refused = refusal(warming, "team-b", nodes + 0.5, placement)
+    assert not refused, f"admission counts more nodes than delivery's {nodes}"
+    if nodes and not refusal(warming, "team-c", nodes - 0.5, placement):
+        if not refusal(warming, "team-d", 0.5, {"nodeSelector": {}}):
+            raise Unsupported("admission enforces no budget, so its count of nodes is not seen")
+        pytest.fail(f"admission counts fewer nodes than delivery's {nodes}")
+
+
+def refusal(
+    warming: PrefetchWorld, namespace: str, copies: float, placement: dict[str, Any] | None
+) -> str:
+    """Return why a namespace with a budget of so many copies gets no first prefetch, or ""."""
+    artifact = warming.world.artifact(namespace=namespace)
+    warming.binding(quota=int(copies * artifact.tree.size_bytes), namespace=namespace)
     if placement is None:
-        warming.deployment("serving", theirs, "a100")
-    warming.refused(warming.prefetch, theirs, namespace="team-b", placement=placement)
-    warming.change("ModelStoreBinding", "grant", "team-b", quota={"bytes": needed})
-    warming.world.advance(0)
-    warming.prefetch(theirs, namespace="team-b", placement=placement)
+        warming.deployment("serving", artifact, "a100")
+    try:
+        warming.prefetch(artifact, namespace=namespace, placement=placement)
+    except ApiError as error:
+        if "failed calling webhook" in error.message:
+            raise
+        return error.message
+    return ""

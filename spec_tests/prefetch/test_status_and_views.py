@@ -137,9 +137,7 @@ def expiring_prefetch(warming: PrefetchWorld, artifact: Artifact, stale: int, **
 
 
 @pytest.mark.rule("MP-STA-04", "MP-STA-01")
-def test_lapsed_counts_expired_copies(
-    warming: PrefetchWorld, artifact: Artifact, target: Any
-) -> None:
+def test_lapsed_counts_expired_copies(warming: PrefetchWorld, artifact: Artifact) -> None:
     """Two of three copies lapsed: the message says so, they are unpinned and not warmed again."""
     expiring_prefetch(warming, artifact, stale=2)
     warming.wait("Lapsed", "True")
@@ -153,11 +151,28 @@ def test_lapsed_counts_expired_copies(
     stale = set(NODES[:2])
     for node in stale:
         warming.wait_for_pins(node)
-    earlier = {pod["metadata"]["uid"] for pod in warming.pods()}
-    if "additions" in target.features:
-        warming.report("node-a")
+    earlier = warming.pods()
     warming.world.advance(60)
-    new = {node_of(pod) for pod in warming.pods() if pod["metadata"]["uid"] not in earlier}
+    assert_still_lapsed(warming, stale, earlier)
+
+
+@pytest.mark.rule("MP-STA-04")
+@pytest.mark.feature("additions")
+def test_a_collected_copy_stays_lapsed(warming: PrefetchWorld, artifact: Artifact) -> None:
+    """The node no longer lists it, and is still not warmed again."""
+    expiring_prefetch(warming, artifact, stale=1)
+    warming.wait("Lapsed", "True")
+    warming.wait_for_pins("node-a")
+    earlier = warming.pods()
+    warming.report("node-a")
+    warming.world.advance(60)
+    assert_still_lapsed(warming, {"node-a"}, earlier)
+
+
+def assert_still_lapsed(warming: PrefetchWorld, stale: set[str], earlier: list[Any]) -> None:
+    """Fail if a stale node has got a new Pod, or the condition has ended."""
+    known = {pod["metadata"]["uid"] for pod in earlier}
+    new = {node_of(pod) for pod in warming.pods() if pod["metadata"]["uid"] not in known}
     assert not stale & new, "an expired copy is warmed again"
     assert warming.condition("Lapsed")["status"] == "True"
 

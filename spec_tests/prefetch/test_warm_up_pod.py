@@ -15,6 +15,7 @@ from emulator.contracts import Json
 from emulator.predicates import toleration
 from spec_tests import contract
 from spec_tests.consumers import mount, volumes
+from spec_tests.judging import WITH_ADDITION
 from spec_tests.pods import Artifact
 from spec_tests.scenario import Worlds
 from spec_tests.strict_dict import StrictDict, only
@@ -91,19 +92,19 @@ def test_the_pods_are_deleted_with_their_prefetch(
 
 
 @pytest.mark.rule("MP-POD-02")
-@pytest.mark.parametrize("private", [False, True])
+@WITH_ADDITION
 def test_the_pod_has_the_same_volume_as_a_consumer(
-    warming: PrefetchWorld, *, private: bool
+    warming: PrefetchWorld, *, addition: bool
 ) -> None:
     """Driver, read-only, the three attributes, and the artifact's Secret exactly if it has one."""
-    repository = warming.world.repository("acme/theirs", private=private)
+    repository = warming.world.repository("acme/theirs", private=addition)
     artifact = warming.world.artifact("theirs", repository=repository)
     warming.prefetch(artifact)
     csi = only(volumes(warming.rendered(3)[0], "csi"), "CSI volume")
     assert csi["driver"] == contract.DRIVER
     assert csi["readOnly"] is True
     assert csi["volumeAttributes"] == artifact.attributes
-    secret = {"name": "theirs-token"} if private else None
+    secret = {"name": "theirs-token"} if addition else None
     assert csi.get("nodePublishSecretRef") == secret
 
 

@@ -45,7 +45,8 @@ def read_run(document: Document) -> SuiteRun:
 def _test(rule: str, test: Document) -> TestResult:
     evidence = (("evidence", test["evidence"]),) if "evidence" in test else ()
     outcome, reason = TestOutcome(test["outcome"]), test.get("reason", "")
-    return TestResult(test["nodeid"], (rule,), outcome, test["seconds"], reason, evidence)
+    result = TestResult(test["nodeid"], (rule,), outcome, test["seconds"], reason, evidence)
+    return replace(result, addition=test.get("addition", False))
 
 
 def merge(parts: Sequence[Path], folder: Path, registry: RuleCatalogue) -> SuiteRun:
@@ -65,7 +66,8 @@ def merge(parts: Sequence[Path], folder: Path, registry: RuleCatalogue) -> Suite
     for test in sorted((test for result in results for test in result.tests), key=_weight):
         if not (_stands_for_others(test) and test.rules[0] in listed):
             tests.setdefault((*test.rules, test.nodeid), test)
-    expected = {r.rule.id: r.reason for r in results if r.verdict is Verdict.EXPECTED_FAILURE}
+    lists = (document["run"].get("expected-failures", {}) for document in documents)
+    expected = {rule: why for each in lists for rule, why in each.items()}
     run = judge(registry, sorted(tests.values(), key=lambda test: test.nodeid), expected)
     run = replace(run, complete=run.complete and not any(map(_is_open, tests.values())))
     info = RunInfo(
@@ -83,7 +85,8 @@ def announce(parts: Sequence[Path], folder: Path) -> int:
     """Merge, print the summary, and return 1 if a rule fails."""
     run = merge(parts, folder, load())
     verdicts = counted(result.verdict for result in run.rules)
-    lines = [*overview(reported_rules(run)), verdicts, f"report: {folder / 'index.html'}"]
+    lines = [*overview(reported_rules(run)), verdicts, *(f"BREACH {b}" for b in run.breaches)]
+    lines.append(f"report: {folder / 'index.html'}")
     sys.stdout.write("\n".join(lines) + "\n")
     return int(not run.ok)
 
@@ -114,4 +117,4 @@ def _weight(test: TestResult) -> tuple[bool, int]:
         outcome for outcome in TestOutcome if outcome is not TestOutcome.PASSED_IN_PART
     ]
     order.insert(order.index(TestOutcome.PASSED) + 1, TestOutcome.PASSED_IN_PART)
-    return _is_open(test), order.index(test.outcome)
+    return test.reason == OTHER_PART, order.index(test.outcome)

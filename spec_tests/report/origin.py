@@ -89,4 +89,5 @@ def local_folders(implementation: Iterable[Path]) -> Mapping[str, str]:
 def without_folders(text: str, folders: Mapping[str, str]) -> str:
     """Return a text in which paths begin with the names of `local_folders`."""
     pattern = "|".join(map(re.escape, folders))
-    return re.sub(rf"(?<![\w./>-])({pattern})(?![\w.-])", lambda found: folders[found[1]], text)
+    start = r"(?:(?<![\w./>-])|(?<=://)|(?<=\\[nt]))"
+    return re.sub(rf"{start}({pattern})(?![\w-]|\.\w)", lambda found: folders[found[1]], text)

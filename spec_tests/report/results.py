@@ -266,6 +266,7 @@ def results_of(reports: list[pytest.TestReport]) -> list[TestResult]:
         evidence=tuple(section for report in failed for section in _evidence(report)),
         by_rule=properties.get("by-rule", {}) if torn_down else {},
         proves=str(properties.get("proves", "")),
+        addition=bool(properties.get("addition")),
     )
     if why := properties.get("shortened"):
         test = _in_part(test, why)
@@ -276,7 +277,7 @@ def results_of(reports: list[pytest.TestReport]) -> list[TestResult]:
     written = "\n".join(dict.fromkeys(line for where in leaks.values() for line in where))
     evidence = (("secrets in what was written", written),)
     leaked = replace(test, rules=tuple(leaks), outcome=TestOutcome.FAILED, reason=written)
-    return [test, replace(leaked, evidence=evidence, by_rule=by_rule)]
+    return [test, replace(leaked, evidence=evidence, by_rule=by_rule, addition=False)]
 
 
 def _in_part(test: TestResult, why: str) -> TestResult:

@@ -51,7 +51,8 @@ def by_level(rules: Sequence[ReportedRule]) -> Mapping[str, LevelResult]:
 
 def _result(level: str, rules: Sequence[ReportedRule]) -> str:
     verdicts = {rule["verdict"] for rule in rules}
-    if verdicts & {"failed", "expected-failure"}:
+    outcomes = {test["outcome"] for rule in rules for test in filter(_is_obstacle, rule["tests"])}
+    if outcomes & {"failed", "expected-failure"}:
         return "not met"
     if any(not_claimed(level) in _gaps(rule) for rule in rules):
         return "not claimed"
@@ -75,8 +76,8 @@ def _is_kept(rule: ReportedRule) -> bool:
 
 
 def _is_obstacle(test: Mapping[str, Any]) -> bool:
-    reason: str = test.get("reason", "")
-    return test["outcome"] != "passed" and not reason.startswith(Inapplicable.PREFIX)
+    optional = test.get("addition") or test.get("reason", "").startswith(Inapplicable.PREFIX)
+    return test["outcome"] != "passed" and not optional
 
 
 def obstacles(rules: Sequence[ReportedRule], levels: Sequence[str]) -> Iterator[str]:

@@ -63,6 +63,8 @@ class TestResult:
     evidence: tuple[tuple[str, str], ...] = ()
     by_rule: ByRule = field(default_factory=dict)
     proves: str = ""
+    addition: bool = False
+    """Whether it tests what we add to the contract, and so counts for no level."""
 
     def of(self, rule: str) -> tuple[TestOutcome, str]:
         """Return the outcome and reason for one rule."""
@@ -102,6 +104,7 @@ class SuiteRun:
     rules: tuple[RuleResult, ...]
     breaches: tuple[str, ...]
     complete: bool
+    expected_failures: Mapping[str, str] = field(default_factory=dict)
 
     def count(self, verdict: Verdict) -> int:
         """Return how many rules have a verdict."""
@@ -146,7 +149,7 @@ def judge(
         *_pending_breaches(registry, by_rule),
         *_expected_breaches(by_rule, expected_failures),
     )
-    return SuiteRun(results, breaches, complete)
+    return SuiteRun(results, breaches, complete, expected_failures)
 
 
 def verdict(identifier: str, tests: Iterable[TestResult], *, expected: bool) -> Verdict:

@@ -55,6 +55,7 @@ def as_json(
             "date": datetime.fromtimestamp(info.date, UTC).strftime("%Y-%m-%dT%H:%M:%SZ"),
             "command": info.command,
             "complete": run.complete,
+            **({"expected-failures": run.expected_failures} if run.expected_failures else {}),
         },
         "target": {
             "kind": info.kind,
@@ -104,6 +105,8 @@ def _test_json(test: TestResult, rule: str) -> Mapping[str, Any]:
         "outcome": outcome.value,
         "seconds": round(test.seconds, 3),
     }
+    if test.addition:
+        shown["addition"] = True
     if reason:
         shown["reason"] = reason
     if outcome in _FAILURES:
@@ -121,6 +124,10 @@ def as_junit(info: RunInfo, run: SuiteRun) -> bytes:
     tests = {test.nodeid: test for result in run.rules for test in result.tests}
     # A leak is a second result under the same node ID, and must override a pass.
     tests |= {t.nodeid: t for r in run.rules for t in r.tests if t.outcome in _FAILURES}
+    outcomes: dict[str, list[tuple[str, TestOutcome]]] = {nodeid: [] for nodeid in tests}
+    for result in run.rules:
+        for test in result.tests:
+            outcomes[test.nodeid].append((result.rule.id, test.of(result.rule.id)[0]))
     suite = ElementTree.Element(
         "testsuite",
         name=f"specification {info.kind}",
@@ -137,11 +144,11 @@ def as_junit(info: RunInfo, run: SuiteRun) -> bytes:
             suite, "testcase", classname=file, name=name, time=f"{test.seconds:.3f}"
         )
         properties = ElementTree.SubElement(case, "properties")
-        for identifier in test.rules:
+        for identifier in dict(outcomes[test.nodeid]):
             ElementTree.SubElement(properties, "property", name="rule", value=identifier)
         if test.outcome in _FAILURES:
             tag = "failure" if test.outcome is TestOutcome.FAILED else "error"
-            broken = [rule for rule in test.rules if test.of(rule)[0] in _FAILURES]
+            broken = [rule for rule, outcome in outcomes[test.nodeid] if outcome in _FAILURES]
             message = f"{', '.join(broken)}: {test.reason}".translate(_UNPRINTABLE)
             child = ElementTree.SubElement(case, tag, message=message)
             child.text = _as_text(test).translate(_UNPRINTABLE)

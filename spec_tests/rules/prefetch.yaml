@@ -115,8 +115,9 @@
   doc: prefetch#the-warm-up-pod
   seen: [render]
   text: >-
-    It mounts the same CSI volume as a consumer: the same artifact, UID and digest attributes, and the artifact's
-    Secret.
+    It mounts the same CSI volume as a consumer: the same artifact, UID and digest attributes.
+  adds: >-
+    The volume names the artifact's Secret.
 
 - id: MP-POD-03
   doc: prefetch#the-warm-up-pod

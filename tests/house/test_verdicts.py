@@ -15,12 +15,13 @@ from spec_tests import plugin
 from spec_tests.levels import LEVELS, level_of, requires
 from spec_tests.limits import ImpatientClock, allow, limited
 from spec_tests.registry import load
-from spec_tests.report import submitted
+from spec_tests.report import submitted, summary
 from spec_tests.report.merging import merge
-from spec_tests.report.origin import checksum, commit, installed_commit
+from spec_tests.report.origin import checksum, commit, installed_commit, without_folders
 from spec_tests.report.origin import tests_fingerprint as fingerprint
 from spec_tests.report.results import STOPPED
 from spec_tests.report.summary import by_level
+from spec_tests.report.verdicts import OTHER_PART
 from spec_tests.targets import Inapplicable
 from spec_tests.witness import Witness
 from tests.house.test_suite import ALL, run, suite
@@ -277,6 +278,41 @@ def test_parts_add_up_to_one_report(suite):
         run(suite, f"--rule={part.name}", f"--spec-report={part}")
     assert merge(parts, suite.path / "out", load(suite.path)).complete
     assert verdicts(suite) == ["passed", "passed", "failed"]
+
+
+def test_a_merged_report_loses_nothing_of_its_parts(suite):
+    """Neither the strict list, nor why a rule was not reached, nor a test's rules in JUnit."""
+    suite.maketxtfile(expected='XX-NONE-01 = "why"')
+    bodies = {
+        "other": f"raise Unsupported({OTHER_PART!r})",
+        "own": "assert False\n    with judging('XX-TWO-01'): pass",
+    }
+    for part, body in bodies.items():
+        suite.makepyfile(f"{HEAD}def test_all():\n    {body}\n")
+        run(suite, "--expected-failures=expected.txt", f"--spec-report={part}")
+    merged = merge([suite.path / part for part in bodies], suite.path / "out", load(suite.path))
+    assert merged.breaches == ("XX-NONE-01 is expected to fail and is no rule",)
+    assert merged.rules[2].reason.startswith("the test ended before")
+    assert 'message="XX-ONE-01, XX-ONE-02: ' in (suite.path / "out/junit.xml").read_text()
+
+
+def test_a_failed_addition_costs_no_level(suite, monkeypatch):
+    """Its rule fails, but the level is what it would be without the feature."""
+    monkeypatch.setattr(summary, "level_of", lambda rule: "core" if "ONE" in rule else "")
+    suite.makepyfile(
+        HEAD + "def test_all(): pass\n@pytest.mark.feature('additions')\n"
+        "@pytest.mark.rule('XX-ONE-02')\ndef test_more(): assert False\n"
+    )
+    run(suite, "--spec-report=part")
+    merge([suite.path / "part"], suite.path / "out", load(suite.path))
+    assert verdicts(suite) == ["passed", "failed", "passed"]
+    assert json.loads((suite.path / "out/report.json").read_text())["levels"]["core"] == "met"
+
+
+def test_a_folder_is_hidden_however_a_log_writes_it():
+    """In a URL, in a repr and before a full stop; but not as a part of another path."""
+    text = r"unix://{0}/csi.sock 'a\n{0}' in {0}. /home/me.old /x/home/me"
+    assert without_folders(text.format("/home/me"), {"/home/me": "~"}) == text.format("~")
 
 
 def test_a_stored_report_is_marked_if_old_and_refused_if_edited(tmp_path: Path) -> None:
