@@ -102,6 +102,11 @@ def cluster_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="ADDRESS",
         help="with --cluster: this machine's address, as the nodes reach it",
     )
+    parser.add_argument(
+        "--restore",
+        action="store_true",
+        help="with --cluster: test nothing, only put it back as it was before a killed run",
+    )
 
 
 def run(args: argparse.Namespace) -> int:
@@ -159,8 +164,8 @@ def _argument_error(manifest: Path, args: argparse.Namespace) -> str:
     for rule in args.rule:
         if not any(identifier.startswith(rule) for identifier in rules):
             return f"--rule must be how a rule begins, such as NS-AUT: {rule!r}"
-    if not args.cluster and (args.privileged or args.part or args.hub_address):
-        return "--privileged, --part and --hub-address need --cluster"
+    if not args.cluster and (args.privileged or args.part or args.hub_address or args.restore):
+        return "--privileged, --part, --hub-address and --restore need --cluster"
     if args.report.exists() and not args.report.is_dir():
         return f"--report must be a folder: {args.report}"
     reader = importlib.import_module("spec_tests.targets.manifest")

@@ -24,6 +24,8 @@ PROTECTION_DEFAULTS: Final = {
     "model-artifact-ca-bundle": "",
 }
 """A worker may keep these when their key vanishes, so the default is stored before a removal."""
+SUITE_FINALIZER: Final = "conformance.gpustack.ai/held"
+"""The only finalizer that a test may set, since a cluster is freed of it afterwards."""
 HUB_ENDPOINT_SETTING: Final = "model-artifact-huggingface-endpoint"
 PEER_AUDIENCE: Final = "gpustack-model-peer"
 ACCELERATED: Final = "feature.gpustack.ai/acceleratable"

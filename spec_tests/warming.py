@@ -80,9 +80,7 @@ class PrefetchWorld:
         spec["model"] = {**spec.get("model", {}), "artifactRef": {"name": artifact.name}}
         if instance_types:
             role: Json = next(iter(spec.get("roles", ())), {})
-            spec["roles"] = [
-                {**role, "name": each, "instanceType": each} for each in instance_types
-            ]
+            spec["roles"] = [{**role, "name": one, "instanceType": one} for one in instance_types]
         return self._create("ModelDeployment", name, artifact.namespace, spec)
 
     def instance(self, name: str, artifact: Artifact, *others: Artifact) -> Json:

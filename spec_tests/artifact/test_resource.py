@@ -127,6 +127,7 @@ def test_an_unchanged_spec_skips_validation(world: World) -> None:
     guards = world.api.list(version, kind)
     for guard in guards:
         world.api.delete(version, kind, guard["metadata"]["name"])
+    world.advance(2)  # an API server learns of it by a watch
     try:
         create(world, hub_spec(repository="no such--repository"))
     except ApiError:
@@ -134,7 +135,7 @@ def test_an_unchanged_spec_skips_validation(world: World) -> None:
     for guard in guards:
         world.api.create(guard | {"metadata": {"name": guard["metadata"]["name"]}})
     world.advance(1)
-    labels = {"metadata": {"labels": {"team": "a"}, "finalizers": ["example.com/mine"]}}
+    labels = {"metadata": {"labels": {"team": "a"}, "finalizers": [contract.SUITE_FINALIZER]}}
     world.api.patch(contract.API, "ModelArtifact", "a", labels, namespace="team-a")
     assert get(world)["metadata"]["labels"] == {"team": "a"}
     world.api.delete(contract.API, "ModelArtifact", "a", namespace="team-a")

@@ -14,7 +14,7 @@ from spec_tests.judging import judging
 from spec_tests.observe import copy_tree
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World, Worlds
-from spec_tests.targets import Inapplicable, Unsupported
+from spec_tests.targets import Inapplicable
 from spec_tests.waiting import WaitTimeout
 
 MEGABYTE: Final = 1_000_000
@@ -276,7 +276,7 @@ def refuse(world: World, artifact: Artifact, bundle: str) -> None:
     wait_for_ready("False")
     call = world.node.call(artifact)
     if not invalid_request(world, artifact):
-        raise Unsupported("a missing CA bundle leaves no failure record")
+        raise Inapplicable("a missing CA bundle leaves no failure record")
     world.node.unpublish(call)  # a plugin may retry by itself for a waiting Pod
     world.reconfigure(lambda spec: spec["hub"].pop("caBundleConfigMap"))
     wait_for_ready("True")

@@ -12,6 +12,7 @@ import pytest
 from spec_tests import contract
 from spec_tests.scenario import World, Worlds
 from spec_tests.strict_dict import only
+from spec_tests.targets import Unsupported
 from spec_tests.warming import PrefetchWorld
 
 EXTRA: Final = "authentication.kubernetes.io"
@@ -318,6 +319,8 @@ def test_a_token_with_a_node_name_needs_no_pod_lookup(world: World) -> None:
 def test_tokens_with_and_without_a_node_name_are_accepted(worlds: Worlds, kubernetes: str) -> None:
     """A plugin's own token passes the guard with the node's name in it and without."""
     world = worlds(worker=True, kubernetes=kubernetes)
+    if kubernetes != world.options.kubernetes == "1.29":
+        raise Unsupported("the cluster is of Kubernetes 1.29")
     world.until(
         lambda: world.node.store().get("status", {}).get("observedGeneration"),
         "the plugin has written its status",

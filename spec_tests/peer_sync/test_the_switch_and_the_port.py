@@ -23,7 +23,8 @@ def applied(world: World, *, enabled: bool) -> None:
         return all(spec.get("peerSyncEnabled", True) is enabled for spec in specs)
 
     world.until(reported, "the Setting reaches every node", within_seconds=90)
-    world.advance(1)
+    for node in world.nodes.values():
+        world.until(node.observed, "the spec is applied", within_seconds=30)
 
 
 @pytest.mark.rule("PS-OFF-01")

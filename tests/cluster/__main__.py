@@ -14,6 +14,7 @@ import shlex
 import sys
 from contextlib import suppress
 from pathlib import Path
+from typing import NoReturn
 
 from rich.console import Console
 
@@ -78,16 +79,18 @@ def _setup(config: Config) -> int:
     return 0
 
 
-def _kind(config: Config) -> int:
+def _kind(config: Config) -> NoReturn:
     cluster = kind.KindCluster(config, ROOT)
+    sys.stdout.write("A few minutes of set-up, then up to an hour of tests with the defaults.\n")
     cluster.create()
+    cluster.restore()
     cluster.install()
     sys.stdout.write(
         f"The cluster stays: export KUBECONFIG={shlex.quote(str(cluster.kubeconfig))}\n"
         f"To remove it: kind delete cluster --name {kind.NAME}\n"
     )
     sys.stdout.flush()
-    return 0 if cluster.run_specification(shlex.split(os.environ.get("PYTEST_ARGS", ""))) else 1
+    cluster.run_specification(shlex.split(os.environ.get("PYTEST_ARGS", "")))
 
 
 if __name__ == "__main__":

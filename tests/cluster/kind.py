@@ -15,9 +15,10 @@ from contextlib import suppress
 from dataclasses import replace
 from ipaddress import ip_network
 from pathlib import Path
-from typing import Final
+from typing import Final, NoReturn
 
 from emulator.contracts import Json
+from spec_tests.targets.cluster.installed import JOURNAL
 from spec_tests.targets.cluster.node import IMAGE
 from tests.cluster.cluster import NAMESPACE, RELEASE
 from tests.cluster.config import ClusterUnavailable, Config, ProgramFailed
@@ -143,14 +144,23 @@ class KindCluster:
         # The suite begins with a look at the nodes' conditions.
         eventually(reported, "every plugin reports its status")
 
-    def run_specification(self, pytest_args: Sequence[str]) -> bool:
-        """Run the target `cluster` on it; say whether it passed."""
-        command = [sys.executable, "-m", "spec_tests.targets.cluster.run"]
-        command += ["conformance/gpustack-delivery.toml", "--privileged"]
+    def restore(self) -> None:
+        """Undo what a killed run of the suite has left, which Helm would keep."""
+        journal = ("get", "secret", JOURNAL, "-n", NAMESPACE, "--ignore-not-found")
+        if self._kubectl(*journal):
+            self._show("Restoring the installation", *self._suite("--restore"))
+
+    def run_specification(self, pytest_args: Sequence[str]) -> NoReturn:
+        """Become the suite, so that a signal reaches it and it has the time to clean up."""
+        command = self._suite("--privileged", *pytest_args)
         if not any(arg.startswith("--hub-address") for arg in pytest_args):
             command.append(f"--hub-address={self._gateway()}")
-        environment = {**os.environ, "KUBECONFIG": str(self.kubeconfig)}
-        return not subprocess.call([*command, *pytest_args], cwd=self._checkout, env=environment)  # noqa: S603 - our own suite
+        os.execvp(command[0], command)  # noqa: S606 - our own suite
+
+    def _suite(self, *options: str) -> list[str]:
+        manifest = os.path.relpath(self._checkout / "conformance/gpustack-delivery.toml")
+        python = ["env", f"KUBECONFIG={self.kubeconfig}", sys.executable]
+        return [*python, "-m", "spec_tests.targets.cluster.run", manifest, *options]
 
     def _check_existing(self) -> None:
         """Refuse a cluster whose nodes are stopped, or are not of the chosen image."""

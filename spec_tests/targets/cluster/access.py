@@ -17,6 +17,7 @@ from typing import Any, ClassVar, Final, Self
 from emulator.contracts import Json
 from spec_tests import contract, observe
 from spec_tests.targets.cluster import agent
+from spec_tests.targets.cluster.installed import ClusterTimeout
 from spec_tests.targets.cluster.node import IMAGE
 
 _START_SECONDS: Final = 300
@@ -125,7 +126,7 @@ class NodeAccess:
                     connection = self._listener.accept()[0]
                 except TimeoutError:
                     self.is_lost = True
-                    raise RuntimeError(
+                    raise ClusterTimeout(
                         f"the privileged Pod on {self.node} does not call back: it needs the image "
                         f"{IMAGE}, and to reach --hub-address"
                     ) from None

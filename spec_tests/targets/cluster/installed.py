@@ -19,10 +19,10 @@ from spec_tests import contract
 from spec_tests.targets import Unsupported
 from spec_tests.targets.cluster.kubernetes_api import MARK, KubernetesClient
 from spec_tests.targets.manifest import MODEL_MANAGER, WORKER, ProgramManifest
-from spec_tests.waiting import eventually
+from spec_tests.waiting import WaitTimeout, eventually
 
 _SPACE: Final = contract.OPERATOR_NAMESPACE
-_JOURNAL: Final = "conformance-undo"
+JOURNAL: Final = "conformance-undo"
 _ADMISSION: Final = "admissionregistration.k8s.io/v1"
 RBAC: Final = "rbac.authorization.k8s.io/v1"
 _CALLERS: Final = (
@@ -45,9 +45,22 @@ def ports(containers: Iterable[Json]) -> dict[str, int]:
     return {port["name"]: port["containerPort"] for port in declared if "name" in port}
 
 
+def is_observed(found: Json) -> bool:
+    """Return whether an object's status is of its present spec."""
+    seen = (found.get("status") or {}).get("observedGeneration")
+    return bool(seen == found["metadata"]["generation"])
+
+
+class ClusterTimeout(RuntimeError):
+    """The cluster has not done what the suite needs; unlike a `WaitTimeout`, it fails no rule."""
+
+
 def within_minutes(probe: Any, what: str) -> Any:
-    """Wait for something that takes a Pod's start or end."""
-    return eventually(probe, what, timeout_seconds=_TIMEOUT_SECONDS, interval_seconds=0.3)
+    """Wait for something that takes a Pod's start or end. Raises ClusterTimeout."""
+    try:
+        return eventually(probe, what, timeout_seconds=_TIMEOUT_SECONDS, interval_seconds=0.3)
+    except WaitTimeout:
+        raise ClusterTimeout(f"{what}: not within {_TIMEOUT_SECONDS} s") from None
 
 
 class Installed:
@@ -95,10 +108,31 @@ class Installed:
                 self._undo(step)
         within_minutes(self._serves, "the worker is back")
 
+    def settings(self) -> Json:
+        """Return the Secret of the Settings, creating it if needed."""
+        metadata = {"name": contract.SETTINGS_SECRET, "namespace": _SPACE}
+        secret = {"apiVersion": "v1", "kind": "Secret", "metadata": metadata}
+        return {"data": {}, **self._client.apply(secret)}
+
     def keep_settings(self) -> None:
         """Note the Settings, which tests change."""
-        metadata = {"name": contract.SETTINGS_SECRET, "namespace": _SPACE}
-        self.keep(self._client.apply({"apiVersion": "v1", "kind": "Secret", "metadata": metadata}))
+        self.keep(self.settings())
+
+    def reset_settings(self, before: Json) -> bool:
+        """Store what an earlier `settings` returned, and say whether that changed anything."""
+        now, earlier = self.settings()["data"], before.get("data", {})
+        if added := contract.PROTECTION_DEFAULTS.keys() & (now.keys() - earlier.keys()):
+            defaults = {name: contract.PROTECTION_DEFAULTS[name] for name in added}
+            self._client.change(before, {"stringData": defaults})
+            if default := defaults.get(contract.HUB_ENDPOINT_SETTING):
+                within_minutes(lambda: self._endpoints() <= {default}, "nodes leave the tests' hub")
+        if now != earlier:
+            self._client.change(before, {"data": {**dict.fromkeys(now), **earlier}})
+        return bool(now != earlier)
+
+    def _endpoints(self) -> set[str]:
+        hubs = [store["spec"]["hub"] for store in self._client.list(contract.API, "NodeModelStore")]
+        return {hub.get("huggingFaceEndpoint", "") for hub in hubs} - {""}
 
     def stand_down(self) -> None:
         """Stop both programs and remove what calls the worker, so that the suite can stand in."""
@@ -150,6 +184,7 @@ class Installed:
                 self._client.remove(found, DeleteOptions(grace_period_seconds=grace))
         self._client.finalize_pods(fake_nodes, include_running=True)
         self._undo_from(0)
+        self._client.release_artifacts()
         within_minutes(lambda: not any(map(self._marked, _CREATED)), "the suite's objects are gone")
 
     def _marked(self, kind: tuple[str, str]) -> list[Json]:
@@ -162,15 +197,21 @@ class Installed:
 
     def _undo_from(self, first: int) -> None:
         steps = self._journal()
-        if steps[first:]:
-            # Objects first: a worker that starts looks for its webhook configurations.
-            ordered = sorted(steps[first:], key=lambda step: "undo" not in step)
-            for step in reversed(ordered):
+        if not (ours := steps[first:]):
+            return
+        settings = [step for step in ours if step["kind"] == "Secret"]
+        # Objects first: a worker that starts looks for its webhook configurations.
+        ordered = sorted(ours, key=lambda step: "undo" not in step)
+        for step in reversed(ordered):
+            if step not in settings:
                 self._undo(step)
-            self._write(steps[:first])
-            within_minutes(self._serves, "the worker is back")
-            if any(step["kind"] == "DaemonSet" for step in steps[first:]):
-                within_minutes(self._has_plugins, "the plugins are back")
+        self._write(steps[:first] + settings)
+        within_minutes(self._serves, "the worker is back")
+        for step in reversed(settings):  # only a running worker learns of a default
+            self.reset_settings(step)
+        self._write(steps[:first])
+        if any(step["kind"] == "DaemonSet" for step in ours):
+            within_minutes(self._has_plugins, "the plugins are back")
 
     def _undo(self, step: Json) -> None:
         try:
@@ -196,9 +237,10 @@ class Installed:
     def _has_plugins(self) -> bool:
         found = self._workload("DaemonSet", MODEL_MANAGER)
         status = found["status"]
+        reporting = sum(map(is_observed, self._client.list(contract.API, "NodeModelStore")))
         return bool(
-            status.get("observedGeneration") == found["metadata"]["generation"]
-            and status["numberReady"] == status["desiredNumberScheduled"]
+            is_observed(found)
+            and reporting >= status["numberReady"] == status["desiredNumberScheduled"]
         )
 
     def _stop(self, workload: Json, spec: Json, program: str) -> None:
@@ -220,13 +262,13 @@ class Installed:
 
     def _journal(self) -> list[Json]:
         found = self._client.list(
-            "v1", "Secret", namespace=_SPACE, fields=f"metadata.name={_JOURNAL}"
+            "v1", "Secret", namespace=_SPACE, fields=f"metadata.name={JOURNAL}"
         )
         steps: list[Json] = json.loads(base64.b64decode(found[0]["data"]["steps"])) if found else []
         return steps
 
     def _write(self, steps: list[Json]) -> None:
-        metadata = {"name": _JOURNAL, "namespace": _SPACE}
+        metadata = {"name": JOURNAL, "namespace": _SPACE}
         data = {"steps": base64.b64encode(json.dumps(steps).encode()).decode()}
         journal = {"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": data}
         if steps:

@@ -291,17 +291,21 @@ class KubernetesClient:
 
     def clean(self) -> None:
         """Delete what was created, the newest first, and wait until all of it is gone."""
-        created = self._created[::-1]
-        now = DeleteOptions(grace_period_seconds=0)
+        # Forgotten first: an object that is stuck must not fail every later test.
+        created, self._created = self._created[::-1], []
+        self.release_artifacts()
         for api_version, kind, namespace, name in created:
-            try:
-                self.delete(api_version, kind, name, namespace=namespace, options=now)
-            except ApiError as error:
-                if error.code != 404:
-                    raise
+            metadata = {"name": name, "namespace": namespace}
+            found = {"apiVersion": api_version, "kind": kind, "metadata": metadata}
+            self.remove(found, DeleteOptions(grace_period_seconds=0))
         for one in created:
             self._wait_until_gone(*one)
-        self._created.clear()
+
+    def release_artifacts(self) -> None:
+        """Remove the finalizer of a test that ended early, which would hold its namespace."""
+        for found in self.list(contract.API, "ModelArtifact"):
+            if contract.SUITE_FINALIZER in found["metadata"].get("finalizers", ()):
+                self.change(found, {"metadata": {"finalizers": None}})
 
     def _check(self, kind: str, name: str, namespace: str = "") -> None:
         """Raise Unsupported for an object that existed before the test."""

@@ -22,7 +22,7 @@ from emulator.mounts import Mount, parse_mountinfo, topmost
 from spec_tests import contract
 from spec_tests.targets import ProgramExited, Unsupported
 from spec_tests.targets.cluster.access import NodeAccess, RemotePath
-from spec_tests.targets.cluster.installed import Installed, ports
+from spec_tests.targets.cluster.installed import Installed, ports, within_minutes
 from spec_tests.targets.disks import SIZE_BYTES, ForeignDisk, ForeignMounts
 from spec_tests.waiting import eventually
 
@@ -76,11 +76,9 @@ class PodMachine(ForeignDisk, ForeignMounts):
             raise Unsupported("kubelet is no process of its own on this node")
         for pid in before:
             self.access.call("kill", pid, signal.SIGTERM)
-        eventually(
+        within_minutes(
             lambda: set(self.access.call("processes", "comm", "kubelet\n")) - set(before),
             "a new kubelet runs",
-            timeout_seconds=_START_SECONDS,
-            interval_seconds=_POLL_SECONDS,
         )
 
     def read_file(self, target: Any, path: str) -> bytes:

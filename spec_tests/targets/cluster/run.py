@@ -11,28 +11,40 @@ from __future__ import annotations
 import argparse
 import os
 import shlex
-import shutil
 import signal
 import sys
 import tempfile
-from collections.abc import Iterator, Sequence
-from contextlib import closing, contextmanager, suppress
+from collections.abc import Mapping, Sequence
+from contextlib import ExitStack, closing, suppress
+from itertools import product
 from pathlib import Path
 from typing import Final
 
+from emulator.errors import ApiError
 from emulator.terminal import Parser, whole_number
 from spec_tests.command import cluster_arguments, pytest_arguments
 from spec_tests.report.merging import announce
 from spec_tests.report.results import STOPPED
 from spec_tests.report.run_info import COMMAND
-from spec_tests.targets.cluster.installed import Installed
-from spec_tests.targets.cluster.kubectl import PROXY, KubectlProxy, cluster_fault, start_apart
+from spec_tests.targets import Unsupported
+from spec_tests.targets.cluster.access import NodeAccess
+from spec_tests.targets.cluster.description import machines
+from spec_tests.targets.cluster.installed import ClusterTimeout, Installed
+from spec_tests.targets.cluster.kubectl import (
+    PROXY,
+    KubectlProxy,
+    address_towards_server,
+    cluster_fault,
+    start_apart,
+)
 from spec_tests.targets.cluster.kubernetes_api import KubernetesClient
 from spec_tests.targets.cluster.plan import PLUGIN, REAL_SECONDS, SLOTS
+from spec_tests.targets.cluster.signals import StopSignals
 from spec_tests.targets.manifest import ManifestError, load
-from spec_tests.waiting import WaitTimeout
 
 _REFUSED: Final = 2
+_ENDED: Final = {0, 1, 5}
+"""pytest's statuses of a part that ran to its end."""
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -54,80 +66,104 @@ def run(manifest: Path, args: argparse.Namespace, others: Sequence[str]) -> int:
     """Run the parts that `args` select; `others` go to pytest."""
     fault = "--part needs --privileged" if args.part and not args.privileged else ""
     if fault := fault or cluster_fault(running=False):
-        sys.stderr.write(f"{fault}\n")
+        _say(fault)
         return _REFUSED
-    parts = [args.part or ""] if args.part or not args.privileged else list(REAL_SECONDS)
-    common = [*pytest_arguments("cluster", manifest), *others]
-    common += [f"--hub-address={args.hub_address}"] if args.hub_address else []
-    lanes = args.workers or 28
     with closing(KubectlProxy()) as proxy, tempfile.TemporaryDirectory() as slots:
-        environment = {**os.environ, PROXY: proxy.url, SLOTS: slots}
-        words = (
-            sys.argv[1:]
-            if sys.argv[1:2] == ["conformance"]
-            else ["conformance", "--cluster", *sys.argv[1:]]
-        )
-        environment[COMMAND] = shlex.join(["gpustack-delivery", *words])
-        installed = Installed(KubernetesClient(proxy.url), load(manifest))
-        # SIGINT too: a shell has its background jobs ignore it, and pytest would inherit that.
-        for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-            signal.signal(number, signal.default_int_handler)
-        reports, status = [], 0
+        parts = _Parts(manifest, args, others, {PROXY: proxy.url, SLOTS: slots})
         try:
-            installed.restore()  # after a run that was killed
-            if fault := cluster_fault():
-                sys.stderr.write(f"{fault}\n")
-                return _REFUSED
-            commands = {part: _command(part, common, lanes) for part in parts}
-            for command in commands.values():
-                if status := _pytest([*command, "--estimate", "--collect-only"], environment):
-                    return status
-            for part, command in commands.items():
-                folder = args.report / part if len(parts) > 1 else args.report
-                if len(parts) > 1:
-                    shutil.rmtree(folder, ignore_errors=True)
-                side_by_side = ["-n", str(lanes)] if part == PLUGIN else []
-                with _restored(installed, part):
-                    words = [*command, *side_by_side, f"--spec-report={folder.absolute()}"]
-                    status = _pytest(words, environment)
-                reports += [folder] if (folder / "report.json").exists() else []
-                if status not in {0, 1, 5}:
-                    break
+            parts.restore()  # after a run that was killed
+            status = 0 if args.restore else parts.run()
         except KeyboardInterrupt:
             status = STOPPED
-        except WaitTimeout as error:
+        except (ApiError, ClusterTimeout, OSError, Unsupported) as error:
             _say(str(error))
-            status = STOPPED
-    if len(parts) == 1 or not reports:
-        return status
+            status = _REFUSED
+    reports = [folder for folder in parts.to_merge if (folder / "report.json").exists()]
     try:
-        failed = announce(reports, args.report)
+        failed = announce(reports, args.report) if reports else status
     except ValueError as error:
         _say(f"the parts in {args.report} do not add up: {error}")
         return _REFUSED
-    return failed if status in {0, 1, 5} else status
+    return failed if status in _ENDED else status
 
 
-def _command(part: str, common: Sequence[str], lanes: int) -> list[str]:
-    own = [f"--part={part}", f"--real-seconds={REAL_SECONDS[part]}"] if part else []
-    return [sys.executable, "-m", "pytest", *own, f"--lanes={lanes}", *common]
+class _Parts:
+    """The parts of one run; an unprivileged run has one, named ""."""
 
+    def __init__(
+        self,
+        manifest: Path,
+        args: argparse.Namespace,
+        others: Sequence[str],
+        shared: Mapping[str, str],
+    ) -> None:
+        self.to_merge: list[Path] = []
+        self._args = args
+        self._names = [args.part or ""] if args.part or not args.privileged else list(REAL_SECONDS)
+        self._lanes = args.workers or 28
+        self._address = args.hub_address or address_towards_server()
+        self._common = [*pytest_arguments("cluster", manifest), *others]
+        self._client = KubernetesClient(shared[PROXY])
+        self._installed = Installed(self._client, load(manifest))
+        self._signals = StopSignals()
+        head = [] if sys.argv[1:2] == ["conformance"] else ["conformance", "--cluster"]
+        command = shlex.join(["gpustack-delivery", *head, *sys.argv[1:]])
+        self._environment = {**os.environ, **shared, COMMAND: command}
 
-@contextmanager
-def _restored(installed: Installed, part: str) -> Iterator[None]:
-    try:
+    def run(self) -> int:
+        if fault := cluster_fault():
+            raise Unsupported(fault)
+        for part in self._names:
+            if status := self._pytest(part, "--estimate", "--collect-only"):
+                return status
+        # An earlier run's report would pass for this one's.
+        for part, name in product(("", *self._names), ("report.json", "junit.xml", "index.html")):
+            (self._args.report / part / name).unlink(missing_ok=True)
+        for part in self._names:
+            try:
+                status = self._run_part(part)
+            finally:
+                self.restore("putting the cluster back as it was")
+            if status not in _ENDED:
+                break
+        return status
+
+    def restore(self, notice: str = "") -> None:
+        with self._signals.deferred():
+            if notice:
+                _say(notice)
+            try:
+                self._installed.restore()
+            except BaseException:
+                _say("the cluster is not back as it was: --restore, or the next run, does the rest")
+                raise
+
+    def _run_part(self, part: str) -> int:
+        folder = self._args.report.absolute()
+        if len(self._names) > 1:
+            self.to_merge.append(folder := folder / part)
+        if part and part == self._names[0]:
+            self._reach_nodes()
         if part == PLUGIN:
-            installed.stand_down()
-        else:
-            installed.keep_settings()
-        yield
-    finally:
-        _say("putting the cluster back as it was")
-        try:
-            installed.restore()
-        except BaseException:
-            _say("the cluster is not back as it was: the next run begins with the rest")
-            raise
+            self._installed.stand_down()
+            return self._pytest(part, f"--spec-report={folder}", "-n", str(self._lanes))
+        self._installed.keep_settings()
+        return self._pytest(part, f"--spec-report={folder}")
+
+    def _reach_nodes(self) -> None:
+        """Fail once for a missing image or a wrong address, and not after minutes in each test."""
+        where = self._address, self._installed.kubelet_dir
+        with ExitStack() as stack:
+            names = [node["metadata"]["name"] for node in machines(self._client)]
+            pods = (closing(NodeAccess(self._client, name, *where)) for name in names)
+            for access in list(map(stack.enter_context, pods)):
+                access.call("usage", self._installed.kubelet_dir)
+
+    def _pytest(self, part: str, *options: str) -> int:
+        own = [f"--part={part}", f"--real-seconds={REAL_SECONDS[part]}"] if part else []
+        own += [f"--lanes={self._lanes}", f"--hub-address={self._address}"]
+        command = [sys.executable, "-m", "pytest", *own, *self._common, *options]
+        return _wait_for(command, self._environment)
 
 
 def _say(line: str) -> None:
@@ -135,7 +171,7 @@ def _say(line: str) -> None:
         sys.stderr.write(f"{line}\n")
 
 
-def _pytest(command: Sequence[str], environment: dict[str, str]) -> int:
+def _wait_for(command: Sequence[str], environment: dict[str, str]) -> int:
     """Run pytest; after a first signal wait for its report, and after a second do not."""
     environment = {**environment, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
     with start_apart(command, env=environment) as process:

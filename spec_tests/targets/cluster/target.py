@@ -5,7 +5,6 @@ Only the hub is emulated, on an address that the nodes can reach.
 
 from __future__ import annotations
 
-import base64
 import fcntl
 import os
 from collections.abc import Callable, Collection, Iterator, Mapping
@@ -30,7 +29,7 @@ from spec_tests.targets import Unsupported
 from spec_tests.targets.cluster.access import NodeAccess
 from spec_tests.targets.cluster.description import machines
 from spec_tests.targets.cluster.hub import ClusterHub
-from spec_tests.targets.cluster.installed import Installed, ports
+from spec_tests.targets.cluster.installed import Installed, is_observed, ports, within_minutes
 from spec_tests.targets.cluster.kubectl import PROXY, KubectlProxy, address_towards_server
 from spec_tests.targets.cluster.kubernetes_api import KubernetesClient
 from spec_tests.targets.cluster.node import Unavailable
@@ -126,7 +125,7 @@ class RealCluster:
             return self._plugin_world(options)
         if options.disk_bytes or options.peer_streams != usual.peer_streams:
             raise Unsupported("only with --privileged does a test get a plugin of its own")
-        return self._installed_world(options)
+        return self._installed_world(replace(options, kubernetes=self._version))
 
     @contextmanager
     def _plugin_world(self, options: WorldOptions) -> Iterator[World]:
@@ -273,23 +272,18 @@ class ClusterBackend:
     @contextmanager
     def settings(self) -> Iterator[None]:
         """Restore the Settings on exit, and wait until the nodes have applied them."""
-        before, configured = self._settings(), self._configurations()
+        before, configured = self._installed.settings(), self._configurations()
         try:
             yield
         finally:
-            if (now := self._settings()) != before:
-                for name, default in contract.PROTECTION_DEFAULTS.items():
-                    if name in now.keys() - before.keys():
-                        self._change({name: base64.b64encode(default.encode()).decode()})
-                self._change({**dict.fromkeys(now), **before})
-            if now != before or self._configurations().keys() != configured.keys():
+            changed = self._installed.reset_settings(before)
+            if changed or self._configurations().keys() != configured.keys():
                 self._until(lambda: self._configurations() == configured)
 
     def point_at_hub(self) -> None:
         """Set the Hugging Face endpoint to the emulated hub."""
-        self._change(
-            {contract.HUB_ENDPOINT_SETTING: base64.b64encode(self.hub.url.encode()).decode()}
-        )
+        endpoint = {contract.HUB_ENDPOINT_SETTING: self.hub.url}
+        self._client.change(self._installed.settings(), {"stringData": endpoint})
         self._until(
             lambda: all(
                 spec["hub"].get("huggingFaceEndpoint") == self.hub.url
@@ -297,29 +291,14 @@ class ClusterBackend:
             )
         )
 
-    def _change(self, data: Mapping[str, str | None]) -> None:
-        where = {"namespace": contract.OPERATOR_NAMESPACE}
-        self._client.patch("v1", "Secret", contract.SETTINGS_SECRET, {"data": data}, **where)
-
-    def _settings(self) -> Mapping[str, str]:
-        """Return the data of the Settings Secret, creating it if needed."""
-        metadata = {"name": contract.SETTINGS_SECRET, "namespace": contract.OPERATOR_NAMESPACE}
-        body = {"apiVersion": "v1", "kind": "Secret", "metadata": metadata}
-        found: Mapping[str, str] = self._client.apply(body).get("data") or {}
-        return found
-
     def _until(self, configured: Callable[[], bool]) -> None:
         """Wait until a condition holds and every node has observed its spec."""
 
         def followed() -> bool:
             pause(_SETTLE_SECONDS)
-            return configured() and all(
-                (store.get("status") or {}).get("observedGeneration")
-                == store["metadata"]["generation"]
-                for store in self._stores()
-            )
+            return configured() and all(map(is_observed, self._stores()))
 
-        eventually(followed, "nodes follow the Settings", timeout_seconds=_TIMEOUT_SECONDS)
+        within_minutes(followed, "nodes follow the Settings")
 
     def _configurations(self) -> Mapping[str, Json]:
         """Return the spec of each node that runs a plugin."""

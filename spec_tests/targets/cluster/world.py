@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from secrets import randbelow
@@ -21,6 +21,7 @@ from spec_tests.pods import Artifact, Pod
 from spec_tests.scenario import World
 from spec_tests.targets import Unsupported
 from spec_tests.targets.cluster.fake_nodes import ClusterFakeNodes
+from spec_tests.targets.cluster.installed import within_minutes
 from spec_tests.targets.cluster.kubernetes_api import ProxyUserClient
 from spec_tests.targets.cluster.node import ClusterNode, Unavailable, container
 from spec_tests.targets.cluster.settings_stand_in import reconfigure
@@ -127,9 +128,9 @@ class ClusterWorld(World):
 
     def close(self) -> None:
         """Delete the test's objects."""
-        self._hubs.close()
-        self.api.clean()
-        self._fake_nodes.close()
+        with closing(self._fake_nodes):
+            self._hubs.close()
+            self.api.clean()
 
     def another_hub(self, **options: Any) -> HuggingFaceHub:
         raise Unsupported("nodes of a real cluster reach one hub of the tests alone")
@@ -171,7 +172,7 @@ class ClusterWorld(World):
         """
         if name not in self.api.namespaces:
             ending = f"metadata.name={name},status.phase=Terminating"
-            self.until(
+            within_minutes(
                 lambda: not self.api.list("v1", "Namespace", fields=ending),
                 f"an earlier run's namespace {name} is gone",
             )
@@ -179,7 +180,7 @@ class ClusterWorld(World):
         if name not in self.api.namespaces:
             raise Unsupported(f"the namespace {name} is the cluster's own")
         account = partial(self.api.list, "v1", "ServiceAccount", namespace=name)
-        eventually(account, f"namespace {name} has a ServiceAccount")
+        within_minutes(account, f"namespace {name} has a ServiceAccount")
         return name
 
     def served(self, tree: ExpectedTree) -> tuple[ExpectedTree, ExpectedTree]:
