@@ -189,8 +189,8 @@ def test_a_redirect_to_http_drops_the_credential(world: World, target: Any) -> N
         repository = HubRepository("acme/private", commit.id, TINY, found, "hf_private_token")
         artifact = world.artifact(repository=repository)
         world.hub.add_repository("acme/copy", TINY.contents())
-        target = f"{world.hub.url}/acme/copy/resolve/main/config.json"
-        hub.faults.add(Redirect(target), path="config.json")
+        plain = f"{world.hub.url}/acme/copy/resolve/main/config.json"
+        hub.faults.add(Redirect(plain), path="config.json")
         world.node.publish(world.node.call(artifact))
         world.until(
             lambda: {"Ready", "Failed"} & {world.node.entry(artifact.digest).get("state")},

@@ -17,8 +17,10 @@ from emulator.clock import ManualClock
 from emulator.clock_service import ClockService
 from emulator.contracts import Json
 from emulator.errors import ApiError
+from spec_tests.command import pytest_arguments
 from spec_tests.stand_in import StandIn
 from spec_tests.targets import ProgramExited, Unsupported
+from spec_tests.targets.cluster import signals
 from spec_tests.targets.cluster.access import NodeAccess
 from spec_tests.targets.cluster.kubernetes_api import KubernetesClient
 from spec_tests.targets.cluster.target import preference
@@ -176,6 +178,39 @@ def test_the_privileged_pod_cleans_up_when_the_suite_is_gone(tmp_path: Path) -> 
     access.close()
     assert started[0].wait() == 0
     assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.needs("kernel-mounts")
+def test_core_needs_no_ca_bundle(tmp_path):
+    """The example plugin has none, since only the level `downloads` promises them."""
+    manifest = pytest_arguments("processes", ROOT / "conformance/minimal/clocked.toml")
+    selection = ["-k", "redirect_to_http_drops", "--no-trial", f"--spec-report={tmp_path}"]
+    done = subprocess.run(  # noqa: S603 - our own suite
+        [sys.executable, "-m", "pytest", *manifest, *selection],
+        env={**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert "does not apply: it reaches no https hub" in done.stdout, done.stderr
+
+
+def test_only_a_second_signal_ends_the_cleaning_up(monkeypatch):
+    """The first waits for it, and the copy that make passes on is no second."""
+    monkeypatch.setattr(signals, "signal", handlers := Mock())
+    monkeypatch.setattr(signals, "time", Mock(monotonic=Mock(side_effect=[0, 0.01, 5])))
+    stop, cleaned = signals.StopSignals(), []
+
+    def clean(count):
+        with stop.deferred():
+            for _ in range(count):
+                handlers.signal.call_args.args[1]()
+            cleaned.append(count)
+
+    for count in (2, 1):
+        with pytest.raises(KeyboardInterrupt):
+            clean(count)
+    assert cleaned == [2]
 
 
 def test_every_edit_of_the_kopf_worker_still_fits() -> None:
