@@ -185,8 +185,10 @@ def test_admission_and_delivery_select_the_same_nodes(
     warming.world.until(warming.status, "a status of the prefetch", within_seconds=60)
     warming.world.stay_idle(5)  # a first status may precede the worker's sight of the nodes
     nodes = warming.status().get("desiredNodes", 0)
+    if nodes < len({*map(node_of, warming.pods())}):
+        raise Unsupported("desiredNodes does not count the nodes that get a Pod")
     refused = refusal(warming, "team-b", nodes + 0.5, placement)
-    assert not refused, f"admission counts more nodes than delivery's {nodes}"
+    assert not refused, f"admission counts more nodes than delivery's {nodes}: {refused}"
     if nodes and not refusal(warming, "team-c", nodes - 0.5, placement):
         if not refusal(warming, "team-d", 0.5, {"nodeSelector": {}}):
             raise Unsupported("admission enforces no budget, so its count of nodes is not seen")

@@ -16,7 +16,7 @@ from typing import Any, Final
 from emulator.contracts import DeleteOptions, Json
 from emulator.errors import ApiError
 from spec_tests import contract
-from spec_tests.targets import Unsupported
+from spec_tests.targets import ProgramExited, Unsupported
 from spec_tests.targets.cluster.kubernetes_api import MARK, KubernetesClient
 from spec_tests.targets.manifest import MODEL_MANAGER, WORKER, ProgramManifest
 from spec_tests.waiting import WaitTimeout, eventually
@@ -106,7 +106,7 @@ class Installed:
         for step in self._journal():
             if step["kind"] == "Deployment":
                 self._undo(step)
-        within_minutes(self._serves, "the worker is back")
+        self._await_worker()
 
     def settings(self) -> Json:
         """Return the Secret of the Settings, creating it if needed."""
@@ -120,15 +120,21 @@ class Installed:
 
     def reset_settings(self, before: Json) -> bool:
         """Store what an earlier `settings` returned, and say whether that changed anything."""
-        now, earlier = self.settings()["data"], before.get("data", {})
-        if added := contract.PROTECTION_DEFAULTS.keys() & (now.keys() - earlier.keys()):
-            defaults = {name: contract.PROTECTION_DEFAULTS[name] for name in added}
-            self._client.change(before, {"stringData": defaults})
-            if default := defaults.get(contract.HUB_ENDPOINT_SETTING):
-                within_minutes(lambda: self._endpoints() <= {default}, "nodes leave the tests' hub")
-        if now != earlier:
-            self._client.change(before, {"data": {**dict.fromkeys(now), **earlier}})
-        return bool(now != earlier)
+        if self.settings()["data"] == before["data"]:
+            return False
+        defaults = self._store_settings(before)
+        if default := defaults.get(contract.HUB_ENDPOINT_SETTING):
+            within_minutes(lambda: self._endpoints() <= {default}, "nodes leave the tests' hub")
+        self._client.change(before, {"data": dict.fromkeys(defaults)})
+        return True
+
+    def _store_settings(self, before: Json) -> dict[str, str]:
+        """Store earlier Settings, and the defaults of protections added since; return those."""
+        added = self.settings()["data"].keys() - before["data"].keys()
+        defaults = {k: value for k, value in contract.PROTECTION_DEFAULTS.items() if k in added}
+        data = {**dict.fromkeys(added), **before["data"]}
+        self._client.change(before, {"data": data, "stringData": defaults})
+        return defaults
 
     def _endpoints(self) -> set[str]:
         hubs = [store["spec"]["hub"] for store in self._client.list(contract.API, "NodeModelStore")]
@@ -184,7 +190,8 @@ class Installed:
                 self._client.remove(found, DeleteOptions(grace_period_seconds=grace))
         self._client.finalize_pods(fake_nodes, include_running=True)
         self._undo_from(0)
-        self._client.release_artifacts()
+        for artifact in self._client.list(contract.API, "ModelArtifact"):
+            self._client.release(artifact)
         within_minutes(lambda: not any(map(self._marked, _CREATED)), "the suite's objects are gone")
 
     def _marked(self, kind: tuple[str, str]) -> list[Json]:
@@ -199,17 +206,15 @@ class Installed:
         steps = self._journal()
         if not (ours := steps[first:]):
             return
-        settings = [step for step in ours if step["kind"] == "Secret"]
         # Objects first: a worker that starts looks for its webhook configurations.
         ordered = sorted(ours, key=lambda step: "undo" not in step)
         for step in reversed(ordered):
-            if step not in settings:
-                self._undo(step)
-        self._write(steps[:first] + settings)
-        within_minutes(self._serves, "the worker is back")
-        for step in reversed(settings):  # only a running worker learns of a default
-            self.reset_settings(step)
+            self._undo(step)
         self._write(steps[:first])
+        self._await_worker()
+        for step in ours:
+            if step["kind"] == "Secret":  # a default may go once a worker has seen it
+                self.reset_settings(step)
         if any(step["kind"] == "DaemonSet" for step in ours):
             within_minutes(self._has_plugins, "the plugins are back")
 
@@ -217,11 +222,22 @@ class Installed:
         try:
             if "undo" in step:
                 self._client.change(step, step["undo"])
+            elif step["kind"] == "Secret":
+                self._store_settings(step)
             else:
                 self._client.put_back(step)
         except ApiError as error:
             if error.code not in {404, 409}:
                 raise
+
+    def _await_worker(self) -> None:
+        try:
+            within_minutes(self._serves, "the worker is back")
+        except ClusterTimeout:
+            statuses = (pod["status"].get("containerStatuses", ()) for pod in self._pods(WORKER))
+            if any(status["restartCount"] for each in statuses for status in each):
+                raise ProgramExited("the worker exits after its start: see its log") from None
+            raise
 
     def _serves(self) -> bool:
         worker = self._workload("Deployment", WORKER)
@@ -245,13 +261,12 @@ class Installed:
 
     def _stop(self, workload: Json, spec: Json, program: str) -> None:
         self.patch(workload, {"spec": spec})
+        within_minutes(lambda: not self._pods(program), f"the {program} has ended")
+
+    def _pods(self, program: str) -> list[Json]:
         fields = f"spec.serviceAccountName={self._accounts.get(program, 'default')}"
-
-        def has_ended() -> bool:
-            pods = self._client.list("v1", "Pod", namespace=_SPACE, fields=fields)
-            return not any(pod["metadata"].get("ownerReferences") for pod in pods)
-
-        within_minutes(has_ended, f"the {program} has ended")
+        pods = self._client.list("v1", "Pod", namespace=_SPACE, fields=fields)
+        return [pod for pod in pods if pod["metadata"].get("ownerReferences")]
 
     def _workload(self, kind: str, program: str) -> Json:
         account = self._accounts.get(program)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 import socket
 from collections.abc import Callable, Collection, Iterator, Mapping
-from contextlib import closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from http.client import HTTPConnection, HTTPException
 from types import SimpleNamespace
 from typing import Any, Final
@@ -292,20 +292,22 @@ class KubernetesClient:
     def clean(self) -> None:
         """Delete what was created, the newest first, and wait until all of it is gone."""
         # Forgotten first: an object that is stuck must not fail every later test.
-        created, self._created = self._created[::-1], []
-        self.release_artifacts()
-        for api_version, kind, namespace, name in created:
-            metadata = {"name": name, "namespace": namespace}
-            found = {"apiVersion": api_version, "kind": kind, "metadata": metadata}
-            self.remove(found, DeleteOptions(grace_period_seconds=0))
+        created, self._created = self._created, []
+        with ExitStack() as stack:
+            for api_version, kind, namespace, name in created:
+                metadata = {"name": name, "namespace": namespace}
+                found = {"apiVersion": api_version, "kind": kind, "metadata": metadata}
+                stack.callback(self.remove, found, DeleteOptions(grace_period_seconds=0))
+                if kind == "ModelArtifact":
+                    stack.callback(self.release, found)
         for one in created:
             self._wait_until_gone(*one)
 
-    def release_artifacts(self) -> None:
+    def release(self, artifact: Json) -> None:
         """Remove the finalizer of a test that ended early, which would hold its namespace."""
-        for found in self.list(contract.API, "ModelArtifact"):
-            if contract.SUITE_FINALIZER in found["metadata"].get("finalizers", ()):
-                self.change(found, {"metadata": {"finalizers": None}})
+        status, found = self._api.request("GET", self._path_of(artifact, ""))
+        if status == 200 and contract.SUITE_FINALIZER in found["metadata"].get("finalizers", ()):
+            self.change(artifact, {"metadata": {"finalizers": None}})
 
     def _check(self, kind: str, name: str, namespace: str = "") -> None:
         """Raise Unsupported for an object that existed before the test."""

@@ -26,9 +26,8 @@ from spec_tests.command import cluster_arguments, pytest_arguments
 from spec_tests.report.merging import announce
 from spec_tests.report.results import STOPPED
 from spec_tests.report.run_info import COMMAND
-from spec_tests.targets import Unsupported
+from spec_tests.targets import ProgramExited, Unsupported
 from spec_tests.targets.cluster.access import NodeAccess
-from spec_tests.targets.cluster.description import machines
 from spec_tests.targets.cluster.installed import ClusterTimeout, Installed
 from spec_tests.targets.cluster.kubectl import (
     PROXY,
@@ -40,9 +39,11 @@ from spec_tests.targets.cluster.kubectl import (
 from spec_tests.targets.cluster.kubernetes_api import KubernetesClient
 from spec_tests.targets.cluster.plan import PLUGIN, REAL_SECONDS, SLOTS
 from spec_tests.targets.cluster.signals import StopSignals
+from spec_tests.targets.cluster.target import usable_nodes
 from spec_tests.targets.manifest import ManifestError, load
 
 _REFUSED: Final = 2
+_REPORT_FILES: Final = ("report.json", "junit.xml", "index.html")
 _ENDED: Final = {0, 1, 5}
 """pytest's statuses of a part that ran to its end."""
 
@@ -75,7 +76,7 @@ def run(manifest: Path, args: argparse.Namespace, others: Sequence[str]) -> int:
             status = 0 if args.restore else parts.run()
         except KeyboardInterrupt:
             status = STOPPED
-        except (ApiError, ClusterTimeout, OSError, Unsupported) as error:
+        except (ApiError, ClusterTimeout, OSError, ProgramExited, Unsupported) as error:
             _say(str(error))
             status = _REFUSED
     reports = [folder for folder in parts.to_merge if (folder / "report.json").exists()]
@@ -116,9 +117,6 @@ class _Parts:
         for part in self._names:
             if status := self._pytest(part, "--estimate", "--collect-only"):
                 return status
-        # An earlier run's report would pass for this one's.
-        for part, name in product(("", *self._names), ("report.json", "junit.xml", "index.html")):
-            (self._args.report / part / name).unlink(missing_ok=True)
         for part in self._names:
             try:
                 status = self._run_part(part)
@@ -139,11 +137,14 @@ class _Parts:
                 raise
 
     def _run_part(self, part: str) -> int:
+        if part and part == self._names[0]:
+            self._reach_nodes()
         folder = self._args.report.absolute()
         if len(self._names) > 1:
             self.to_merge.append(folder := folder / part)
-        if part and part == self._names[0]:
-            self._reach_nodes()
+        # An earlier run's report would pass for this one's.
+        for each, name in product({folder, self._args.report}, _REPORT_FILES):
+            (each / name).unlink(missing_ok=True)
         if part == PLUGIN:
             self._installed.stand_down()
             return self._pytest(part, f"--spec-report={folder}", "-n", str(self._lanes))
@@ -154,7 +155,7 @@ class _Parts:
         """Fail once for a missing image or a wrong address, and not after minutes in each test."""
         where = self._address, self._installed.kubelet_dir
         with ExitStack() as stack:
-            names = [node["metadata"]["name"] for node in machines(self._client)]
+            names = usable_nodes(self._client)
             pods = (closing(NodeAccess(self._client, name, *where)) for name in names)
             for access in list(map(stack.enter_context, pods)):
                 access.call("usage", self._installed.kubelet_dir)

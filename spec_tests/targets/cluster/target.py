@@ -81,6 +81,7 @@ class RealCluster:
         self._hub = ClusterHub(self._hub_address, self.client.list(contract.API, "ModelArtifact"))
         self._hub_configured = False
         self._lane = Lane.ANY
+        self._usable_nodes = usable_nodes(self.client) if part == PLUGIN else []
         self._accesses: dict[str, NodeAccess] = {}
         self.reached: dict[str, bool] = {}
         """By node, whether the API server reaches its plugin; a no takes half a minute."""
@@ -130,12 +131,11 @@ class RealCluster:
     @contextmanager
     def _plugin_world(self, options: WorldOptions) -> Iterator[World]:
         lane = os.environ.get("PYTEST_XDIST_WORKER", "gw0")
-        nodes = sorted(machines(self.client), key=preference)
-        workers = [node for node in nodes if not preference(node)[1]] or nodes
+        workers = self._usable_nodes
         number = 0 if self._lane is Lane.KUBELET else int(lane[2:]) % len(workers)
         with ExitStack() as stack:
             with _turn_to_start():
-                access = self.access(workers[number]["metadata"]["name"])
+                access = self.access(workers[number])
                 assert access is not None
                 site = Site(self.client, self.installed, access, self._hub_address, lane)
                 backend = PluginBackend(site, options, self._lane, self.max_advance_seconds)
@@ -331,6 +331,17 @@ def is_reached(url: str) -> bool:
     except OSError:
         return False
     return status < 500 or b"error trying to reach service" not in body
+
+
+def usable_nodes(client: KubernetesClient) -> list[str]:
+    """Return the ready machines by preference; the control plane's only if there is no other."""
+    ready = [
+        preference(node)
+        for node in machines(client)
+        if any((c["type"], c["status"]) == ("Ready", "True") for c in node["status"]["conditions"])
+    ]
+    workers = [key for key in ready if not key[1]]
+    return [name for *_, name in sorted(workers or ready)]
 
 
 def preference(node: Json) -> tuple[bool, bool, str]:
