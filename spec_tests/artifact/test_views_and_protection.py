@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any, Final
 
 import pytest
@@ -88,28 +89,37 @@ def is_terminating(world: World, artifact: Artifact) -> bool:
 
 
 @pytest.mark.rule("AR-RES-08")
-@pytest.mark.parametrize("kind", ["ModelDeployment", "Instance"])
-def test_a_consumer_blocks_artifact_deletion(world: World, kind: str) -> None:
+def test_a_consumer_blocks_artifact_deletion(world: World) -> None:
     """It stays in Terminating as long as any consumer of its namespace names it."""
     warming = PrefetchWorld(world)
-    artifact = world.artifact()
+    held = {kind: world.artifact(kind.lower()) for kind in ("ModelDeployment", "Instance")}
     other = world.artifact("other")
     for name in ("first", "second"):
-        if kind == "ModelDeployment":
-            warming.deployment(name, artifact)
-        else:
-            warming.instance(name, artifact, other)
-    world.until(
-        lambda: FINALIZER in world.stored(artifact)["metadata"].get("finalizers", ()),
-        "it has the finalizer",
-        within_seconds=30,
+        warming.deployment(name, held["ModelDeployment"])
+        warming.instance(name, held["Instance"], other)
+
+    def protected() -> list[str]:
+        found = {kind: world.stored(artifact)["metadata"] for kind, artifact in held.items()}
+        return [kind for kind in held if FINALIZER in found[kind].get("finalizers", ())]
+
+    def terminating() -> list[str]:
+        return [kind for kind, artifact in held.items() if is_terminating(world, artifact)]
+
+    world.expect(
+        "the kinds whose artifact has the finalizer", protected, list(held), within_seconds=30
     )
-    world.delete(artifact)
-    warming.delete(kind, "first", "team-a")
+    for kind, artifact in held.items():
+        world.delete(artifact)
+        warming.delete(kind, "first", "team-a")
     world.stay_idle(60)
-    assert is_terminating(world, artifact), f"it is gone, though the {kind} second names it"
-    warming.delete(kind, "second", "team-a")
-    world.until(lambda: not is_terminating(world, artifact), "it is gone", within_seconds=60)
+    assert terminating() == list(held), "the kinds whose second consumer holds its artifact"
+    for kind, artifact in held.items():
+        warming.delete(kind, "second", "team-a")
+        world.expect(
+            f"the {kind}'s artifact is there",
+            partial(is_terminating, world, artifact),
+            expected=False,
+        )
 
 
 @pytest.mark.rule("AR-RES-08")

@@ -203,9 +203,12 @@ def test_the_pods_image_follows_the_setting(warming: PrefetchWorld, artifact: Ar
     assert images == {"gpustack/mirrored-python:3.12-alpine"}
     wanted = "registry.example/busybox:1.36"
     warming.world.set_setting("model-prefetch-warmup-image", wanted)
-    warming.world.stay_idle(60)
-    warming.prefetch(artifact, "later")
-    images = {pod["spec"]["containers"][0]["image"] for pod in warming.rendered(3, "later")}
+    for name, seconds in (("soon", 2), ("later", 58)):  # a Setting may take a minute
+        warming.world.advance(seconds)
+        warming.prefetch(artifact, name)
+        images = {pod["spec"]["containers"][0]["image"] for pod in warming.rendered(3, name)}
+        if images == {wanted}:
+            break
     assert images == {wanted}
 
 

@@ -300,6 +300,9 @@ class KubernetesClient:
                 stack.callback(self.remove, found, DeleteOptions(grace_period_seconds=0))
                 if kind == "ModelArtifact":
                     stack.callback(self.release, found)
+        # A Pod that no kubelet ends would hold its claim until the garbage collector comes.
+        if nodes := [name for _, kind, _, name in created if kind == "Node"]:
+            self.finalize_pods(nodes, include_running=True)
         for one in created:
             self._wait_until_gone(*one)
 
