@@ -97,6 +97,11 @@ class Installed:
             raise Unsupported(f"the cache cannot be told from the plugin's host paths: {found}")
         return found[0]
 
+    def nodes(self) -> list[str]:
+        """Return the nodes on which a plugin runs."""
+        running = (pod for pod in self._pods(MODEL_MANAGER) if pod["status"]["phase"] == "Running")
+        return sorted({pod["spec"]["nodeName"] for pod in running})
+
     def stop_worker(self) -> None:
         """Scale the worker to zero, and wait until its Pods are gone."""
         self._stop(self._workload("Deployment", WORKER), {"replicas": 0}, WORKER)
@@ -153,6 +158,18 @@ class Installed:
         nowhere = {"template": {"spec": {"nodeSelector": {MARK: "nowhere"}}}}
         self._stop(self._workload("DaemonSet", MODEL_MANAGER), nowhere, MODEL_MANAGER)
 
+    def move_caches(self, folder: str) -> None:
+        """Restart the plugins with another folder of their nodes as the cache."""
+        moved = {"hostPath": {"path": folder, "type": "Directory"}}
+        volumes = [
+            volume | moved if volume.get("hostPath", {}).get("path") == self.cache_root else volume
+            for volume in self.template["spec"]["volumes"]
+        ]
+        old = self._pods(MODEL_MANAGER)
+        spec = {"template": {"spec": {"volumes": volumes}}}
+        self.patch(self._workload("DaemonSet", MODEL_MANAGER), {"spec": spec})
+        self._replace_plugins(old)
+
     @property
     def is_down(self) -> bool:
         """Return whether `stand_down` is in force."""
@@ -206,6 +223,7 @@ class Installed:
         steps = self._journal()
         if not (ours := steps[first:]):
             return
+        old = self._pods(MODEL_MANAGER)
         # Objects first: a worker that starts looks for its webhook configurations.
         ordered = sorted(ours, key=lambda step: "undo" not in step)
         for step in reversed(ordered):
@@ -216,7 +234,13 @@ class Installed:
             if step["kind"] == "Secret":  # a default may go once a worker has seen it
                 self.reset_settings(step)
         if any(step["kind"] == "DaemonSet" for step in ours):
-            within_minutes(self._has_plugins, "the plugins are back")
+            self._replace_plugins(old)
+
+    def _replace_plugins(self, old: list[Json]) -> None:
+        """End Pods all at once, whatever the update strategy, and wait for their successors."""
+        for pod in old:
+            self._client.remove(pod)
+        within_minutes(self._has_plugins, "the plugins are back")
 
     def _undo(self, step: Json) -> None:
         try:
@@ -256,6 +280,10 @@ class Installed:
         reporting = sum(map(is_observed, self._client.list(contract.API, "NodeModelStore")))
         return bool(
             is_observed(found)
+            and not any(
+                pod["metadata"].get("deletionTimestamp") for pod in self._pods(MODEL_MANAGER)
+            )
+            and status.get("updatedNumberScheduled", 0) == status["numberReady"]
             and reporting >= status["numberReady"] == status["desiredNumberScheduled"]
         )
 

@@ -39,7 +39,7 @@ from spec_tests.targets.cluster.kubectl import (
 from spec_tests.targets.cluster.kubernetes_api import KubernetesClient
 from spec_tests.targets.cluster.plan import PLUGIN, REAL_SECONDS, SLOTS
 from spec_tests.targets.cluster.signals import StopSignals
-from spec_tests.targets.cluster.target import usable_nodes
+from spec_tests.targets.disks import SIZE_BYTES
 from spec_tests.targets.manifest import ManifestError, load
 
 _REFUSED: Final = 2
@@ -118,10 +118,11 @@ class _Parts:
             if status := self._pytest(part, "--estimate", "--collect-only"):
                 return status
         for part in self._names:
-            try:
-                status = self._run_part(part)
-            finally:
-                self.restore("putting the cluster back as it was")
+            with ExitStack() as stack:
+                try:
+                    status = self._run_part(part, self._reach_nodes(stack) if part else [])
+                finally:
+                    self.restore("putting the cluster back as it was")
             if status not in _ENDED:
                 break
         return status
@@ -136,9 +137,7 @@ class _Parts:
                 _say("the cluster is not back as it was: --restore, or the next run, does the rest")
                 raise
 
-    def _run_part(self, part: str) -> int:
-        if part and part == self._names[0]:
-            self._reach_nodes()
+    def _run_part(self, part: str, nodes: Sequence[NodeAccess]) -> int:
         folder = self._args.report.absolute()
         if len(self._names) > 1:
             self.to_merge.append(folder := folder / part)
@@ -148,17 +147,27 @@ class _Parts:
         if part == PLUGIN:
             self._installed.stand_down()
             return self._pytest(part, f"--spec-report={folder}", "-n", str(self._lanes))
+        if nodes:
+            self._lend_disks(nodes)
         self._installed.keep_settings()
         return self._pytest(part, f"--spec-report={folder}")
 
-    def _reach_nodes(self) -> None:
+    def _reach_nodes(self, stack: ExitStack) -> list[NodeAccess]:
         """Fail once for a missing image or a wrong address, and not after minutes in each test."""
         where = self._address, self._installed.kubelet_dir
-        with ExitStack() as stack:
-            names = usable_nodes(self._client)
-            pods = (closing(NodeAccess(self._client, name, *where)) for name in names)
-            for access in list(map(stack.enter_context, pods)):
-                access.call("usage", self._installed.kubelet_dir)
+        names = self._installed.nodes()
+        nodes = [stack.enter_context(closing(NodeAccess(self._client, n, *where))) for n in names]
+        for node in nodes:
+            node.call("usage", self._installed.kubelet_dir)
+        return nodes
+
+    def _lend_disks(self, nodes: Sequence[NodeAccess]) -> None:
+        """Keep the tests' models and failure records out of the real caches."""
+        folder = f"{self._installed.kubelet_dir}/conformance-cache"
+        for node in nodes:
+            node.call("own", folder)
+            node.call("mount", folder, SIZE_BYTES)
+        self._installed.move_caches(folder)
 
     def _pytest(self, part: str, *options: str) -> int:
         own = [f"--part={part}", f"--real-seconds={REAL_SECONDS[part]}"] if part else []
