@@ -224,6 +224,7 @@ FLAGS: Final[dict[str, dict[str, tuple[str, ...]]]] = {
         "--privileged": (),
         "--part": ("x",),
         "--hub-address": ("x",),
+        "--restore": (),
     },
     "completion": {"SHELL": CHOICE},
 }
