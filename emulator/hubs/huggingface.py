@@ -61,6 +61,7 @@ class HuggingFaceHub(Hub):
     """A Hugging Face hub; clients take `url` as their endpoint."""
 
     page_entries = 1000  # per page of a tree
+    signs_ranges = True  # a URL that was signed for a request with a Range serves only that range
 
     def __init__(self, *, quirks: HuggingFaceQuirks | None = None, **options: Any) -> None:
         """`options` are those of `Hub`."""
@@ -195,7 +196,8 @@ class HuggingFaceHub(Hub):
             raise Problem(404, "EntryNotFound", "Entry not found", commit=commit.id)
         endpoints = {"resolve"}
         if file.lfs:
-            asked = request.headers.get("Range") if request.method == "GET" else None
+            bound = self.signs_ranges and request.method == "GET"
+            asked = request.headers.get("Range") if bound else None
             reply = redirect_reply(302, self.signed_url(file, asked or ""))
             reply.headers.append(("X-Linked-Size", str(file.size_bytes)))
             reply.headers.append(("X-Linked-Etag", f'"{file.etag}"'))
