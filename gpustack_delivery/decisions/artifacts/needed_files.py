@@ -25,7 +25,6 @@ _WEIGHTS: Final = re.compile(
 _SHARD: Final = re.compile(r"(.*)-\d{5,6}-of-(\d{5,6})\.(\w+)")
 _RANK: Final = re.compile(r"(.*(?:consolidated\.|rank))\d+\.(pth|engine|safetensors)")
 _BESIDE_WEIGHTS: Final = re.compile(
-    r"(?!(?:.*/)?(?:optimizer|scheduler|scaler|rng_state(?:_\d+)?)\.pth?$)"  # a trainer's state
     r"(?!train|ds_|deepspeed)[\w.-]*config[\w.-]*\.(json|pbtxt)|config\.ya?ml"
     r"|(model_index|modules|params|tokenizer|tekken|normalizer|chat_template)\.json"
     r"|(shared_|source_|target_)?vocabulary\.(json|txt)|(source|target)\.spm|.*\.jinja"
