@@ -11,7 +11,7 @@ PANELS: Final = {
     "far shards": (
         "8 x 192 MiB",
         "A sharded model from a far hub",
-        "8 × 192 MiB, first byte after 100 ms, 8 connections of 30 MiB/s",
+        "8 × 192 MiB, 100 ms away, 8 connections of 30 MiB/s",
     ),
     "one file of 1 GiB, https": (
         "one file of 1 GiB, https",
@@ -21,7 +21,7 @@ PANELS: Final = {
     "fleet": (
         "8 nodes at once",
         "Eight nodes want one model at once",
-        "256 MiB; each node and the hub have a link of 100 Mbit/s",
+        "256 MiB; nodes and hub have links of 100 Mbit/s",
     ),
 }
 # What a row is compared with, by the beginning of its name.
@@ -33,42 +33,51 @@ _OTHERS: Final = {
     "what the links allow": "what the links allow",
     "one node": "ours, on a single node",
 }
-_WIDTH: Final = 720
-_BARS_LEFT: Final = 230
-_BARS_WIDTH: Final = 410
+# The chart is as narrow as a phone, with each label on its bar, so that its text is never shrunk.
+_WIDTH: Final = 400
+_MARGIN: Final = 12
+_LONGEST_BAR: Final = 320
 
 
 def draw(stored: Mapping[str, Any]) -> str:
     """Return the chart as SVG. Each panel has a scale of its own, from zero."""
-    shapes, told, top = [], [], 34
+    shapes, told, top = [], [], 28
     for name, (row, title, method) in PANELS.items():
         bars = sorted(_bars(stored["measurements"][name]["rows"], row), key=lambda bar: bar[1])
         told.append(f"{title}: " + ", ".join(f"{label} {value:.1f} s" for label, value in bars))
-        shapes.append(f'<text x="20" y="{top}" font-size="16" font-weight="600">{title}</text>')
-        shapes.append(f'<text x="20" y="{top + 19}" fill="#59636e" font-size="13">{method}</text>')
-        top += 30
+        shapes += [
+            f'<text x="{_MARGIN}" y="{top}" font-size="16" font-weight="600">{title}</text>',
+            _note(method, top + 19),
+        ]
+        top += 28
         for label, value in bars:
-            length = round(_BARS_WIDTH * value / bars[-1][1])
+            length = round(_LONGEST_BAR * value / bars[-1][1])
             ours = label == "gpustack-delivery"
-            colour, weight = ("#3f51b5", 600) if ours else ("#b9c0ca", 400)
-            text = f'y="{top + 14}" font-weight="{weight}"'
+            colour, weight = ("#aab6f5", 600) if ours else ("#e1e5ea", 400)
+            text = f'y="{top + 16}" font-weight="{weight}"'
             shapes += [
-                f'<text x="{_BARS_LEFT - 10}" {text} text-anchor="end">{escape(label)}</text>',
-                f'<rect x="{_BARS_LEFT}" y="{top}" width="{length}" height="18" fill="{colour}"/>',
-                f'<text x="{_BARS_LEFT + length + 8}" {text}>{value:.1f} s</text>',
+                f'<rect x="{_MARGIN}" y="{top}" width="{length}" height="22" fill="{colour}"/>',
+                f'<text x="{_MARGIN + 6}" {text}>{escape(label)}</text>',
+                f'<text x="{_WIDTH - _MARGIN}" {text} text-anchor="end">{value:.1f} s</text>',
             ]
-            top += 24
-        top += 30
+            top += 26
+        top += 28
     cores = stored["machine"].partition(" of ")[0]
-    note = f"Shorter is better. Version {stored['version']}, {cores}, emulated hub."
-    shapes.append(f'<text x="20" y="{top - 6}" fill="#59636e" font-size="13">{note}</text>')
+    shapes += [
+        _note("Shorter is better.", top - 6),
+        _note(f"Version {stored['version']}, {cores}, emulated hub.", top + 10),
+    ]
     head = (
-        f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {_WIDTH} {top + 12}" '
+        f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {_WIDTH} {top + 24}" '
         f'width="{_WIDTH}" font-family="system-ui, sans-serif" font-size="14" fill="#1f2328">',
         f"<desc>{escape('. '.join(told))}.</desc>",
         '<rect width="100%" height="100%" rx="8" fill="#fff"/>',
     )
     return "\n".join((*head, *shapes, "</svg>\n"))
+
+
+def _note(text: str, baseline: int) -> str:
+    return f'<text x="{_MARGIN}" y="{baseline}" fill="#59636e" font-size="12">{text}</text>'
 
 
 def _bars(rows: Sequence[Mapping[str, Any]], name: str) -> Iterator[tuple[str, float]]:
