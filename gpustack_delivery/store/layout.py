@@ -133,10 +133,7 @@ class CacheRoot:
             )
 
     def accepts_writes(self) -> bool:
-        """Return whether a file can be written and synced.
-
-        A read would not test the disk, because it may be served from the page cache.
-        """
+        """Return whether a file can be written and synced."""
         try:
             write_durably(self.references.with_name("probe"), LAYOUT, self._disk)
         except HostFault:

@@ -59,10 +59,10 @@ class Checker:
 
     def __init__(self, trees: CheckedTrees, root: CacheRoot, clock: Clock) -> None:
         self.listings = Listings(root.published, clock)
-        self.unknown = UnknownTrees(root, clock)
         self._trees = trees
         self._root = root
         self._hashing = Hashing()
+        self.unknown = UnknownTrees(root, clock, self._hashing)
         self._checking = KeyedLocks()
         self._postponed: set[str] = set()
         self._stopping = False

@@ -6,12 +6,13 @@ that stalls briefly returns errors for intact files. Every check goes through `j
 checks make this distinction in the same way.
 
 A tree stays unknown until a complete check succeeds. It is treated as damaged only if the errors
-persist for half an hour while the disk still accepts writes, which is how a bad sector behaves.
+persist for half an hour while other reads and writes succeed, which is how a bad sector behaves.
 """
 
 from __future__ import annotations
 
 import errno
+import hashlib
 import threading
 from collections.abc import Callable
 from dataclasses import dataclass, replace
@@ -20,14 +21,21 @@ from pathlib import Path
 from typing import Final
 
 from gpustack_delivery.errors import HostFault
+from gpustack_delivery.host.hashing import Hashing
 from gpustack_delivery.ports import Clock
+from gpustack_delivery.store.checks.comparing import compare
 from gpustack_delivery.store.files import is_absent
-from gpustack_delivery.store.layout import CacheRoot, errno_of
+from gpustack_delivery.store.layout import LAYOUT, CacheRoot, errno_of
 from gpustack_delivery.vocabulary.manifest import ManifestEntry
 
 LASTING_SECONDS: Final = 1800.0
-_LASTING_FAILURES: Final = 5
-"""The minimum number of failed checks, so that two isolated errors far apart are not enough."""
+_GAP_SECONDS: Final = LASTING_SECONDS / 4
+"""The most time that counts between two failed checks. No check runs while the whole disk is down,
+so the errors before and after an outage say nothing about the time between them.
+"""
+_LAYOUT: Final = ManifestEntry(
+    "layout", len(LAYOUT), f"sha256:{hashlib.sha256(LAYOUT).hexdigest()}"
+)
 _OUT_OF_RESOURCES: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM})
 
 
@@ -71,23 +79,24 @@ def judge(check: Callable[[], str]) -> Judgement:
 
 @dataclass(frozen=True, slots=True)
 class _Failures:
-    """The failed checks of one tree since the whole disk, or this process, was last at fault."""
+    """A tree's last failed check, and for how long it has failed while everything else worked."""
 
     last: Judgement
-    since: float
-    count: int = 0
+    at: float
+    seconds: float = 0.0
 
 
 class UnknownTrees:
     """The trees whose last check had an unknown result. Thread-safe.
 
-    `_adding` serializes the recording of failures. It is held during a test write to the disk, so
-    `all` and `discard` do not take it. They use single, atomic dictionary operations instead.
+    `_adding` serializes the recording of failures. It is held during a test of the disk, so `all`
+    and `discard` do not take it. They use single, atomic dictionary operations instead.
     """
 
-    def __init__(self, root: CacheRoot, clock: Clock) -> None:
+    def __init__(self, root: CacheRoot, clock: Clock, hashing: Hashing) -> None:
         self._root = root
         self._clock = clock
+        self._hashing = hashing
         self._adding = threading.Lock()
         self._failures: dict[str, _Failures] = {}
 
@@ -105,13 +114,20 @@ class UnknownTrees:
             now = self._clock.monotonic()
             before = self._failures.get(digest) or _Failures(judgement, now)
             last = replace(judgement, file=judgement.file or before.last.file)
-            self._failures[digest] = failures = _Failures(last, before.since, before.count + 1)
-            if judgement.error_number in _OUT_OF_RESOURCES or not self._root.accepts_writes():
+            seconds = before.seconds + min(now - before.at, _GAP_SECONDS)
+            self._failures[digest] = failures = _Failures(last, now, seconds)
+            if judgement.error_number in _OUT_OF_RESOURCES or not self._disk_works():
                 self._failures[digest] = failures = _Failures(last, now)
-        if failures.count < _LASTING_FAILURES or now - failures.since < LASTING_SECONDS:
+        if failures.seconds < LASTING_SECONDS:
             self._root.probe(writable=False)  # raises a better message if the whole disk is down
             raise HostFault(f"the cached model cannot be read, will try again: {judgement.reason}")
 
     def discard(self, digest: str) -> None:
         """Forget a tree that was read without an error, or that is gone."""
         self._failures.pop(digest, None)
+
+    def _disk_works(self) -> bool:
+        """Test a read past the page cache and a write, since a network disk can fail only one."""
+        path = self._root.path / _LAYOUT.path
+        read = judge(lambda: compare(path, _LAYOUT, self._hashing, uncached=True))
+        return read.state is State.INTACT and self._root.accepts_writes()

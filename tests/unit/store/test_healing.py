@@ -252,19 +252,31 @@ def test_a_read_error_is_reported_and_retried(node, bad_sectors):
     assert (node.metric(DAMAGED), node.events("ModelDamaged"), node.hub.fetched) == (0, [], [])
 
 
-@pytest.mark.parametrize("disk_works", [True, False])
-def test_a_lasting_read_error_is_damage_only_if_the_disk_works(node, bad_sectors, disk_works):
+@pytest.mark.parametrize("outage", ["none", "writes", "reads"])
+def test_a_lasting_read_error_is_damage_only_if_the_disk_works(node, bad_sectors, outage):
     """A bad sector heals, but an outage of any length discards nothing."""
     digest = with_unreadable_file(node, bad_sectors)
-    node.disk.fail_sync = lambda path: not disk_works and path.name == "probe.tmp"
+    node.disk.fail_sync = lambda path: outage == "writes" and path.name == "probe.tmp"
+    if outage == "reads":
+        bad_sectors.add(node.cache / "layout")
     for step in range(6):
         assert step > 4 or node.tree(digest).exists()
         node.clock.advance(judging.LASTING_SECONDS / 5)
         node.publish(digest, "u2")
-    assert node.metric(DAMAGED) == disk_works
+    assert node.metric(DAMAGED) == (outage == "none")
     bad_sectors.clear()
     node.mount(digest, "u2")
     assert_intact(node.tree(digest))
+
+
+def test_errors_before_and_after_an_outage_are_not_a_lasting_error(node, bad_sectors):
+    """Nothing reads the tree in between, because the plugin checks no tree on an unusable disk."""
+    digest = with_unreadable_file(node, bad_sectors)
+    node.plugin._scrubber.stop()
+    for seconds in (0, 0, 0, 0, 0, 2 * judging.LASTING_SECONDS):
+        node.clock.advance(seconds)
+        assert "cannot be read, will try again" in node.publish(digest, "u2")[1]
+    assert node.tree(digest).exists()
 
 
 def test_the_trees_of_a_late_disk_are_kept(node):
