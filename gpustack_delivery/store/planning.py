@@ -30,7 +30,13 @@ from gpustack_delivery.decisions.node.collection import (
 from gpustack_delivery.errors import as_host_fault
 from gpustack_delivery.host.linux import KernelDisk, SystemClock
 from gpustack_delivery.ports import Disk, FilesystemUsage, Mount, Mounts
-from gpustack_delivery.store.files import read_record, subdirectories, try_delete_tree, try_lock
+from gpustack_delivery.store.files import (
+    log_host_fault,
+    read_record,
+    subdirectories,
+    try_delete_tree,
+    try_lock,
+)
 from gpustack_delivery.store.layout import CacheRoot, digest_of, hex_of
 from gpustack_delivery.store.ledger.digests import DigestRecord, DigestRecords
 from gpustack_delivery.store.ledger.references import digest_of_mount
@@ -171,9 +177,10 @@ class _Content:
         self.unmarked: list[str] = []
         for directory in subdirectories(root.published):
             if digest := digest_of(directory.name):
-                marker = read_marker(directory, digest)
-                self.markers[digest] = marker or Marker(digest, 0, 0, 0.0)
-                self.unmarked += [] if marker else [digest]
+                with log_host_fault(f"{digest} cannot be read"):
+                    marker = read_marker(directory, digest)
+                    self.markers[digest] = marker or Marker(digest, 0, 0, 0.0)
+                    self.unmarked += [] if marker else [digest]
         self.partials = {digest: partial_bytes(root, digest) for digest in partial_digests(root)}
         self.freed_bytes = 0
         self.sizes = TreeSizes(root.published)
@@ -185,7 +192,7 @@ class _Content:
         if not verdict.removed:
             return verdict
         before = self._stored_bytes()
-        del (self.partials if verdict.kind == PARTIAL else self.markers)[verdict.digest]
+        (self.partials if verdict.kind == PARTIAL else self.markers).pop(verdict.digest, None)
         freed_bytes = before - self._stored_bytes()
         self.freed_bytes += freed_bytes
         return replace(verdict, freed_bytes=freed_bytes)

@@ -98,11 +98,11 @@ class Trees:
         self._trashed: Set[Blocks] = frozenset()
 
     def load(self) -> None:
-        """Read the markers on disk that are not in memory yet."""
-        for directory in subdirectories(self._root.published):
-            if digest := digest_of(directory.name):
-                with log_host_fault(f"{digest} not checked"):
-                    self._load(digest)
+        """Read the markers that are not in memory yet, and forget unknown trees that are gone."""
+        found = (digest_of(directory.name) for directory in subdirectories(self._root.published))
+        for digest in sorted({*filter(None, found), *self.checker.unknown.all()}):
+            with log_host_fault(f"{digest} not checked"):
+                self._load(digest)
 
     def discard_unmarked(self, mounted: Set[str]) -> None:
         """Move directories without a valid marker to the trash, unless they are mounted."""

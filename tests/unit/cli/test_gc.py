@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import errno
 import json
+import os
 from pathlib import Path
 
 import pytest
@@ -12,6 +14,7 @@ from gpustack_delivery.cli import gc as gc_command
 from gpustack_delivery.errors import AttemptFault
 from gpustack_delivery.node.collector import FixedNeed
 from gpustack_delivery.ports import FilesystemUsage
+from gpustack_delivery.store import files
 from gpustack_delivery.store.layout import CacheRoot
 from gpustack_delivery.store.planning import CollectionInputs, effective_watermarks, plan
 from gpustack_delivery.vocabulary.node_store import (
@@ -124,6 +127,33 @@ def test_one_unused_model_is_removed(node, capsys, monkeypatch):
     assert main(words) == 2
     node.advance_until(lambda: not node.model(digest), "the report")
     assert node.metric("gpustack_model_manager_damaged_trees_total") == 0
+    node.mount(digest)
+
+
+@pytest.mark.parametrize("restarted", [False, True])
+def test_a_model_whose_marker_cannot_be_read_is_removed(node, monkeypatch, restarted):
+    """The node stops reporting it as unreadable, and the next Pod gets a new copy."""
+    digest = node.start_with_mount()
+    node.wait_for_attempts()
+    node.unpublish()
+    marker, content_of = node.tree(digest).parent / "marker", files.content_of
+
+    def failing(path):
+        if path == marker and path.exists():
+            raise OSError(errno.EIO, os.strerror(errno.EIO))
+        return content_of(path)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(files, "content_of", failing)
+        if restarted:
+            node.restart()
+        node.advance_until(lambda: node.condition("ModelsDamaged"), "the report")
+        patch.setattr(gc_command, "connect", lambda _: node.kube)
+        patch.setattr(node.kube, "close", lambda: None)
+        flags = ["--cache-root", str(node.cache), "--node-name", "node-a"]
+        assert main(["gc", *flags, "--remove", digest]) == 0
+    assert not list(node.cache.rglob("model.bin"))
+    node.advance_until(lambda: not node.condition("ModelsDamaged"), "the end of the report")
     node.mount(digest)
 
 
