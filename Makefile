@@ -27,7 +27,7 @@ ON_processes := $(PYTEST) spec_tests -n $(WORKERS) --dist worksteal --tb=no -rN 
 ON_cluster   := $(BIN)/python -m tests.cluster.enter $(BIN)/python -m spec_tests.targets.cluster.run
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo test gate check quick slow unit emulator huggingface spec user lowest newest cluster-test cluster-newest cluster-oldest conformance promises engines cluster cluster-down cluster-life tutorial kind mutants bench bench-far bench-scale soak soak-full walk docs site figures headline stubs kubernetes-schema lock release clean
+.PHONY: help setup demo test gate check quick slow unit emulator huggingface spec user lowest newest cluster-test cluster-newest cluster-oldest conformance promises engines cluster cluster-down cluster-life tutorial kind mutants bench bench-far bench-scale soak soak-full upgrades walk docs site figures headline stubs kubernetes-schema lock release clean
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  %-15s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -103,6 +103,8 @@ cluster-oldest: $(READY) ## the same on the oldest Kubernetes only
 conformance: $(READY) ## the specification against a manifest's programs, or TARGET=cluster KUBECONFIG= (MANIFEST=, PYTEST_ARGS=)
 	$(ON_$(TARGET)) $(MANIFEST) $(PYTEST_ARGS)
 
+# The examples skip the levels that they do not claim, which is no gap in the gate.
+promises: export GATE_OMISSIONS :=
 promises: $(READY) ## the example plugin and worker: a single fault fails its rule, an allowed variant does not; needs root
 	$(BIN)/python -m pip install --quiet --disable-pip-version-check --require-hashes -r requirements/promises.lock
 	$(BIN)/python -m conformance.minimal.prove
@@ -152,6 +154,9 @@ soak: $(READY) ## failing system calls, kills, power cuts and races for SOAK_SEC
 
 soak-full: $(READY) ## the same with every call, mutant and named step, however long that takes
 	$(BIN)/python -m tests.soak --full $(SOAK_ARGS)
+
+upgrades: $(READY) ## the plugins of earlier releases share a cache and models with this one; needs root and git's history
+	$(PYTEST) tests/soak/test_releases.py
 
 walk: $(READY) ## two hours of a cluster's time: conflicting writers, restarts and leader changes; no update lost
 	$(BIN)/python -m tests.writers $(WALK_ARGS)

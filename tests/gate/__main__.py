@@ -16,7 +16,7 @@ import sys
 import tempfile
 import time
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -24,20 +24,28 @@ from typing import Final
 from gpustack_delivery.terminal import Parser
 from spec_tests.needs import missing
 from tests.gate import omissions
+from tests.gate.interrupting import interrupt_tree
 from tests.gate.parts import GATE, TEST, Part
 from tests.gate.results import Outcome, Result, clean_commit, load, store
 
 _INTERRUPTED: Final = 130
 """What a shell reports after Ctrl-C."""
-_WHOLE: Final = ("MUTANTS=", "SOAK_ARGS=", "SOAK_SECONDS=300")
-"""The caller's environment must not narrow a part, which would then count as passed."""
+_NARROWING: Final = (
+    *("MAKEFLAGS", "GNUMAKEFLAGS", "PYTEST_ADDOPTS", "CLUSTER_NAME"),
+    *("MUTANTS", "SOAK_ARGS", "SOAK_SECONDS"),
+)
+"""Variables with which a part would pass without doing its work, as after `make -i` or `-k one`.
+
+With CLUSTER_NAME, the tests would use a running cluster, of any version and with any installation.
+"""
 
 
 class Runner:
     """Runs parts until Ctrl-C or SIGTERM, and lets the running part clean up after itself."""
 
-    def __init__(self) -> None:
+    def __init__(self, hidden_variables: Collection[str] = ()) -> None:
         self.interrupted = False
+        self._environment = {k: v for k, v in os.environ.items() if k not in hidden_variables}
         self._make: subprocess.Popen[bytes] | None = None
         for number in (signal.SIGINT, signal.SIGTERM):
             signal.signal(number, self._interrupt)
@@ -45,7 +53,7 @@ class Runner:
     def _interrupt(self, number: int, _frame: object) -> None:
         self.interrupted = True
         if number == signal.SIGTERM and self._make:  # the terminal sends Ctrl-C to make itself
-            self._make.terminate()
+            interrupt_tree(self._make.pid)
 
     def run(self, part: Part) -> Result:
         """Run one part, with its output on ours."""
@@ -56,20 +64,23 @@ class Runner:
         _say(f"\n==== make {part.target}")
         began = time.monotonic()
         with tempfile.NamedTemporaryFile(prefix="gate-") as file:
-            command = ["make", "--no-print-directory", part.target, *_WHOLE]
-            environment = os.environ | {omissions.VARIABLE: file.name}
+            command = ["make", "--no-print-directory", part.target]
+            environment = self._environment | {omissions.VARIABLE: file.name}
             self._make = subprocess.Popen(command, env=environment)  # noqa: S603 - our own targets
-            status = self._make.wait()
+            if self.interrupted:  # the signal came before make existed
+                interrupt_tree(self._make.pid)
+            status, self._make = self._make.wait(), None
             ran, reasons = omissions.read(Path(file.name))
         seconds = time.monotonic() - began
         if self.interrupted:
             return Result(Outcome.NOT_RUN, seconds, "interrupted")
         if status or not reasons:
             return Result(Outcome.FAILED if status else Outcome.PASSED, seconds)
-        if not ran:
-            return Result(Outcome.NOT_RUN, seconds, "; ".join(dict.fromkeys(reasons)))
-        note = "; ".join(f"{count} not run: {why}" for why, count in Counter(reasons).items())
-        return Result(Outcome.PASSED_IN_PART, seconds, note)
+        counts = Counter(reasons)
+        if ran < len(reasons):
+            return Result(Outcome.NOT_RUN, seconds, "; ".join(counts))
+        note = "; ".join(f"{count} not run: {why}" for why, count in counts.items())
+        return Result(Outcome.PASSED_IN_PART, seconds, note, reasons=list(counts))
 
 
 def run_test(more: Sequence[str]) -> int:
@@ -86,13 +97,13 @@ def run_test(more: Sequence[str]) -> int:
 
 def run_gate() -> int:
     """Run each part that has not passed on this commit, and store its result at once."""
-    runner, commit = Runner(), clean_commit()
+    runner, commit = Runner(_NARROWING), clean_commit()
     results = load(commit) if commit else {}
     if not commit:
         _say("These files are not those of a commit, so no result is stored.")
     for part in GATE:
         before = results.get(part.target, Result(Outcome.NOT_RUN))
-        if before.passed or runner.interrupted:
+        if runner.interrupted or (before.passed and all(map(omissions.persists, before.reasons))):
             continue
         result = runner.run(part)
         failures = before.failures + (result.outcome == Outcome.FAILED)
@@ -136,7 +147,9 @@ def _print_verdict(commit: str, results: Mapping[str, Result]) -> int:
     elif left:
         _say(f"The gate has NOT passed on {commit[:10]}. `make gate` will run: {', '.join(left)}.")
     else:
-        _say(f"The gate has passed on {commit[:10]}.")
+        in_part = [p.target for p in GATE if results[p.target].outcome == Outcome.PASSED_IN_PART]
+        caveat = f", but some tests did not run in: {', '.join(in_part)}" if in_part else ""
+        _say(f"The gate has passed on {commit[:10]}{caveat}.")
     return int(bool(left or not commit))
 
 

@@ -10,8 +10,12 @@ import os
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
+from unittest.mock import patch
 
 import pytest
+
+from spec_tests.needs import PROBES, missing
+from tests.clients import BESIDE
 
 VARIABLE: Final = "GATE_OMISSIONS"
 
@@ -25,6 +29,16 @@ def read(file: Path) -> tuple[int, list[str]]:
     """Return the sum of what a part has reported."""
     entries = [json.loads(line) for line in file.read_text("utf-8").splitlines()]
     return sum(ran for ran, _ in entries), [reason for _, each in entries for reason in each]
+
+
+def persists(reason: str) -> bool:
+    """Return whether tests would certainly be skipped for the same reason now."""
+    needs = tuple(reason.removeprefix("needs ").split(", "))
+    path = os.pathsep.join(
+        [str(BESIDE), os.environ.get("PATH", os.defpath)]
+    )  # as the tests have it
+    with patch.dict(os.environ, PATH=path):
+        return set(needs) <= PROBES.keys() and bool(missing(needs))
 
 
 def _append(file: str, ran: int, reasons: Sequence[str]) -> None:

@@ -25,6 +25,7 @@ GATE: Final = (
     Part("huggingface"),
     Part("mutants"),
     Part("soak-full", ("kernel-mounts",)),
+    Part("upgrades", ("kernel-mounts", "git")),
     Part("promises", ("kernel-mounts",)),
     Part("cluster-life"),
     Part("bench-far", ("kernel-mounts", "aria2c")),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import subprocess
+from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 from enum import StrEnum
 from pathlib import Path
@@ -29,12 +30,14 @@ class Result:
     Args:
         note: what was not run, and why.
         failures: how often the part has failed on this commit, so that a second try hides nothing.
+        reasons: why tests were skipped in a part that passed in part.
     """
 
     outcome: str
     seconds: float = 0
     note: str = ""
     failures: int = 0
+    reasons: Sequence[str] = ()
 
     @property
     def passed(self) -> bool:
@@ -45,7 +48,8 @@ class Result:
 def clean_commit() -> str:
     """Return the commit that is checked out, or "" if there is none or the files differ from it."""
     try:
-        changes, commit = _git("status", "--porcelain"), _git("rev-parse", "HEAD")
+        changes = _git("status", "--porcelain", "--untracked-files=normal")
+        commit = _git("rev-parse", "HEAD")
     except (OSError, subprocess.CalledProcessError):
         return ""
     return "" if changes else commit

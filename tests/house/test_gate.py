@@ -20,7 +20,7 @@ pytestmark = pytest.mark.needs("git")
 
 _RUNNER = """
 import sys, tests.gate.__main__ as gate
-gate.missing = lambda needs: {missing} and needs
+gate.missing = gate.omissions.missing = lambda needs: {missing} and needs
 sys.exit(gate.main())
 """
 _MAKEFILE = "%:\n\t@echo $@ >>work/ran; [ ! -e work/$@ ] || . work/$@\n"
@@ -29,6 +29,20 @@ import pytest
 def test_runs(): assert True
 @pytest.mark.skip(reason="needs a cluster")
 def test_skips(): assert False
+@pytest.mark.skip(reason="needs root")
+def test_as_root(): assert False
+"""
+_PYTEST = f"{sys.executable} -m pytest -p tests.gate.omissions -p no:cacheprovider work"
+# As in `make slow`, the program is not the last command of its shell, which passes on no signal.
+_CLEANS_UP = """
+{python} -c '
+import pathlib, signal
+try:
+    pathlib.Path("work/began").touch()
+    signal.pause()
+finally:
+    pathlib.Path("work/cleaned").touch()
+' >/dev/null; true
 """
 
 
@@ -38,6 +52,8 @@ class Checkout:
     def __init__(self, folder: Path) -> None:
         self.folder, self.work = folder, folder / "work"
         self.work.mkdir()
+        self.environment = os.environ | {"PYTHONPATH": str(ROOT), "MAKEFLAGS": ""}
+        (self.work / "test_some.py").write_text(_TESTS)
         (folder / "Makefile").write_text(_MAKEFILE)
         (folder / ".gitignore").write_text("work/\n.gate/\n")
         self._git("init")
@@ -59,7 +75,7 @@ class Checkout:
         return subprocess.Popen(  # noqa: S603 - our own code
             [sys.executable, "-c", _RUNNER.format(missing=missing), *arguments],
             cwd=self.folder,
-            env=os.environ | {"PYTHONPATH": str(ROOT), "MAKEFLAGS": ""},
+            env=self.environment,
             stdout=subprocess.PIPE,
             text=True,
             start_new_session=True,
@@ -87,6 +103,11 @@ def checkout(tmp_path: Path) -> Checkout:
 def test_every_part_is_a_target() -> None:
     targets = re.findall(r"^([a-z-]+):.*## ", (ROOT / "Makefile").read_text(), re.MULTILINE)
     assert {part.target for part in GATE} <= set(targets)
+
+
+def test_some_target_runs_each_folder_of_tests() -> None:
+    folders = {file.relative_to(ROOT).parts[1] for file in ROOT.glob("tests/**/test_*.py")}
+    assert folders <= set(re.findall(r"tests/(\w+)", (ROOT / "Makefile").read_text()))
 
 
 def test_the_list_of_slow_tests_names_only_files_that_exist() -> None:
@@ -118,12 +139,13 @@ def test_the_gate_resumes_on_the_same_commit_only(checkout: Checkout) -> None:
 def test_an_interrupted_gate_resumes_with_the_interrupted_part(
     checkout: Checkout, number: signal.Signals
 ) -> None:
-    checkout.script("spec", "touch work/began; exec sleep 600")
+    checkout.script("spec", _CLEANS_UP.format(python=sys.executable))
     process = checkout.start("gate")
     eventually((checkout.work / "began").exists, "the part begins")
     (os.killpg if number == signal.SIGINT else os.kill)(process.pid, number)
     status, output = finished(process)
     assert status == 130
+    eventually((checkout.work / "cleaned").exists, "the part cleans up")
     assert "\nquick passed\nspec not run interrupted\nuser not run\n" in output
     checkout.script("spec", "true")
     assert checkout.run("gate")[0] == 0
@@ -131,16 +153,34 @@ def test_an_interrupted_gate_resumes_with_the_interrupted_part(
 
 
 def test_what_could_not_run_is_never_shown_as_passed(checkout: Checkout) -> None:
-    (checkout.work / "test_some.py").write_text(_TESTS)
-    pytest_run = f"{sys.executable} -m pytest -p tests.gate.omissions -p no:cacheprovider work"
-    checkout.script("slow", pytest_run)
-    checkout.script("cluster-life", f"{pytest_run} -k skips")
+    checkout.script("slow", f"{_PYTEST} -k 'runs or skips'")
+    checkout.script("cluster-oldest", _PYTEST)
+    checkout.script("cluster-life", f"{_PYTEST} -k skips")
     status, output = checkout.run("gate", missing=True)
     assert status == 1
     assert "\nslow passed in part 1 not run: needs a cluster\n" in output
+    assert "\ncluster-oldest not run needs a cluster; needs root\n" in output
     assert "\ncluster-life not run needs a cluster\n" in output
     assert "\nsoak-full not run needs kernel-mounts\n" in output
     assert "soak-full" not in checkout.ran
+
+
+def test_a_part_with_skipped_tests_runs_again_once_they_might_run(checkout: Checkout) -> None:
+    checkout.script("slow", f"{_PYTEST} -k 'runs or as_root'")
+    checkout.script("cluster-life", f"{_PYTEST} -k 'runs or skips'")
+    checkout.run("gate", missing=True)
+    checkout.run("gate", missing=True)
+    assert {"slow", "cluster-life"} & set(checkout.ran) == {"cluster-life"}
+    checkout.script("slow", "true")
+    assert (checkout.run("gate")[0], checkout.ran[0]) == (0, "slow")
+    assert checkout.run("status")[1].endswith(", but some tests did not run in: cluster-life.\n")
+
+
+def test_the_callers_environment_cannot_make_a_part_pass(checkout: Checkout) -> None:
+    checkout.environment |= {"MAKEFLAGS": "i", "PYTEST_ADDOPTS": "--co", "CLUSTER_NAME": "mine"}
+    checkout.script("check", "false")
+    checkout.script("quick", '[ "$PYTEST_ADDOPTS$CLUSTER_NAME" ]')
+    assert "\ncheck FAILED\nquick FAILED\n" in checkout.run("gate")[1]
 
 
 def test_results_of_changed_files_do_not_count_for_the_commit(checkout: Checkout) -> None:

@@ -22,7 +22,7 @@ from tests.performance.testbed import MIB, PluginProcess, ServedModel
 
 ROOT: Final = Path(__file__).parents[2]
 TODAY: Final = ""
-RELEASES: Final = ("f282205", "7af8f4f", "ca32e438", "1546db09", "8b65e76")
+RELEASES: Final = ("f282205", "7af8f4f", "8b65e76", "c6f4093")
 BOTH_WAYS: Final = [pair for old in RELEASES for pair in ((old, TODAY), (TODAY, old))]
 SIZES: Final = {"a/config.json": 900, "b.safetensors": 20 * MIB, "z.safetensors": 100 * MIB}
 STALL_AT: Final = 70 * MIB

@@ -1,0 +1,24 @@
+"""Stops a part as Ctrl-C does.
+
+SIGTERM would not do: a shell does not pass it on, and pytest ends without removing its cluster.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+from contextlib import suppress
+from pathlib import Path
+
+
+def interrupt_tree(pid: int) -> None:
+    """Send SIGINT to a process and its descendants, as far as they are in our process group."""
+    children: list[str] = []
+    for listing in Path(f"/proc/{pid}/task").glob("*/children"):
+        with suppress(OSError):  # the thread has ended
+            children += listing.read_text("ascii").split()
+    with suppress(ProcessLookupError):
+        if os.getpgid(pid) == os.getpgrp():
+            os.kill(pid, signal.SIGINT)
+    for child in children:
+        interrupt_tree(int(child))
