@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import os
+import signal
 import subprocess
 import sys
 from collections import Counter
+from pathlib import Path
 
 from spec_tests.registry import load
+from spec_tests.waiting import eventually
 from tests.house.tree import ROOT
 from tests.mutants import MUTANTS
 from tests.mutants.seams import Mutant
@@ -33,8 +37,8 @@ def test_mutant_names_are_unique() -> None:
 def test_every_mutant_can_be_applied() -> None:
     """A rename that breaks one shows here, and not only in the long run of all of them."""
     code = (
-        "import pytest, tests.mutants\n"
-        "for mutant in tests.mutants.MUTANTS.values():\n"
+        "import pytest, tests.mutants, tests.soak.mutants\n"
+        "for mutant in (*tests.mutants.MUTANTS.values(), *tests.soak.mutants.MUTANTS.values()):\n"
         "    with pytest.MonkeyPatch.context() as patch: mutant.apply(patch)"
     )
     done = subprocess.run(  # noqa: S603 - our own code
@@ -86,3 +90,28 @@ def test_a_mutant_that_hangs_is_stopped_and_fails_the_run() -> None:
     """Each has a time limit of its own."""
     status, lines = _run_mutants("hangs", "--seconds=1")
     assert (status, lines[0]) == (1, "TIMED OUT hangs: AR-RES-01: timed out after 1 s")
+
+
+def test_a_mutant_that_hangs_ends_with_a_terminated_run() -> None:
+    """Its fork has a process group of its own, and no time limit without the runner."""
+    command = [sys.executable, "-c", _WRONG_MUTANTS, "hangs"]
+    with subprocess.Popen(command, cwd=ROOT, stdout=subprocess.DEVNULL) as run:  # noqa: S603 - our own code
+        children = Path(f"/proc/{run.pid}/task/{run.pid}/children")
+
+        def forks() -> list[int]:
+            pids = map(int, children.read_text().split())
+            return [pid for pid in pids if _leads_a_group(pid)]
+
+        (fork,) = eventually(forks, "the fork", timeout_seconds=300, interval_seconds=0.1)
+        run.terminate()
+    if survives := _leads_a_group(fork):
+        os.kill(fork, signal.SIGKILL)
+    assert run.returncode
+    assert not survives
+
+
+def _leads_a_group(pid: int) -> bool:
+    try:
+        return os.getpgid(pid) == pid
+    except ProcessLookupError:
+        return False

@@ -7,6 +7,7 @@ without the mutant, and the mutant counts as caught only if it passes.
 from __future__ import annotations
 
 import gc
+import signal
 import sys
 from collections.abc import Iterator, Sequence
 from functools import partial
@@ -44,6 +45,8 @@ def main(argv: Sequence[str] | None = None) -> int:
         parser.error(f"no mutant {unknown[0]!r}: there are {', '.join(MUTANTS)}")
     chosen = [MUTANTS[name] for name in args.names or MUTANTS]
     run = MutationRun(chosen, workers=args.workers, seconds=args.seconds)
+    # Only this process enforces the forks' time limits, so it must end them before it ends.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
     # Forks would share the files in which pytest captures output by default.
     options = ["--capture=sys", "-qq", "--tb=native", "-p", "no:cacheprovider"]
     status = pytest.main([str(_SUITE), *options], [run])
