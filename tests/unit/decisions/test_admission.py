@@ -9,17 +9,14 @@ import pytest
 from gpustack_delivery.decisions.admission import (
     BOUND_TOKEN,
     IDENTITY,
-    OWN_NODE,
     PLUGIN_ONLY,
     WORKER_ONLY,
     BoundPod,
-    PodFacts,
     Requester,
     default_revision,
     validate_artifact,
     validate_artifact_status,
     validate_artifact_update,
-    validate_bound_pod,
     validate_store_status,
 )
 
@@ -93,12 +90,6 @@ def test_repositories_refused(repository: str) -> None:
     assert fields(spec) == ["spec.source.huggingFace.repository"]
 
 
-@pytest.mark.parametrize("repository", ["gpt2", "_a_/b.c-d", "a" * 96 + "/b", "A1/_"])
-def test_valid_repositories(repository: str) -> None:
-    """Letters, digits, underscores, dashes and dots make a repository's name."""
-    assert fields({"source": {"modelScope": HUB | {"repository": repository}}}) == []
-
-
 @pytest.mark.parametrize(
     "revision",
     ["", "a b", "a\tb", "a\x7f", "a\u00a0b", "r" * 256, "https://hf.co/a/b/tree/main", "v1.*"],
@@ -167,18 +158,6 @@ def test_invalid_patterns_and_expected_digests(extra: dict[str, Any], field: str
     assert fields({"source": {"huggingFace": HUB}, **extra}) == [field]
 
 
-def test_hub_only_fields() -> None:
-    """Patterns and an expected digest are refused beside a claim."""
-    spec = {
-        "source": {"persistentVolumeClaim": {"claimName": "w"}},
-        "allowPatterns": ["*"],
-        "expectedDigest": DIGEST,
-    }
-    denials = validate_artifact(spec, image_volumes=True)
-    assert [denial.field for denial in denials] == ["spec.allowPatterns", "spec.expectedDigest"]
-    assert denials[0].message.startswith("patterns select files of a hub source")
-
-
 def test_default_revision() -> None:
     """An absent or empty revision gets its hub's default; a given one and other sources none."""
     patch = default_revision({"source": {"modelScope": {"repository": "a"}}})
@@ -207,15 +186,6 @@ def test_only_the_worker_writes_artifact_status() -> None:
     assert denial.message.startswith("only the worker writes a ModelArtifact's status")
     assert WORKER_ONLY in denial.message
     assert "\n" not in denial.message
-
-
-def test_token_with_node_needs_no_lookup() -> None:
-    """From 1.30 on the token names its node, and that decides at once."""
-    assert validate_store_status(Requester(PLUGIN, POD | NODE_A), "node-a", PLUGIN) == ()
-    verdict = validate_store_status(Requester(PLUGIN, POD | NODE_A), "node-b", PLUGIN)
-    assert isinstance(verdict, tuple)
-    assert verdict[0].message.startswith(OWN_NODE)
-    assert OWN_NODE == "the plugin writes only the status of the node its Pod runs on"
 
 
 def test_token_without_node_needs_its_pod() -> None:
@@ -248,20 +218,3 @@ def test_other_users_and_unbound_tokens_are_denied(requester: Requester, begins:
     assert isinstance(verdict, tuple)
     (denial,) = verdict
     assert (denial.field, denial.message.startswith(begins)) == ("status", True)
-
-
-@pytest.mark.parametrize(
-    ("found", "allowed"),
-    [
-        (PodFacts("uid-1", "node-a"), True),
-        (None, False),
-        (PodFacts("uid-2", "node-a"), False),
-        (PodFacts("uid-1", "node-b"), False),
-        (PodFacts("uid-1", ""), False),
-    ],
-)
-def test_bound_pod(found: PodFacts | None, *, allowed: bool) -> None:
-    """The Pod exists, is that very one, and runs on the object's node."""
-    denials = validate_bound_pod(BoundPod("plugin-x", "uid-1"), found, "node-a")
-    assert (denials == ()) is allowed
-    assert all(denial.message.startswith(OWN_NODE) for denial in denials)

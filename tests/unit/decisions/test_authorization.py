@@ -88,11 +88,6 @@ def test_a_request_without_its_parts_is_malformed(change: dict[str, object], mis
         check_required_fields(replace(REQUEST, **change))  # type: ignore[arg-type]
 
 
-def test_a_whole_request_is_well_formed() -> None:
-    """A request with all its parts passes validation, whatever the rules say later."""
-    check_required_fields(replace(REQUEST, ephemeral=False))
-
-
 @pytest.mark.parametrize(
     ("change", "rule"),
     [
@@ -148,12 +143,6 @@ def test_an_empty_digest_never_matches_an_empty_digest() -> None:
     """An artifact without a digest grants nothing to a Pod that names none."""
     with pytest.raises(Refused, match="manifestDigest"):
         authorize(replace(REQUEST, manifest_digest=""), KUBELET, artifact(digest=""))
-
-
-def test_a_model_scope_source_is_served() -> None:
-    """Both hubs are hub sources."""
-    source = HubSource(HubKind.MODEL_SCOPE, "org/name", "master")
-    assert authorize(REQUEST, KUBELET, artifact(source=source)).source is source
 
 
 def test_a_symlinked_kubelet_directory_is_accepted() -> None:

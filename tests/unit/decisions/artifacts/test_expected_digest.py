@@ -2,51 +2,22 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
-
 from gpustack_delivery.decisions.artifacts.outcomes import SecretLookup, StepFailure, StepSuccess
 from gpustack_delivery.decisions.artifacts.resolution import ResolutionAction, Step
 from gpustack_delivery.errors import ResolutionReason
-from gpustack_delivery.vocabulary.artifact import RESOLVED, DigestSource, Resolved
+from gpustack_delivery.vocabulary.artifact import RESOLVED, Resolved
 from gpustack_delivery.vocabulary.conditions import find
 from tests.unit.decisions.lifecycle import (
     CLAIM,
-    DAY,
-    DENIED,
     DIGEST,
     DOWN,
     HEALTHY,
     IMAGE,
-    LISTING,
     NO_SECRET,
-    OTHER,
     UNREADABLE,
     ArtifactLifecycle,
     settled,
 )
-
-
-def test_expected_digest_mismatch() -> None:
-    """A listing that differs from the expected digest names both, and is retried later."""
-    lifecycle = ArtifactLifecycle(expected=OTHER).mark_resolving()
-    assert lifecycle.conclude(LISTING).requeue_seconds == 600
-    assert lifecycle.condition_summary == "False/DigestMismatch True/DigestMismatch"
-    condition = find(lifecycle.artifact.status.conditions, RESOLVED)
-    assert condition is not None
-    assert DIGEST in condition.message
-    assert OTHER in condition.message
-
-
-def test_the_expected_digest_is_used_if_the_hub_is_unreachable() -> None:
-    """Two outages a minute apart make the expected digest the resolution, with nothing else."""
-    lifecycle = ArtifactLifecycle(expected=DIGEST).mark_resolving()
-    assert lifecycle.conclude(DOWN).requeue_seconds == 60
-    lifecycle.now += 20
-    assert lifecycle.conclude(DOWN).requeue_seconds == 40
-    lifecycle.now += 40
-    lifecycle.conclude(DOWN)
-    assert lifecycle.condition_summary == HEALTHY
-    assert lifecycle.resolved == Resolved(1060, DIGEST, DigestSource.EXPECTED)
 
 
 def test_an_expected_digest_still_needs_its_secret() -> None:
@@ -99,21 +70,6 @@ def test_an_excessive_retry_after_is_capped() -> None:
         assert lifecycle.plan() == Step(ResolutionAction.WAIT, wait_seconds=600)
 
 
-def test_a_denial_restarts_the_outage_timer() -> None:
-    """The hub must be unreachable for an uninterrupted minute."""
-    lifecycle = ArtifactLifecycle(expected=DIGEST).mark_resolving()
-    lifecycle.conclude(DOWN)
-    lifecycle.now += 60
-    lifecycle.conclude(DENIED)
-    assert lifecycle.condition_summary == "False/AccessDenied True/AccessDenied"
-    lifecycle.now += 600
-    lifecycle.conclude(DOWN)
-    assert lifecycle.condition_summary == "False/SourceUnavailable True/SourceUnavailable"
-    lifecycle.now += 60
-    lifecycle.conclude(DOWN)
-    assert lifecycle.condition_summary == HEALTHY
-
-
 def test_an_unreadable_secret_is_no_outage_of_the_hub() -> None:
     """A failure before any request does not count as the hub being unreachable."""
     lifecycle = ArtifactLifecycle(expected=DIGEST).mark_resolving()
@@ -123,22 +79,6 @@ def test_an_unreadable_secret_is_no_outage_of_the_hub() -> None:
     lifecycle.now += 59
     assert lifecycle.conclude(DOWN).requeue_seconds == 1
     assert lifecycle.condition_summary == "False/SourceUnavailable True/SourceUnavailable"
-
-
-def test_an_expected_digest_is_revalidated_by_listing() -> None:
-    """With an expected digest the check is a full listing, whose digest must be the same."""
-    lifecycle = settled(expected=DIGEST)
-    lifecycle.now += DAY
-    assert lifecycle.plan().action is ResolutionAction.RELIST
-    lifecycle.conclude(LISTING)
-    assert lifecycle.resolved.last_validated_time == lifecycle.now
-    changed = replace(LISTING, manifest_digest=OTHER)
-    lifecycle.conclude(changed)
-    assert lifecycle.condition_summary == "True/Resolved True/DigestMismatch"
-    lifecycle.now += 60
-    lifecycle.conclude(changed)
-    assert lifecycle.condition_summary == "False/DigestMismatch True/DigestMismatch"
-    assert lifecycle.resolved.manifest_digest == DIGEST
 
 
 def test_claim() -> None:

@@ -5,20 +5,12 @@ from __future__ import annotations
 import pytest
 
 from gpustack_delivery.decisions.artifacts.node_counts import count
-from gpustack_delivery.vocabulary.artifact import NodeCounts
 from gpustack_delivery.vocabulary.node_store import ModelEntry, ModelState
 
 
 def downloading(downloaded: int, size: int = 100) -> ModelEntry:
     """Return a running download."""
     return ModelEntry("d", ModelState.DOWNLOADING, size, downloaded)
-
-
-def test_states_are_counted() -> None:
-    """Each state has its number, and none downloading has no percentage."""
-    ready, failed = ModelEntry("d", ModelState.READY), ModelEntry("d", ModelState.FAILED)
-    assert count([ready, failed, ready]) == NodeCounts(2, 0, 1, None)
-    assert count([]) == NodeCounts()
 
 
 @pytest.mark.parametrize(

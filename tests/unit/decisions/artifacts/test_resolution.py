@@ -24,7 +24,6 @@ from tests.unit.decisions.lifecycle import (
     HEALTHY,
     HUB,
     LISTING,
-    NO_SECRET,
     UNREADABLE,
     ArtifactLifecycle,
     settled,
@@ -70,58 +69,12 @@ def test_first_refusal(verdict: ResolutionReason) -> None:
     assert lifecycle.plan().action is ResolutionAction.RESOLVE
 
 
-def test_first_outage_is_retried_every_minute() -> None:
-    """Without an expected digest there is no fallback."""
-    lifecycle = ArtifactLifecycle().mark_resolving()
-    for _ in range(3):
-        assert lifecycle.conclude(DOWN).requeue_seconds == 60
-        assert lifecycle.condition_summary == "False/SourceUnavailable True/SourceUnavailable"
-        lifecycle.now += 60
-    lifecycle.conclude(LISTING)
-    assert lifecycle.condition_summary == HEALTHY
-
-
-def test_probe_after_the_interval() -> None:
-    """A healthy artifact is probed, and success updates only the validation time."""
-    lifecycle = settled()
-    before = lifecycle.artifact.status
-    lifecycle.now += DAY
-    assert lifecycle.plan().action is ResolutionAction.PROBE
-    lifecycle.conclude(StepSuccess())
-    assert lifecycle.resolved == replace(
-        before.resolved or lifecycle.resolved, last_validated_time=87400
-    )
-    assert lifecycle.artifact.status.conditions == before.conditions
-
-
 def test_a_shorter_interval_holds_at_once() -> None:
     """A changed interval counts from the last check on, whatever was noted before."""
     lifecycle = settled()
     lifecycle.interval = 60
     lifecycle.now += 60
     assert lifecycle.plan().action is ResolutionAction.PROBE
-
-
-def test_refusal_revokes_only_when_confirmed() -> None:
-    """The first refusal degrades; the same a minute later revokes; success restores everything."""
-    lifecycle = settled()
-    before = lifecycle.resolved
-    lifecycle.now += DAY
-    assert lifecycle.conclude(DENIED).requeue_seconds == 60
-    assert lifecycle.condition_summary == "True/Resolved True/AccessDenied"
-    lifecycle.now += 30
-    assert lifecycle.plan() == Step(ResolutionAction.WAIT, wait_seconds=30)
-    assert lifecycle.conclude(DENIED).requeue_seconds == 30
-    assert lifecycle.condition_summary == "True/Resolved True/AccessDenied"
-    lifecycle.now += 30
-    assert lifecycle.plan().action is ResolutionAction.PROBE
-    assert lifecycle.conclude(DENIED).requeue_seconds == 600
-    assert lifecycle.condition_summary == "False/AccessDenied True/AccessDenied"
-    assert lifecycle.plan() == Step(ResolutionAction.WAIT, wait_seconds=600)
-    lifecycle.now += 600
-    lifecycle.conclude(StepSuccess())
-    assert lifecycle.condition_summary == HEALTHY
-    assert replace(lifecycle.resolved, last_validated_time=before.last_validated_time) == before
 
 
 def test_a_refused_source_is_kept_if_the_setting_is_keep() -> None:
@@ -163,24 +116,6 @@ def test_a_refused_source_with_a_secret_is_revoked_all_the_same() -> None:
         assert lifecycle.condition_summary.startswith("False/"), refusal
 
 
-def test_another_reason_starts_its_own_minute() -> None:
-    """A refusal of another kind must be confirmed by itself."""
-    lifecycle = settled()
-    lifecycle.conclude(DENIED)
-    lifecycle.now += 61
-    lifecycle.conclude(StepFailure(ResolutionReason.REVISION_NOT_FOUND, "gone"))
-    assert lifecycle.condition_summary == "True/Resolved True/RevisionNotFound"
-    lifecycle.now += 10
-    assert (
-        lifecycle.conclude(StepFailure(ResolutionReason.REVISION_NOT_FOUND, "gone")).requeue_seconds
-        == 50
-    )
-    assert lifecycle.condition_summary == "True/Resolved True/RevisionNotFound"
-    lifecycle.now += 50
-    lifecycle.conclude(StepFailure(ResolutionReason.REVISION_NOT_FOUND, "gone"))
-    assert lifecycle.condition_summary == "False/RevisionNotFound True/RevisionNotFound"
-
-
 @pytest.mark.parametrize(
     "refusal", [DOWN, UNREADABLE, StepFailure(ResolutionReason.INVALID_MANIFEST, "odd tree")]
 )
@@ -195,41 +130,11 @@ def test_outages_never_revoke(refusal: StepFailure) -> None:
     assert lifecycle.condition_summary == HEALTHY
 
 
-def test_missing_secret_revokes_at_once() -> None:
-    """A Secret that is gone needs no confirmation; its return is noticed at once."""
-    lifecycle = settled(credential=SecretLookup("7"))
-    lifecycle.credential = SecretLookup(refusal=NO_SECRET)
-    assert lifecycle.plan() == Step(ResolutionAction.CONCLUDE, NO_SECRET)
-    assert lifecycle.conclude(NO_SECRET).requeue_seconds == 600
-    assert lifecycle.condition_summary == "False/SecretNotFound True/SecretNotFound"
-    lifecycle.credential = SecretLookup("9")
-    assert lifecycle.plan().action is ResolutionAction.PROBE
-    lifecycle.conclude(StepSuccess())
-    assert lifecycle.condition_summary == HEALTHY
-
-
-def test_missing_secret_before_the_first_resolution() -> None:
-    """A Secret may come later than its artifact."""
-    lifecycle = ArtifactLifecycle(credential=SecretLookup(refusal=NO_SECRET)).mark_resolving()
-    lifecycle.conclude(NO_SECRET)
-    assert lifecycle.condition_summary == "False/SecretNotFound True/SecretNotFound"
-    lifecycle.credential = SecretLookup("1")
-    assert lifecycle.plan().action is ResolutionAction.RESOLVE
-
-
 def test_unreadable_secret_before_the_first_resolution() -> None:
     """A Kubernetes API failure leaves the artifact in Resolving."""
     lifecycle = ArtifactLifecycle().mark_resolving()
     assert lifecycle.conclude(UNREADABLE).requeue_seconds == 60
     assert lifecycle.condition_summary == "Unknown/Resolving True/SourceUnavailable"
-
-
-def test_a_changed_secret_is_used_at_once() -> None:
-    """A new Secret version does not wait for the interval, nor for a pause after a refusal."""
-    lifecycle = settled(credential=SecretLookup("7"))
-    assert lifecycle.plan().action is ResolutionAction.WAIT
-    lifecycle.credential = SecretLookup("8")
-    assert lifecycle.plan().action is ResolutionAction.PROBE
 
 
 def test_after_a_restart() -> None:

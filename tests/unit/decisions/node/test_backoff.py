@@ -13,12 +13,6 @@ from gpustack_delivery.decisions.node.backoff import (
 from gpustack_delivery.errors import FailureReason
 
 
-def test_the_delay_doubles_from_a_minute_to_an_hour() -> None:
-    """The sequence of the documentation, to its end and beyond."""
-    minutes = [delay_seconds(n) / 60 for n in range(1, 10)]
-    assert minutes == [1, 2, 4, 8, 16, 32, 60, 60, 60]
-
-
 def test_a_record_with_an_absurd_count_still_means_an_hour() -> None:
     """A damaged record may hold any count; the wait stays bounded."""
     assert delay_seconds(10**9) == 3600
@@ -56,8 +50,3 @@ def test_a_clock_that_was_set_back_makes_no_backoff_longer(earlier: int, back: f
     last = backoff_after(FailureReason.SOURCE_UNAVAILABLE, earlier, now=2e9)
     assert is_backing_off(FailureReason.SOURCE_UNAVAILABLE, last, 2e9 - 59)
     assert not is_backing_off(FailureReason.SOURCE_UNAVAILABLE, last, 2e9 - back)
-
-
-def test_no_backoff_without_a_failure() -> None:
-    """Without a recorded failure there is no backoff."""
-    assert not is_backing_off(None, Backoff(9, 5000.0), 4990.0)

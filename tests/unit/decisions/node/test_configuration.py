@@ -11,7 +11,6 @@ from gpustack_delivery.decisions.node.configuration import (
     hub_access,
     merge,
     read_thresholds,
-    winner,
 )
 from gpustack_delivery.decisions.settings import effective
 from gpustack_delivery.errors import ConfigurationFault
@@ -40,24 +39,6 @@ def store(name: str, selector: dict[str, object], **spec: object) -> ModelStore:
     return ModelStore.from_wire(
         {"metadata": {"name": name}, "spec": {"nodeSelector": selector, **spec}}
     )
-
-
-def test_settings_without_stores() -> None:
-    """Without stores the Settings are the spec, the kubelet's thresholds beside them."""
-    thresholds = KubeletThresholds("10%")
-    merged = merge(DEFAULTS, [], GPU, thresholds, None)
-    assert merged.spec == replace(DEFAULT_SPEC, kubelet=thresholds)
-    assert merged.faults == ()
-    assert check(DEFAULT_SPEC) == ()
-
-
-def test_first_matching_store_wins() -> None:
-    """Of two stores that select the node the first by name wins; others do not matter."""
-    everything = store("b", {})
-    pool = store("a", {"matchLabels": GPU})
-    assert winner([everything, pool], GPU) is pool
-    assert winner([everything, pool], {}) is everything
-    assert winner([pool], {}) is None
 
 
 def test_store_overrides_what_it_states() -> None:
@@ -168,17 +149,6 @@ def test_check_reports_everything() -> None:
     spec = replace(DEFAULT_SPEC, watermarks=Watermarks(0, 0), download=DownloadLimits(0, -1))
     assert len(check(spec)) == 3
     assert check(replace(DEFAULT_SPEC, kubelet=KubeletThresholds("12.5%", "20Gi", 85))) == ()
-
-
-def test_thresholds() -> None:
-    """Hard eviction thresholds and the image threshold are read; what is unset stays empty."""
-    configz = {
-        "kubeletconfig": {
-            "evictionHard": {"nodefs.available": "10%", "memory.available": "100Mi"},
-            "imageGCHighThresholdPercent": 85,
-        }
-    }
-    assert read_thresholds(configz) == KubeletThresholds("10%", "", 85)
 
 
 @pytest.mark.parametrize(

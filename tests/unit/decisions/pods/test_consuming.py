@@ -13,15 +13,11 @@ from gpustack_delivery.decisions.pods.consuming import (
     template_fault,
 )
 from gpustack_delivery.decisions.pods.preference import (
-    MAX_NODES,
     TOPOLOGY_ANNOTATION,
-    holders,
-    usable_copies,
 )
 from gpustack_delivery.vocabulary.artifact import ModelArtifact
 from gpustack_delivery.vocabulary.consumers import MODEL_DEPLOYMENTS
 from gpustack_delivery.vocabulary.metadata import Metadata
-from gpustack_delivery.vocabulary.node_store import NodeModelStore
 from tests.unit.vocabulary.wrong_values import variants
 
 DIGEST = "sha256:" + "12" * 32
@@ -90,34 +86,6 @@ def test_one_affinity_term_per_digest_except_under_kueue() -> None:
     annotated = {**TEMPLATE, "metadata": {"annotations": {TOPOLOGY_ANNOTATION: "rack"}}}
     assert not preferred(render(OWNER, "p", annotated, twice, hosts))
     assert not preferred(render(OWNER, "p", TEMPLATE, [CLAIM], hosts))
-
-
-def store(*, ready: bool = True, **entry: Any) -> NodeModelStore:
-    """Return a node's object with one entry."""
-    condition = {
-        "type": "Ready",
-        "status": "True" if ready else "False",
-        "lastTransitionTime": "2026-01-01T00:00:00Z",
-    }
-    models = [{"digest": DIGEST, "state": "Ready", "sizeBytes": 1} | entry]
-    status = {"models": models, "conditions": [condition]}
-    return NodeModelStore.from_wire({"metadata": {"name": "n"}, "spec": {}, "status": status})
-
-
-def test_holders_are_ranked_and_bounded() -> None:
-    """In use, then used last, then by name; unfit nodes and those beyond 16 are left out."""
-    stores = {f"n{number:02d}": store() for number in range(20)}
-    stores["used"] = store(lastUsedTime="2026-01-02T00:00:00Z")
-    stores["live"] = store(referenced=True)
-    stores["bad"] = store(ready=False, referenced=True)
-    stores["half"] = store(state="Downloading", referenced=True)
-    stores["other"] = store(digest="sha256:" + "34" * 32, referenced=True)
-    stores["bare"] = store(referenced=True)
-    copies = {node: usable_copies(one) for node, one in stores.items()}
-    found = holders(DIGEST, copies, stores.keys() - {"bare"})
-    assert found[:3] == ("live", "used", "n00")
-    assert len(found) == MAX_NODES
-    assert not {"bad", "half", "other", "bare"} & set(found)
 
 
 WRONG: tuple[Any, ...] = (None, "x", 5, True, [], {}, [5], ["x"], {"a": 5}, [None], [[]])

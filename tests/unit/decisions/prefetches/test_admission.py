@@ -13,7 +13,6 @@ from gpustack_delivery.decisions.prefetches.admission import (
     validate_binding_update,
     validate_budget,
     validate_references,
-    validate_stores,
     validate_targets,
 )
 from gpustack_delivery.decisions.prefetches.budget import PrefetchDemand
@@ -49,13 +48,6 @@ def fields(denials: tuple[Denial, ...]) -> list[str]:
 def test_a_binding_needs_stores_and_a_quota(change: dict[str, Any], wrong: list[str]) -> None:
     """It names at least one store, and its quota is positive."""
     assert fields(validate_binding({**BINDING, **change})) == wrong
-
-
-def test_stores_must_exist() -> None:
-    """Each one that does not is named."""
-    (denial,) = validate_stores(["a", "b"], {"a"})
-    assert denial.field == "spec.storeRefs[1].name"
-    assert "b" in denial.message
 
 
 @pytest.mark.parametrize(

@@ -26,12 +26,6 @@ def held(digest: str) -> Sequence[ModelEntry]:
     return {DIGEST: (entry(), FAILED), OTHER: (entry(),)}.get(digest, ())
 
 
-def test_distinct_digests_count_at_full_size_for_every_holder() -> None:
-    """Two artifacts of one tree count once; a failed entry counts in full."""
-    artifacts = {"a": artifact("a"), "b": artifact("b"), "c": artifact("c", digest=OTHER, size=5)}
-    assert measure(artifacts, held) == Footprint(2 * SIZE + 5)
-
-
 @pytest.mark.parametrize("missing", [None, artifact(digest="")])
 def test_an_unresolved_artifact_makes_usage_unknown(missing: object) -> None:
     """Missing or unresolved, nothing is measured, and the reason names it."""

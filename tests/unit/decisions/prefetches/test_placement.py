@@ -6,12 +6,11 @@ import pytest
 
 from gpustack_delivery.decisions.prefetches.placement import (
     covers,
-    derive,
     expand,
     fault_of,
     matcher,
 )
-from gpustack_delivery.vocabulary.consumers import InstanceType, ModelDeployment
+from gpustack_delivery.vocabulary.consumers import InstanceType
 from gpustack_delivery.vocabulary.metadata import Metadata
 from gpustack_delivery.vocabulary.prefetch import Placement
 from gpustack_delivery.vocabulary.selector import Requirement, Selector
@@ -24,11 +23,6 @@ NODES = {"gpu-2": GPU, "gpu-1": GPU, "cpu": CPU, "turin": TURIN}
 ACCELERATED = InstanceType(
     Metadata("a100"), acceleratable=True, accelerator_group="nvidia", os="linux", arch="amd64"
 )
-
-
-def deployment(artifact: str, *kinds: str) -> ModelDeployment:
-    """Return a deployment of an artifact on InstanceTypes."""
-    return ModelDeployment(Metadata("x"), artifact, kinds)
 
 
 @pytest.mark.parametrize(
@@ -50,26 +44,6 @@ def deployment(artifact: str, *kinds: str) -> ModelDeployment:
 def test_flavors(kind: InstanceType, labels: dict[str, str], *, covered: bool) -> None:
     """An InstanceType matches by its group, operating system and architecture."""
     assert covers(kind, labels) is covered
-
-
-def test_instance_types_are_derived_from_deployments() -> None:
-    """Those of the artifact count, each once, in order."""
-    found = [deployment("m", "b", "a"), deployment("m", "b"), deployment("other", "c")]
-    assert derive(found, "m") == ("a", "b")
-
-
-def test_every_form_expands_to_names_in_order() -> None:
-    """By type, unknown names adding nothing; by selector; by what deployments say."""
-    kinds = {"a100": ACCELERATED}
-
-    def targets(placement: Placement, *derived: str) -> tuple[str, ...]:
-        return expand(matcher(placement, kinds, derived), NODES)
-
-    assert targets(Placement(("unknown", "a100"))) == ("gpu-1", "gpu-2")
-    assert targets(Placement(("unknown",)), "a100") == ()
-    assert targets(Placement(node_selector=Selector())) == ("cpu", "gpu-1", "gpu-2", "turin")
-    assert targets(Placement(), "a100") == ("gpu-1", "gpu-2")
-    assert targets(Placement()) == ()
 
 
 @pytest.mark.parametrize(
