@@ -154,10 +154,12 @@ def test_stop_ends_idle_silent_and_live_connections_at_once(serve: Serve) -> Non
         assert read_all(watching).endswith(b"0\r\n\r\n")
 
 
+@pytest.mark.slow
 def test_stop_aborts_after_the_drain_timeout(
-    serve: Serve, caplog: pytest.LogCaptureFixture
+    serve: Serve, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A transfer is aborted, and a handler that never returns is logged."""
+    monkeypatch.setattr("gpustack_delivery.httpd.server._ABORT_SECONDS", 5)  # the transfer's time
     caplog.set_level(logging.WARNING)
     arrived, go = threading.Event(), threading.Event()
 
