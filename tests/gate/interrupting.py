@@ -1,6 +1,6 @@
 """Stops a part as Ctrl-C does.
 
-SIGTERM would not do: a shell does not pass it on, and pytest ends without removing its cluster.
+SIGTERM would not do: make passes it on to a recipe's shell, but the shell not to its programs.
 """
 
 from __future__ import annotations
