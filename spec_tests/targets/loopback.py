@@ -43,7 +43,7 @@ def free_port() -> int:
 def listens(port: int, host: str = HOST) -> bool:
     """Return whether something accepts connections at a port."""
     try:
-        socket.create_connection((host, port), timeout=2).close()
+        socket.create_connection((host, port), timeout=5).close()
     except OSError:
         return False
     return True

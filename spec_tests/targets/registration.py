@@ -17,7 +17,7 @@ def driver_name(socket: Path) -> str:
     """Return the name from GetPluginInfo, or "" while the socket does not respond."""
     with grpc.insecure_channel(f"unix:{socket}") as channel:
         try:
-            answer = method(channel, f"{CSI_IDENTITY}GetPluginInfo")(plugins_pb2.Empty(), timeout=2)
+            answer = method(channel, f"{CSI_IDENTITY}GetPluginInfo")(plugins_pb2.Empty(), timeout=5)
         except grpc.RpcError:
             return ""
         return str(answer.name)

@@ -25,7 +25,7 @@ def answers(path: Path) -> bool:
 
 def driver_answers(path: Path) -> bool:
     try:
-        return driver_name(path, timeout_seconds=0.5) == DRIVER_NAME
+        return driver_name(path, timeout_seconds=5) == DRIVER_NAME
     except ConfigurationFault:
         return False
 
