@@ -5,6 +5,8 @@ Each input line is JSON: `{"argv", "environment", "folder", "log"}` starts a pro
 answered with its process id; a number asks whether that process has ended, and is answered with its
 status or null. The server ends with its input, and its programs end with it.
 
+A program's optional `"files"` are a folder and the descriptor under which it finds that open.
+
 Run by `preloaded`, once for each process of the suite.
 """
 
@@ -62,6 +64,9 @@ def _run_child(program: dict[str, Any]) -> int:
         os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
         os.dup2(log, 1)
         os.dup2(log, 2)
+        if "files" in program:
+            folder, descriptor = program["files"]
+            os.dup2(os.open(folder, os.O_RDONLY), descriptor)
         os.closerange(3, 64)
         os.chdir(program["folder"])
         os.environ.clear()

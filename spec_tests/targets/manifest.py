@@ -5,6 +5,7 @@ docs/conformance.md describes the format. Unknown keys and placeholders are erro
 
 from __future__ import annotations
 
+import os
 import re
 import sys
 import tomllib
@@ -31,6 +32,7 @@ PLACEHOLDERS: Final[Mapping[str, frozenset[str]]] = {
             "python",
             "model_manager_account",
             "token_file",
+            "pod_address",
             "webhook_port",
             "api_port",
             "worker_url",
@@ -77,8 +79,16 @@ _KEYS: Final = (
     {"name", "version", WORKER, MODEL_MANAGER, "objects", "features", "levels"}
     | {"expected-failures", "preload"}
     | {"environment", "chart-values", "consumer-specs"}
+    | {"startup-seconds", "files", "services", "cache-host-path"}
     | _ACCOUNTS
 )
+_PATHS: Final = (
+    *("kubeconfig", "token_file", "certificate_dir"),
+    *("kubelet_dir", "cache_root", "peer_token"),
+)
+"""The placeholders that stand for a file or a folder."""
+_STARTUP_SECONDS: Final = 60.0
+_DAY_SECONDS: Final = 86400
 _PLACEHOLDER: Final = re.compile(r"\{([a-z_]+)\}")
 
 
@@ -109,6 +119,11 @@ class ProgramManifest:
         consumer_specs: the spec of a ModelDeployment and of an Instance, less their artifacts.
         environment: added to the environment of every program.
         expected_failures: the strict list, if there is one.
+        startup_seconds: how long a program may take to start.
+        files: for each fixed path, the file or folder that programs find there.
+        services: the worker's port for each Service whose webhooks or APIServices it registers
+            itself: a number, `{webhook_port}` or `{api_port}`.
+        cache_host_path: on a cluster, which of the plugin's host paths is the cache.
     """
 
     name: str
@@ -124,6 +139,10 @@ class ProgramManifest:
     environment: Mapping[str, str] = field(default_factory=dict)
     expected_failures: Path | None = None
     consumer_specs: Mapping[str, Any] = field(default_factory=dict)
+    startup_seconds: float = _STARTUP_SECONDS
+    files: Mapping[Path, str] = field(default_factory=dict)
+    services: Mapping[str, int | str] = field(default_factory=dict)
+    cache_host_path: str = ""
 
     @property
     def title(self) -> str:
@@ -156,6 +175,14 @@ class ProgramManifest:
         return {
             name: _PLACEHOLDER.sub(lambda found: values.get(found[1], found[0]), text)
             for name, text in self.environment.items()
+        }
+
+    def sources(self, values: Mapping[str, str]) -> dict[Path, Path]:
+        """Return the source of each of `files`, except those with another program's placeholder."""
+        return {
+            path: self.folder / _PLACEHOLDER.sub(lambda found: values[found[1]], source)
+            for path, source in self.files.items()
+            if values.keys() >= set(_PLACEHOLDER.findall(source))
         }
 
 
@@ -221,7 +248,49 @@ def _manifest(folder: Path, table: Mapping[str, Any]) -> ProgramManifest:
         environment=environment,
         expected_failures=folder / expected if expected else None,
         consumer_specs=_consumer_specs(table.get("consumer-specs", {})),
+        startup_seconds=_startup_seconds(table.get("startup-seconds", _STARTUP_SECONDS)),
+        files=_files(table.get("files", {})),
+        services=_services(table.get("services", {})),
+        cache_host_path=_string(table, "cache-host-path", required=False),
     )
+
+
+def _startup_seconds(seconds: Any) -> float:
+    if type(seconds) not in (int, float) or not 0 < seconds <= _DAY_SECONDS:
+        raise ManifestError(f"startup-seconds must be a number above 0, at most {_DAY_SECONDS}")
+    return float(seconds)
+
+
+def _files(table: Any) -> Mapping[Path, str]:
+    if not isinstance(table, dict):
+        raise ManifestError("files must be a table")
+    files: dict[Path, str] = {}
+    for name, source in table.items():
+        if not isinstance(source, str) or not source or "\0" in name + source:
+            raise ManifestError(
+                f'files: write each entry as "/fixed/path" = "source", not {name!r}'
+            )
+        if not name.startswith("/"):
+            raise ManifestError(f"files: {name!r} must be an absolute path")
+        if unknown := sorted(set(_PLACEHOLDER.findall(source)).difference(_PATHS)):
+            known = ", ".join(f"{{{each}}}" for each in _PATHS)
+            raise ManifestError(f"files: {{{unknown[0]}}} is not a file or folder: use {known}")
+        files[Path(os.path.normpath("/" + name.lstrip("/")))] = source
+    return files
+
+
+def _services(table: Any) -> Mapping[str, int | str]:
+    if not isinstance(table, dict):
+        raise ManifestError('services must be a table, such as { my-service = "{webhook_port}" }')
+    for name, port in table.items():
+        if not re.fullmatch(r"[a-z]([-a-z0-9]{0,61}[a-z0-9])?", name):
+            raise ManifestError(f"services: {name!r} is not the name of a Service")
+        is_number = type(port) is int and 0 < port < 65536
+        if not is_number and port not in ("{webhook_port}", "{api_port}"):
+            raise ManifestError(
+                f'services: {name} must be "{{webhook_port}}", "{{api_port}}" or a port number'
+            )
+    return table
 
 
 def _consumer_specs(specs: Any) -> Mapping[str, Any]:

@@ -12,6 +12,7 @@ import yaml
 
 from emulator.chart.errors import ChartError
 from spec_tests import contract
+from spec_tests.targets.fixed_paths import SERVICE_ACCOUNT, TEMPORARY, location
 from spec_tests.targets.manifest import MODEL_MANAGER, PLACEHOLDERS, ManifestError, ProgramManifest
 from spec_tests.targets.objects import read
 from spec_tests.targets.preloaded import can_fork
@@ -32,6 +33,7 @@ def check(manifest: ProgramManifest) -> None:
     """
     for program in manifest.commands:
         _check_program(manifest, program)
+    _check_files(manifest)
     objects = _objects(manifest)
     kinds = {
         obj.get("spec", {}).get("names", {}).get("kind")
@@ -68,6 +70,25 @@ def _check_program(manifest: ProgramManifest, program: str) -> None:
     raise ManifestError(
         f"{program}: there is no program {word!r} in PATH; the suite's own Python is {{python}}"
     )
+
+
+def _check_files(manifest: ProgramManifest) -> None:
+    for source in manifest.sources({}).values():
+        if not source.exists():
+            raise ManifestError(f"files: there is no file or folder {source}")
+    taken = {Path(*location(SERVICE_ACCOUNT)): SERVICE_ACCOUNT}
+    for path in manifest.files:
+        if len(path.parts) < 3:
+            raise ManifestError(f"files: {path} is too close to the root: name the files in it")
+        folder, rest = location(path)
+        if not path.is_relative_to(TEMPORARY):
+            first = folder / rest.parts[0]
+            if folder == folder.parent or (len(rest.parts) > 1 and first.exists()):
+                raise ManifestError(f"files: {path} needs the folder {first}: create it")
+        for real, other in taken.items():
+            if real.is_relative_to(folder / rest) or (folder / rest).is_relative_to(real):
+                raise ManifestError(f"files: {path} overlaps with {other}")
+        taken[folder / rest] = path
 
 
 def run_trial(manifest: Path) -> str:

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from spec_tests.targets import ProgramExited
+from spec_tests.targets.fixed_paths import ProgramFiles
 from spec_tests.waiting import pause
 
 _SERVER: Final = Path(__file__).with_name("fork_server.py")
@@ -50,11 +51,18 @@ class ForkServer:
             raise ProgramExited(f"preload: the suite's Python cannot import a module: {fault}")
 
     def start(
-        self, argv: Sequence[str], environment: Mapping[str, str], folder: Path, log: Path
+        self,
+        argv: Sequence[str],
+        environment: Mapping[str, str],
+        folder: Path,
+        log: Path,
+        files: ProgramFiles | None = None,
     ) -> Forked:
         """Start a program of which `can_fork` is true."""
         words = argv[1:] if argv[0] == sys.executable else argv
-        program = {"argv": list(words), "environment": dict(environment)}
+        program: dict[str, Any] = {"argv": list(words), "environment": dict(environment)}
+        if files is not None:
+            program["files"] = [str(files.folder), files.descriptor]
         pid = self.request({**program, "folder": str(folder), "log": str(log)})
         return Forked(self, int(pid))
 

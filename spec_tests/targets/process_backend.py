@@ -1,6 +1,7 @@
 """The backend of the processes target: a cluster, the manifest's objects and child processes.
 
-It also does the work of the registrar sidecar, the DaemonSet controller and token projection.
+It also does the work of the registrar sidecar, the DaemonSet controller and token projection, and
+gives each program the variables and the service account's files of a Pod.
 """
 
 from __future__ import annotations
@@ -8,11 +9,11 @@ from __future__ import annotations
 import base64
 import json
 import math
-from collections.abc import Collection, Mapping
-from functools import partial
+from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
 from types import MappingProxyType
 from typing import Any, Final
+from urllib.parse import urlsplit
 
 from emulator.certificates import Authority
 from emulator.clock import ManualClock
@@ -20,7 +21,9 @@ from emulator.cluster import Cluster
 from emulator.contracts import DeleteOptions
 from emulator.errors import ApiError
 from spec_tests import contract
+from spec_tests.limits import allow
 from spec_tests.targets.disks import ProgramMounts, Tmpfs
+from spec_tests.targets.fixed_paths import SERVICE_ACCOUNT, FixedPaths
 from spec_tests.targets.loopback import HOST, free_port, listens
 from spec_tests.targets.manifest import MODEL_MANAGER, WORKER, ProgramManifest
 from spec_tests.targets.objects import plugin_objects, pod_template, read, services, without_worker
@@ -28,14 +31,17 @@ from spec_tests.targets.preloaded import ForkServer
 from spec_tests.targets.programs import Program, ProgramError, ProgramLogs
 from spec_tests.targets.real_time import RealTime
 from spec_tests.targets.registration import PluginRegistration, RunningProgram, driver_name
-from spec_tests.waiting import eventually, pause
+from spec_tests.waiting import Found, eventually, pause
 from spec_tests.worlds import Log, WorldOptions
 
 _IDLE_POLLS: Final = 100
 _IDLE_SECONDS: Final = 0.02
 _YEAR_SECONDS: Final = 365 * 24 * 3600
-
-_wait_for_start = partial(eventually, timeout_seconds=60, interval_seconds=0.01)
+_REGISTRATIONS: Final = (
+    ("admissionregistration.k8s.io/v1", "MutatingWebhookConfiguration"),
+    ("admissionregistration.k8s.io/v1", "ValidatingWebhookConfiguration"),
+    ("apiregistration.k8s.io/v1", "APIService"),
+)
 
 
 class ProcessBackend:
@@ -48,7 +54,10 @@ class ProcessBackend:
         options: WorldOptions,
         real_seconds: float,
         server: ForkServer | None,
+        *,
+        fixed_paths: FixedPaths,
     ) -> None:
+        self._fixed_paths = fixed_paths
         self._server = server
         self.cluster: Any = cluster
         self.clock: Any = cluster.clock
@@ -60,12 +69,20 @@ class ProcessBackend:
         self._folder = cluster.folder / "programs"
         self._tmpdir = self._folder / "tmp"
         self._tmpdir.mkdir(parents=True)
+        fixed_paths.link_temporary(self._tmpdir)
         self.temporary_folders: tuple[Path, ...] = (self._tmpdir,)
         self.log: Log = ProgramLogs(self._folder)
         self._certificates = self._folder / "certificates"
-        self._webhook_port = free_port()
-        in_use = any("{api_port}" in word for word in manifest.commands.get(WORKER, ()))
+        numbers = (port for port in manifest.services.values() if isinstance(port, int))
+        self._webhook_port = next(numbers, 0) or free_port()
+        told = (*manifest.commands.get(WORKER, ()), *manifest.environment.values())
+        in_use = any("{api_port}" in word for word in told)
         self._api_port = free_port() if in_use else self._webhook_port
+        ports = {"{webhook_port}": self._webhook_port, "{api_port}": self._api_port}
+        self._own_services = {
+            (contract.OPERATOR_NAMESPACE, name): port if isinstance(port, int) else ports[port]
+            for name, port in manifest.services.items()
+        }
         self._objects: list[dict[str, Any]] = []
         self._started: list[Program] = []
         self._worker: Program | None = None
@@ -93,13 +110,14 @@ class ProcessBackend:
         )
         if MODEL_MANAGER not in self._manifest.commands:
             everything += plugin_objects(everything, self._manifest.accounts[MODEL_MANAGER])
-        ports = services(everything, self._webhook_port, self._api_port)
+        ports = services(everything, self._webhook_port, self._api_port) | self._own_services
         reached = ports.keys()
         hosts = [HOST, *(f"{name}.{namespace}.svc" for namespace, name in sorted(reached))]
         pair = authority.issue("worker", hosts)
         self._certificates.mkdir(mode=0o700)
         (self._certificates / "tls.crt").write_text(pair.certificate_pem, encoding="ascii")
         (self._certificates / "tls.key").write_text(pair.key_pem, encoding="ascii")
+        (self._certificates / "ca.crt").write_text(authority.certificate_pem, encoding="ascii")
         for service, port in ports.items() if worker else ():
             self.cluster.webhooks.routes[service] = (HOST, port)
         self._objects = everything if worker else without_worker(everything)
@@ -107,7 +125,7 @@ class ProcessBackend:
         self.cluster.apply([{"apiVersion": "v1", "kind": "Namespace", **namespace}, *self._objects])
 
     def start_worker(self) -> None:
-        """Start the worker and wait until it listens and every webhook has a caBundle."""
+        """Start the worker and wait until it listens and its webhooks can be called."""
         kubeconfig = self.cluster.kubeconfig(self.worker_user)
         self._worker = worker = self._start(
             WORKER,
@@ -118,6 +136,7 @@ class ProcessBackend:
                 "clock_socket": str(self.clock_socket),
                 "model_manager_account": self._manifest.accounts.get(MODEL_MANAGER, ""),
                 "token_file": str(self._write_token("token", _token(kubeconfig))),
+                "pod_address": HOST,
                 "webhook_port": str(self._webhook_port),
                 "api_port": str(self._api_port),
                 "worker_url": self._worker_url,
@@ -128,14 +147,17 @@ class ProcessBackend:
 
         def ready() -> bool:
             worker.check()
-            return listens(self._webhook_port) and self._webhooks_are_trusted()
+            return listens(self._webhook_port) and not self._missing_registration()
 
         def diagnosis() -> str:
             if not listens(self._webhook_port):
                 return f"nothing at {self._worker_url}\n{worker.log_tail()}"
-            return f"a webhook without a caBundle\n{worker.log_tail()}"
+            return f"{self._missing_registration()}\n{worker.log_tail()}"
 
-        _wait_for_start(ready, "the worker serves webhooks", instead=diagnosis)
+        self._wait_for_start(ready, "the worker serves webhooks", diagnosis)
+        # An APIService that was registered before the port was open is now checked again at once.
+        for service, port in self._own_services.items():
+            self.cluster.webhooks.routes[service] = (HOST, port)
 
     def stop_worker(self) -> None:
         """Stop the worker."""
@@ -190,7 +212,7 @@ class ProcessBackend:
             where = node.csi_socket if port_opens else f"{address}:{port}"
             return f"nothing that answers {what} at {where}\n{program.log_tail()}"
 
-        name = _wait_for_start(ready, "the model-manager answers", instead=diagnosis)
+        name = self._wait_for_start(ready, "the model-manager answers", diagnosis)
         if name != contract.DRIVER:
             raise ProgramError(f"the model-manager calls itself {name!r}, not {contract.DRIVER!r}")
         registration = PluginRegistration(name, node.csi_socket, node.plugins_registry)
@@ -249,23 +271,56 @@ class ProcessBackend:
     ) -> Program:
         argv = self._manifest.command(command, values)
         log = self._folder / f"{len(self._started):02}-{name}.log"
-        # A killed program leaves its temporary files behind.
-        environment = {"TMPDIR": str(self._tmpdir), **self._manifest.variables(values), **more}
-        folder, server = self._manifest.folder, self._server
-        program = Program(f"{command} {name}", argv, log, environment, folder=folder, server=server)
+        environment = {
+            "TMPDIR": str(self._tmpdir),  # A killed program leaves its temporary files behind.
+            "KUBERNETES_SERVICE_HOST": HOST,
+            "KUBERNETES_SERVICE_PORT": str(urlsplit(self.cluster.url).port),
+            **self._manifest.variables(values),
+            **more,
+        }
+        account = self._write_account(log.with_suffix(".account"), Path(values["kubeconfig"]))
+        sources = {SERVICE_ACCOUNT: account, **self._manifest.sources(values)}
+        with self._fixed_paths.showing(sources, log.with_suffix(".files")) as files:
+            program = Program(
+                f"{command} {name}",
+                argv,
+                log,
+                environment,
+                folder=self._manifest.folder,
+                server=self._server,
+                files=files,
+            )
         self._started.append(program)
         return program
 
-    def _webhooks_are_trusted(self) -> bool:
-        """Return whether every webhook has a caBundle."""
-        api = "admissionregistration.k8s.io/v1"
-        hooks = [
-            hook["clientConfig"]
-            for kind in ("MutatingWebhookConfiguration", "ValidatingWebhookConfiguration")
-            for found in self.cluster.client.list(api, kind)
-            for hook in found.get("webhooks") or ()
-        ]
-        return all(hook.get("caBundle") for hook in hooks)
+    def _wait_for_start(
+        self, ready: Callable[[], Found], what: str, diagnosis: Callable[[], str]
+    ) -> Found:
+        seconds = self._manifest.startup_seconds
+        allow(seconds)
+        return eventually(
+            ready, what, instead=diagnosis, timeout_seconds=seconds, interval_seconds=0.01
+        )
+
+    def _missing_registration(self) -> str:
+        """Return what the worker has still to register, or "" if there is nothing."""
+        found = [obj for kind in _REGISTRATIONS for obj in self.cluster.client.list(*kind)]
+        hooks = (hook for obj in found for hook in obj.get("webhooks") or ())
+        if not all(hook["clientConfig"].get("caBundle") for hook in hooks):
+            return "a webhook without a caBundle"
+        unused = self._own_services.keys() - services(found, 0, 0).keys()
+        return f"no webhook or APIService for the Service {min(unused)[1]}" if unused else ""
+
+    def _write_account(self, folder: Path, kubeconfig: Path) -> Path:
+        """Write the files that kubelet mounts into every Pod, with the token of a kubeconfig."""
+        folder.mkdir(mode=0o700)
+        for name, text in (
+            ("token", _token(kubeconfig)),
+            ("ca.crt", self.cluster.ca_pem),
+            ("namespace", contract.OPERATOR_NAMESPACE),
+        ):
+            (folder / name).write_text(text, encoding="ascii")
+        return folder
 
     def _write_token(self, name: str, token: str) -> Path:
         """Write a token to a file, as kubelet projects it into a Pod."""

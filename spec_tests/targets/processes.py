@@ -14,10 +14,10 @@ from dataclasses import replace
 from emulator.clock import ManualClock, SystemClock
 from emulator.clock_service import ClockService
 from emulator.cluster import Cluster
-from emulator.mounts import enter_private_namespace
 from spec_tests.limits import ImpatientClock
 from spec_tests.scenario import World
 from spec_tests.targets import Inapplicable, Missing
+from spec_tests.targets.fixed_paths import SERVICE_ACCOUNT, FixedPaths
 from spec_tests.targets.loopback import enter_private_network
 from spec_tests.targets.manifest import CLOCK, MODEL_MANAGER, WORKER, ProgramManifest
 from spec_tests.targets.preloaded import ForkServer
@@ -51,7 +51,7 @@ class Processes:
         self.features = manifest.features
         self.levels = manifest.levels
         self._real_seconds = real_seconds
-        enter_private_namespace()
+        self._fixed_paths = FixedPaths([SERVICE_ACCOUNT, *manifest.files])
         enter_private_network()
         modules = manifest.preload
         self._server = (
@@ -59,9 +59,10 @@ class Processes:
         )
 
     def close(self) -> None:
-        """Stop the fork server."""
+        """Stop the fork server, and remove the programs' fixed paths."""
         if self._server is not None:
             self._server.close()
+        self._fixed_paths.close()
 
     @contextmanager
     def world(self, options: WorldOptions) -> Iterator[World]:
@@ -85,7 +86,12 @@ class Processes:
             cluster.api.gap_listeners.append(self.gaps.append)
             self._watch(cluster)
             backend = ProcessBackend(
-                self.manifest, cluster, options, self._real_seconds, self._server
+                self.manifest,
+                cluster,
+                options,
+                self._real_seconds,
+                self._server,
+                fixed_paths=self._fixed_paths,
             )
             with ExitStack() as stack:
                 stack.callback(backend.close)

@@ -14,6 +14,7 @@ from typing import Final
 
 from emulator.idle import runnable
 from spec_tests.targets import ProgramExited
+from spec_tests.targets.fixed_paths import ProgramFiles
 from spec_tests.targets.preloaded import Forked, ForkServer, can_fork
 
 STOP_SECONDS: Final = 30.0
@@ -47,6 +48,7 @@ class Program:
         *,
         folder: Path = Path(),
         server: ForkServer | None = None,
+        files: ProgramFiles | None = None,
     ) -> None:
         """Start it in a folder, and in the mount namespace of the calling thread.
 
@@ -60,7 +62,7 @@ class Program:
         variables = {"PATH": search_path(), "PYTHONUNBUFFERED": "1", **environment}
         self._process: subprocess.Popen[bytes] | Forked
         if server is not None and can_fork(command):
-            self._process = server.start(command, variables, folder, log)
+            self._process = server.start(command, variables, folder, log, files)
             return
         with log.open("ab") as output:
             try:
@@ -71,6 +73,7 @@ class Program:
                     stderr=subprocess.STDOUT,
                     cwd=folder,
                     env=variables,
+                    pass_fds=[files.descriptor] if files else [],
                     start_new_session=True,
                 )
             except OSError as error:

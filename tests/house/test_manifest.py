@@ -12,6 +12,8 @@ import pytest
 
 from spec_tests.consumers import deploy, instance
 from spec_tests.registry import load as load_rules
+from spec_tests.targets import Unsupported
+from spec_tests.targets.cluster.installed import Installed
 from spec_tests.targets.manifest import (
     FEATURES,
     MODEL_MANAGER,
@@ -111,6 +113,16 @@ def test_objects_are_filled_in(tmp_path: Path) -> None:
             "needs the key model-manager-acc",
         ),
         ("name = ", "manifest.toml"),
+        (MINIMAL + "startup-seconds = 0\n", "startup-seconds must be a number above 0"),
+        (MINIMAL + "startup-seconds = true\n", "startup-seconds must be a number above 0"),
+        (MINIMAL + "startup-seconds = inf\n", "startup-seconds must be a number above 0"),
+        (MINIMAL + 'files = ["a"]\n', "files must be a table"),
+        (MINIMAL + 'files = {"/etc/a" = 1}\n', "files: write each entry as"),
+        (MINIMAL + 'files = {"etc/a" = "a"}\n', "must be an absolute path"),
+        (MINIMAL + 'files = {"/etc/a" = "{node}"}\n', "is not a file or folder"),
+        (MINIMAL + 'services = ["a"]\n', "services must be a table"),
+        (MINIMAL + 'services = {"n/a" = 1}\n', "is not the name of a Service"),
+        (MINIMAL + "services = {a = 65536}\n", "or a port number"),
     ],
 )
 def test_an_invalid_manifest_is_refused(tmp_path: Path, text: str, complaint: str) -> None:
@@ -141,6 +153,12 @@ def test_preflight_accepts_a_valid_manifest(tmp_path: Path) -> None:
         ('model-manager = ["./folder"]\n' + CHART, "there is no program"),
         ('model-manager = ["./list.yaml"]\n' + CHART, "is not executable: chmod +x"),
         ('model-manager = ["py\\u0000thon"]\n' + CHART, "no NUL"),
+        (PLUGIN + 'files = {"/etc/a" = "absent"}\n', "there is no file or folder"),
+        (PLUGIN + 'files = {"/etc" = "folder"}\n', "too close to the root"),
+        (PLUGIN + 'files = {"/absent/a" = "folder"}\n', "needs the folder /absent"),
+        (PLUGIN + 'files = {"/etc/passwd/a" = "folder"}\n', "needs the folder /etc/passwd"),
+        (PLUGIN + 'files = {"/var/run/secrets" = "folder"}\n', "overlaps with /var/run/secrets/"),
+        (PLUGIN + 'files = {"/etc/a" = "folder", "/etc/a/b" = "folder"}\n', "overlaps with /etc/a"),
         (PLUGIN, "none defines ModelArtifact"),
         (PLUGIN + 'objects = ["none/*.yaml"]\n', "none/*.yaml matches nothing"),
         (PLUGIN + 'objects = ["*.toml"]\n', "every document has apiVersion"),
@@ -186,3 +204,18 @@ def test_shipped_manifests_name_only_what_is_shipped() -> None:
         for pattern in manifest.objects:
             path = Path(os.path.normpath(manifest.folder / pattern))
             assert any(path.is_relative_to(package) for package in packages), (file, pattern)
+
+
+def test_the_cache_is_named_among_several_host_paths(tmp_path: Path) -> None:
+    """Without the key, or with a path that the plugin does not mount, the reason lists them."""
+
+    def cache(key: str) -> str:
+        installed = Installed(MagicMock(), load(written(tmp_path, MINIMAL + key)))
+        paths = ("/kubelet/plugins/a", "/state", "/models")
+        installed.template = {"spec": {"volumes": [{"hostPath": {"path": p}} for p in paths]}}
+        return installed.cache_root
+
+    assert cache('cache-host-path = "/models"\n') == "/models"
+    for key in ("", 'cache-host-path = "/other"\n'):
+        with pytest.raises(Unsupported, match=r"cache-host-path .* \['/state', '/models'\]"):
+            cache(key)

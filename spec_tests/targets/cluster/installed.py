@@ -69,6 +69,7 @@ class Installed:
     def __init__(self, client: KubernetesClient, manifest: ProgramManifest) -> None:
         self._client = client
         self._accounts = manifest.accounts
+        self._cache_host_path = manifest.cache_host_path
 
     @cached_property
     def template(self) -> Json:
@@ -91,10 +92,12 @@ class Installed:
 
     @property
     def cache_root(self) -> str:
-        """Return the cache: the plugin's one host path outside kubelet's directory."""
+        """Return the cache: the manifest's, or the one host path outside kubelet's directory."""
         found = [p for p in self.host_paths if not f"{p}/".startswith(f"{self.kubelet_dir}/")]
-        if len(found) != 1:
-            raise Unsupported(f"the cache cannot be told from the plugin's host paths: {found}")
+        if self._cache_host_path in found:
+            return self._cache_host_path
+        if self._cache_host_path or len(found) != 1:
+            raise Unsupported(f"set cache-host-path in the manifest to one of {found}")
         return found[0]
 
     def nodes(self) -> list[str]:

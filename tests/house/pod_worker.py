@@ -1,0 +1,79 @@
+"""A worker that knows only what a Pod is told, and registers its own webhook.
+
+It writes what it has found into the file that its first argument names. With a second argument,
+it first asks for that path of the API, and exits if that fails.
+"""
+
+from __future__ import annotations
+
+import base64
+import json
+import os
+import ssl
+import sys
+import tempfile
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from pathlib import Path
+from typing import Any
+from urllib.request import Request, urlopen
+
+ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
+CERTIFICATES = Path(tempfile.gettempdir()) / "k8s-webhook-server/serving-certs"
+
+
+def call(path: str, body: Any = None) -> Any:
+    """Send a request with the in-cluster configuration."""
+    address = f"{os.environ['KUBERNETES_SERVICE_HOST']}:{os.environ['KUBERNETES_SERVICE_PORT']}"
+    token = (ACCOUNT / "token").read_text()
+    headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
+    request = Request(f"https://{address}{path}", body and json.dumps(body).encode(), headers)
+    trust = ssl.create_default_context(cafile=ACCOUNT / "ca.crt")
+    with urlopen(request, context=trust) as response:  # noqa: S310 - the emulator on loopback
+        return json.load(response)
+
+
+class Webhook(BaseHTTPRequestHandler):
+    """Denies every request, and names the program's namespace in the message."""
+
+    def do_POST(self) -> None:
+        review = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        status = {"message": f"denied in {(ACCOUNT / 'namespace').read_text()}"}
+        review["response"] = {"uid": review["request"]["uid"], "allowed": False, "status": status}
+        self.send_response(200)
+        self.end_headers()
+        self.wfile.write(json.dumps(review).encode())
+
+
+def main(output: str, *paths: str) -> None:
+    """Listen, register, and serve."""
+    for path in paths:
+        call(path)
+    server = HTTPServer((os.environ["POD_IP"], 9443), Webhook)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(CERTIFICATES / "tls.crt", CERTIFICATES / "tls.key")
+    server.socket = context.wrap_socket(server.socket, server_side=True)
+    review = call("/apis/authentication.k8s.io/v1/selfsubjectreviews", {"metadata": {}})
+    found = {
+        "user": review["status"]["userInfo"]["username"],
+        "configuration": Path(os.environ["CONFIGURATION"]).read_text(),
+        "peer token": Path("/var/run/secrets/peer/token").exists(),
+    }
+    Path(output).write_text(json.dumps(found))
+    rule = {"apiGroups": ["node.k8s.io"], "apiVersions": ["v1"], "resources": ["runtimeclasses"]}
+    webhook = {
+        "name": "own.example.io",
+        "sideEffects": "None",
+        "admissionReviewVersions": ["v1"],
+        "rules": [{**rule, "operations": ["CREATE"]}],
+        "clientConfig": {
+            "service": {"namespace": (ACCOUNT / "namespace").read_text(), "name": "own"},
+            "caBundle": base64.b64encode((CERTIFICATES / "ca.crt").read_bytes()).decode(),
+        },
+    }
+    configurations = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations"
+    call(configurations, {"metadata": {"name": "own"}, "webhooks": [webhook]})
+    server.serve_forever()
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

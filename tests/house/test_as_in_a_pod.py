@@ -1,0 +1,128 @@
+"""The processes target starts programs with the variables and the files of a Pod.
+
+Each test runs in a process of its own, because the target enters private namespaces.
+"""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from spec_tests.targets.preflight import run_trial
+
+pytestmark = pytest.mark.needs("kernel-mounts")
+
+WORKER = Path(__file__).with_name("pod_worker.py")
+OBJECTS = """
+{apiVersion: v1, kind: ServiceAccount, metadata: {name: own, namespace: "{namespace}"}}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata: {name: own}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: cluster-admin}
+subjects: [{kind: ServiceAccount, name: own, namespace: "{namespace}"}]
+"""
+CALL_THE_WEBHOOK = """
+import sys
+from contextlib import closing
+from pathlib import Path
+from emulator.errors import ApiError
+from spec_tests.targets.manifest import load
+from spec_tests.targets.processes import Processes
+from spec_tests.worlds import WorldOptions
+
+options = WorldOptions(worker=True, plugins=False, nodes=())
+with closing(Processes(load(Path(sys.argv[1])), 10)) as target, target.world(options) as world:
+    kind = {"apiVersion": "node.k8s.io/v1", "kind": "RuntimeClass", "handler": "a"}
+    try:
+        world.api.create({**kind, "metadata": {"name": "a"}})
+    except ApiError as error:
+        print(error.message)
+"""
+TWO_PROGRAMS = """
+import subprocess, sys
+from contextlib import closing
+from pathlib import Path
+from spec_tests.targets.fixed_paths import FixedPaths
+
+folder = Path(sys.argv[1])
+fixed, programs = folder / "machine/token", []
+with closing(FixedPaths([fixed])) as paths:
+    for name in ("one", "two"):
+        (folder / name).write_text(name)
+        with paths.showing({fixed: folder / name}, folder / f"{name}.files") as files:
+            command = ["sh", "-c", f"read _; cat {fixed} {fixed.with_name('kept')}"]
+            descriptors = [files.descriptor]
+            programs.append(subprocess.Popen(command, stdin=subprocess.PIPE, pass_fds=descriptors))
+    for program in programs:
+        program.communicate()
+(folder / "machine/report").touch()
+"""
+
+
+def python(program: str, argument: Path) -> str:
+    """Run a program and return what it prints."""
+    command = [sys.executable, "-c", program, str(argument)]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)  # noqa: S603 - ours
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
+def manifest(folder: Path, keys: str, *arguments: str) -> Path:
+    """Write the manifest of the worker that registers itself."""
+    command = ["{python}", str(WORKER), str(folder / "found.json"), *arguments]
+    (folder / "objects.yaml").write_text(OBJECTS)
+    (folder / "configuration").write_text("mine")
+    (folder / "manifest.toml").write_text(
+        f'name = "own"\nversion = "1"\nworker = {json.dumps(command)}\nworker-account = "own"\n'
+        f'objects = ["{{crds}}", "objects.yaml"]\n{keys}\n'
+        'environment = {POD_IP = "{pod_address}", CONFIGURATION = "/var/run/own/configuration"}\n'
+        "[files]\n"
+        '"/var/run/own/configuration" = "configuration"\n'
+        '"/var/run/secrets/peer/token" = "{peer_token}"\n'
+        '"/tmp/k8s-webhook-server/serving-certs" = "{certificate_dir}"\n'
+    )
+    return folder / "manifest.toml"
+
+
+@pytest.mark.parametrize("preload", ["", 'preload = ["ssl"]'])
+def test_a_worker_needs_no_flag(tmp_path: Path, preload: str) -> None:
+    """It finds its account and its files, and the webhook that it registers is called."""
+    printed = python(CALL_THE_WEBHOOK, manifest(tmp_path, "services = {own = 9443}\n" + preload))
+    assert printed.endswith("denied the request: denied in gpustack-system\n")
+    assert json.loads((tmp_path / "found.json").read_text()) == {
+        "user": "system:serviceaccount:gpustack-system:own",
+        "configuration": "mine",
+        "peer token": False,
+    }
+    assert not Path("/var/run/own").exists()
+
+
+def test_a_service_that_is_never_registered_is_named(tmp_path: Path) -> None:
+    """The suite waits as long as the manifest says."""
+    keys = "services = {own = 9443, other = 9443}\nstartup-seconds = 8"
+    message = run_trial(manifest(tmp_path, keys))
+    assert "not within 8 s; there was no webhook or APIService for the Service other" in message
+
+
+def test_a_start_that_the_emulator_prevents_is_explained(tmp_path: Path) -> None:
+    """The missing feature comes before the program's log."""
+    message = run_trial(manifest(tmp_path, "", "/api/v1/resourcequotas"))
+    assert message.startswith("the emulator could not serve GET /api/v1/resourcequotas")
+
+
+def test_programs_have_their_own_files_and_the_machine_keeps_its_own(tmp_path: Path) -> None:
+    """A file at the same path is hidden and not changed, and its neighbours stay visible."""
+    machine = tmp_path / "machine"
+    machine.mkdir()
+    (machine / "token").write_text("the machine's")
+    (machine / "kept").write_text(" kept\n")
+    # A folder below /tmp is covered too, if that is not taken for the temporary folder.
+    program = "import spec_tests.targets.fixed_paths as f; f.TEMPORARY /= 'none'" + TWO_PROGRAMS
+    assert python(program, tmp_path) == "one kept\ntwo kept\n"
+    assert (machine / "token").read_text() == "the machine's"
+    assert sorted(each.name for each in machine.iterdir()) == ["kept", "report", "token"]
