@@ -6,6 +6,8 @@ import re
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from emulator.go_regexp import compile_go
+
 Scope = Mapping[str, Any]
 Eval = Callable[[Scope], Any]
 
@@ -152,7 +154,7 @@ METHODS: Mapping[str, Callable[..., Any]] = {
     "startsWith": lambda text, part: text.startswith(part),
     "endsWith": lambda text, part: text.endswith(part),
     "contains": lambda text, part: part in text,
-    "matches": lambda text, pattern: re.search(pattern, text) is not None,
+    "matches": lambda text, pattern: compile_go(pattern).search(text) is not None,
     "lowerAscii": lambda text: text.lower(),
     "upperAscii": lambda text: text.upper(),
     "trim": lambda text: text.strip(),
@@ -175,5 +177,5 @@ FUNCTIONS: Mapping[str, Callable[..., Any]] = {
     "string": _string,
     "int": int,
     "double": float,
-    "matches": lambda text, pattern: re.search(pattern, text) is not None,
+    "matches": lambda text, pattern: compile_go(pattern).search(text) is not None,
 }

@@ -11,6 +11,7 @@ from typing import Any
 
 from emulator.contracts import Json, copied, new_condition
 from emulator.errors import Cause, invalid_value, required
+from emulator.go_regexp import compile_go
 from emulator.kinds import structural, validation
 from emulator.kinds.builtin import Builtin
 from emulator.kinds.jsonpath import JsonPath, UnsupportedPathError
@@ -153,7 +154,7 @@ def _structural_errors(schema: Json, field: str, *, inside: str = "") -> Iterato
         yield invalid_value(f"{field}.format", format_, "this format is not emulated")
     if pattern := schema.get("pattern"):
         try:
-            re.compile(pattern)
+            compile_go(pattern)
         except re.error as error:
             yield invalid_value(
                 f"{field}.pattern", pattern, f"must be a valid regular expression: {error}"

@@ -12,6 +12,7 @@ from typing import Any
 
 from emulator.contracts import Json
 from emulator.errors import Cause, duplicate, invalid_value, not_supported, required, type_invalid
+from emulator.go_regexp import compile_go
 from emulator.kinds.typed import UndecodableError, normalize_time
 
 FieldPath = tuple[str, str]  # a cause's full path, and the relative one for its message
@@ -100,7 +101,7 @@ def _string(schema: Json, value: str, path: FieldPath) -> Iterator[Cause]:
         yield invalid_value(
             path[0], value, f"{path[1]} in body should be at least {shortest} chars long"
         )
-    if (pattern := schema.get("pattern")) and not re.search(pattern, value):
+    if (pattern := schema.get("pattern")) and not compile_go(pattern).search(value):
         yield invalid_value(path[0], value, f"{path[1]} in body should match '{pattern}'")
     check = FORMATS.get(schema.get("format", ""))
     if check and not check(value):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from typing import Any
 
 import pytest
@@ -149,6 +150,33 @@ def broken_crd(**schema: Any) -> Json:
 def test_invalid_crd_schemas(client: Client, schema: Json, message: str) -> None:
     """An invalid or unsupported schema is rejected with the reason."""
     assert message in refusal(client, broken_crd(**schema)).message
+
+
+@pytest.mark.parametrize(
+    ("pattern", "accepted", "refused"),
+    [
+        ("^(?i)(secret|configmap)$", "ConfigMap", "Pod"),
+        ("^a(?i)b$", "aB", "AB"),
+        ("^(a(?i)b|c)d$", "Cd", "CD"),
+        ("^(?i)a(?-i)b$", "Ab", "AB"),
+        (r"^(?i)[(|]\)a$", "|)A", "A"),
+    ],
+)
+def test_a_flag_may_stand_inside_a_pattern(
+    client: Client, pattern: str, accepted: str, refused: str
+) -> None:
+    """As in Go, it applies up to the end of its group, in a schema and in a CEL rule."""
+    rule = {"rule": f"self.matches({json.dumps(pattern)})"}
+    properties = {
+        "a": {"type": "string", "pattern": pattern},
+        "b": {"type": "string", "x-kubernetes-validations": [rule]},
+    }
+    client.create(broken_crd(properties=properties))
+    metadata = {"generateName": "odd-", "namespace": "default"}
+    odd = {"apiVersion": "rig.example.io/v1", "kind": "Odd", "metadata": metadata}
+    for field in properties:
+        client.create({**odd, "spec": {field: accepted}})
+        assert f"spec.{field}" in causes(refusal(client, {**odd, "spec": {field: refused}}))
 
 
 def test_a_crd_with_an_unknown_path_or_conversion_is_refused(client: Client) -> None:
