@@ -146,12 +146,13 @@ class Client:
         self,
         object_: Json,
         *,
+        namespace: str = "",
         field_manager: str = "emulator",
         subresource: str = "",
         force: bool = True,
     ) -> Json:
         """Apply an object by server-side apply; creates it when it is not there."""
-        target = self._target_of(object_)
+        target = self._target_of(object_, namespace)
         target = Target(target.resource, target.namespace, object_["metadata"]["name"], subresource)
         self._authorize("patch", target)
         options = WriteOptions(field_manager=field_manager, force=force)

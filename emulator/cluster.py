@@ -244,10 +244,11 @@ class Cluster:
             raise LookupError(f"there is no relay {name!r}; there are {known}")
         return self._relays[name]
 
-    def apply(self, source: Path | Json | Iterable[Json]) -> list[Json]:
+    def apply(self, source: Path | Json | Iterable[Json], *, namespace: str = "") -> list[Json]:
         """Apply objects, or the YAML of a file or folder, as administrator; return the results.
 
-        Namespaces, definitions and accounts go first.
+        Namespaces, definitions and accounts go first. A namespaced object that names no namespace
+        goes into `namespace`, as with `kubectl apply --namespace`.
         """
         if isinstance(source, Path):
             objects = list(_documents(source))
@@ -255,7 +256,7 @@ class Cluster:
             objects = [source] if isinstance(source, dict) else list(source)
         rank = {kind: number for number, kind in enumerate(_FIRST)}
         objects.sort(key=lambda obj: rank.get(obj["kind"], len(rank)))
-        return [self.client.apply(obj) for obj in objects]
+        return [self.client.apply(obj, namespace=namespace) for obj in objects]
 
     def kubeconfig(self, user: str = "admin", pod: tuple[str, str] | None = None) -> Path:
         """Write a kubeconfig and return its path.

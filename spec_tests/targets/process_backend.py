@@ -121,8 +121,9 @@ class ProcessBackend:
         for service, port in ports.items() if worker else ():
             self.cluster.webhooks.routes[service] = (HOST, port)
         self._objects = everything if worker else without_worker(everything)
-        namespace = {"metadata": {"name": contract.OPERATOR_NAMESPACE}}
-        self.cluster.apply([{"apiVersion": "v1", "kind": "Namespace", **namespace}, *self._objects])
+        name = contract.OPERATOR_NAMESPACE
+        namespace = {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}}
+        self.cluster.apply([namespace, *self._objects], namespace=name)
 
     def start_worker(self) -> None:
         """Start the worker and wait until it listens and its webhooks can be called."""

@@ -114,6 +114,18 @@ def test_a_kubeconfigs_token_outlives_a_test(cluster: Cluster) -> None:
     assert not authenticated()
 
 
+def test_apply_has_a_default_namespace() -> None:
+    """It is for namespaced objects that name none."""
+    objects: list[Json] = [
+        {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "own"}},
+        {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "a"}},
+        {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "b", "namespace": "default"}},
+    ]
+    with Cluster() as cluster:
+        applied = cluster.apply(objects, namespace="own")
+    assert [obj["metadata"].get("namespace") for obj in applied] == [None, "own", "default"]
+
+
 def test_apply_takes_files_and_folders(tmp_path: Path) -> None:
     """Documents of a folder are applied, namespaces and definitions before what needs them."""
     config = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: c, namespace: late}\n"

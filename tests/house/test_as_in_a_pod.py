@@ -18,7 +18,7 @@ pytestmark = pytest.mark.needs("kernel-mounts")
 
 WORKER = Path(__file__).with_name("pod_worker.py")
 OBJECTS = """
-{apiVersion: v1, kind: ServiceAccount, metadata: {name: own, namespace: "{namespace}"}}
+{apiVersion: v1, kind: ServiceAccount, metadata: {name: own}}  # no namespace, as in many charts
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
