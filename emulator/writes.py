@@ -243,6 +243,8 @@ class Writes:
 def _check_identity(target: Target, object_: Json) -> None:
     """Check the body's name and namespace against the URL and fill them in. Raises ApiError."""
     metadata = object_["metadata"]
+    if not target.resource.namespaced:
+        metadata.pop("namespace", None)  # Charts often set it, and a real server ignores it.
     namespace = metadata.get("namespace", "")
     if namespace and namespace != target.namespace:
         raise bad_request(

@@ -126,6 +126,15 @@ def test_apply_has_a_default_namespace() -> None:
     assert [obj["metadata"].get("namespace") for obj in applied] == [None, "own", "default"]
 
 
+def test_the_namespace_of_a_cluster_scoped_object_is_dropped() -> None:
+    """The object is created and updated, as on a real server."""
+    metadata = {"name": "a", "namespace": "absent"}
+    role = {"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRole"}
+    with Cluster() as cluster:
+        applied = cluster.apply([{**role, "metadata": metadata}] * 2)
+    assert [obj["metadata"].get("namespace") for obj in applied] == [None, None]
+
+
 def test_apply_takes_files_and_folders(tmp_path: Path) -> None:
     """Documents of a folder are applied, namespaces and definitions before what needs them."""
     config = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: c, namespace: late}\n"
