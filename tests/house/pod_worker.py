@@ -1,4 +1,4 @@
-"""A worker that knows only what a Pod is told, and registers its own webhook.
+"""A worker that knows only what a Pod is told, and registers its own webhook and APIService.
 
 It writes what it has found into the file that its first argument names. With a second argument,
 it first asks for that path of the API, and exits if that fails.
@@ -33,7 +33,12 @@ def call(path: str, body: Any = None) -> Any:
 
 
 class Webhook(BaseHTTPRequestHandler):
-    """Denies every request, and names the program's namespace in the message."""
+    """Serves an empty API, and denies every review with the program's namespace."""
+
+    def do_GET(self) -> None:
+        self.send_response(200)
+        self.end_headers()
+        self.wfile.write(b'{"kind": "APIResourceList", "resources": []}')
 
     def do_POST(self) -> None:
         review = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
@@ -70,6 +75,11 @@ def main(output: str, *paths: str) -> None:
             "caBundle": base64.b64encode((CERTIFICATES / "ca.crt").read_bytes()).decode(),
         },
     }
+    group = {"group": "own.example.io", "version": "v1"}
+    priorities = {"groupPriorityMinimum": 100, "versionPriority": 100}
+    spec = {**group, **priorities, **webhook["clientConfig"]}
+    api_services = "/apis/apiregistration.k8s.io/v1/apiservices"
+    call(api_services, {"metadata": {"name": "v1.own.example.io"}, "spec": spec})
     configurations = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations"
     call(configurations, {"metadata": {"name": "own"}, "webhooks": [webhook]})
     server.serve_forever()

@@ -20,6 +20,8 @@ WORKER = Path(__file__).with_name("pod_worker.py")
 OBJECTS = """
 {apiVersion: v1, kind: ServiceAccount, metadata: {name: own}}  # no namespace, as in many charts
 ---
+{apiVersion: v1, kind: Service, metadata: {name: own}, spec: {ports: [{port: 443}]}}
+---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata: {name: own}
@@ -37,6 +39,9 @@ from spec_tests.worlds import WorldOptions
 
 options = WorldOptions(worker=True, plugins=False, nodes=())
 with closing(Processes(load(Path(sys.argv[1])), 10)) as target, target.world(options) as world:
+    world.expect("its API", lambda: world.admin.request("GET", "/apis/own.example.io/v1")[0], 200)
+    hooks = ("admissionregistration.k8s.io/v1", "ValidatingWebhookConfiguration")
+    world.until(lambda: world.api.list(*hooks), "its webhook")
     kind = {"apiVersion": "node.k8s.io/v1", "kind": "RuntimeClass", "handler": "a"}
     try:
         world.api.create({**kind, "metadata": {"name": "a"}})
@@ -91,7 +96,7 @@ def manifest(folder: Path, keys: str, *arguments: str) -> Path:
 
 @pytest.mark.parametrize("preload", ["", 'preload = ["ssl"]'])
 def test_a_worker_needs_no_flag(tmp_path: Path, preload: str) -> None:
-    """It finds its account and its files, and the webhook that it registers is called."""
+    """It finds its account and its files, and its own webhook and APIService are called."""
     printed = python(CALL_THE_WEBHOOK, manifest(tmp_path, "services = {own = 9443}\n" + preload))
     assert printed.endswith("denied the request: denied in gpustack-system\n")
     assert json.loads((tmp_path / "found.json").read_text()) == {
