@@ -47,7 +47,7 @@ def check(seconds: float, most_seconds: float) -> None:
 def refusal(waits: Sequence[float], most_seconds: float) -> str:
     """Return why a test with these waits takes too long in real time; "" if it does not."""
     if max(waits, default=0) > most_seconds or sum(waits) > _STEPS * most_seconds:
-        return f"its rule takes longer in real time than --real-seconds, {most_seconds:g}, allows"
+        return f"the test has to wait longer than --real-seconds {most_seconds:g} allows"
     return ""
 
 

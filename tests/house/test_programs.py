@@ -84,7 +84,7 @@ def test_busy_and_idle_programs_are_distinguished(tmp_path: Path) -> None:
 
 def test_a_long_wait_on_real_time_is_unsupported() -> None:
     """A step longer than --real-seconds is not slept."""
-    with pytest.raises(Unsupported, match=r"longer in real time than --real-seconds, 10"):
+    with pytest.raises(Unsupported, match="has to wait longer than --real-seconds 10 allows"):
         RealTime(10).advance(3600)
 
 

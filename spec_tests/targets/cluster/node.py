@@ -27,6 +27,7 @@ from spec_tests.waiting import eventually, pause
 _RPC_ERROR: Final = re.compile(r"rpc error: code = (\w+) desc = (.*)", re.DOTALL)
 _TIMEOUT_SECONDS: Final = 180
 _POLL_SECONDS: Final = 0.2
+NEEDS_EMULATOR: Final = "the test has to control Kubernetes itself, which only the emulator allows"
 _NO_NODE_ACCESS: Final = (
     "the installed plugins' disks are left alone; --privileged gives most tests their own"
 )

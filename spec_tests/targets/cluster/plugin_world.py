@@ -28,7 +28,7 @@ from spec_tests.targets.cluster.fake_nodes import ClusterFakeNodes
 from spec_tests.targets.cluster.installed import RBAC, Installed, ports, within_minutes
 from spec_tests.targets.cluster.kubernetes_api import KubernetesClient, ProxyUserClient
 from spec_tests.targets.cluster.machine import OTHER_NAME, PluginPod, PodMachine, plugin_pod
-from spec_tests.targets.cluster.node import IMAGE, Unavailable
+from spec_tests.targets.cluster.node import IMAGE, NEEDS_EMULATOR, Unavailable
 from spec_tests.targets.cluster.plan import Lane
 from spec_tests.targets.real_time import RealTime
 from spec_tests.waiting import pause
@@ -66,7 +66,7 @@ class PluginBackend:
         hub = HuggingFaceHub(host=site.hub_address, content_host=site.hub_address)
         self.hub: Any = self._stack.enter_context(hub)
         self.cluster: Any = Unavailable(
-            "the control plane is a real one", client=client, account_token=client.account_token
+            NEEDS_EMULATOR, client=client, account_token=client.account_token
         )
         self.log: Any = self
         self.temporary_folders: tuple[Path, ...] = ()

@@ -32,10 +32,10 @@ from spec_tests.targets.cluster.hub import ClusterHub
 from spec_tests.targets.cluster.installed import Installed, is_observed, ports, within_minutes
 from spec_tests.targets.cluster.kubectl import PROXY, KubectlProxy, address_towards_server
 from spec_tests.targets.cluster.kubernetes_api import KubernetesClient
-from spec_tests.targets.cluster.node import Unavailable
+from spec_tests.targets.cluster.node import NEEDS_EMULATOR, Unavailable
 from spec_tests.targets.cluster.plan import PLUGIN, SLOTS, Lane, Planned
 from spec_tests.targets.cluster.plugin_world import PluginBackend, PluginWorld, Site
-from spec_tests.targets.cluster.world import ClusterWorld
+from spec_tests.targets.cluster.world import NO_PEER_PORT, ClusterWorld
 from spec_tests.targets.manifest import CLOCK, MODEL_MANAGER, WORKER, ProgramManifest
 from spec_tests.targets.real_time import RealTime
 from spec_tests.waiting import eventually, pause
@@ -116,16 +116,19 @@ class RealCluster:
         usual = WorldOptions()
         if options.seeds or options.unserved:
             raise Unsupported(
-                "the worker's environment and the API server's reviews are as they are"
+                "the test has to change the worker's environment variables or turn off a "
+                "Kubernetes API, which the suite does not do on a real cluster"
             )
         if options.kubernetes not in {usual.kubernetes, self._version}:
-            raise Unsupported(f"the cluster is of Kubernetes {self._version}")
+            raise Unsupported(
+                f"the test needs Kubernetes {options.kubernetes}; the cluster runs {self._version}"
+            )
         if self.part == PLUGIN:
             if options.worker:
                 raise RuntimeError("`plan` does not see `worker=True` in this test or its fixtures")
             return self._plugin_world(options)
         if options.disk_bytes or options.peer_streams != usual.peer_streams:
-            raise Unsupported("only with --privileged does a test get a plugin of its own")
+            raise Unsupported("the test has to start its own plugin, which needs --privileged")
         return self._installed_world(replace(options, kubernetes=self._version))
 
     @contextmanager
@@ -141,7 +144,7 @@ class RealCluster:
                 backend = PluginBackend(site, options, self._lane, self.max_advance_seconds)
                 stack.callback(backend.close)
                 if options.peer_port and not backend.peer_port:
-                    raise Unsupported("the plugins are installed without a port for peers")
+                    raise Unsupported(NO_PEER_PORT)
                 backend.copy_account()
                 world = PluginWorld(backend, options)
             yield world
@@ -185,7 +188,7 @@ class ClusterBackend:
         self._installed, self._privileged = target.installed, bool(target.part)
         self.hub: Any = hub
         self.cluster: Any = Unavailable(
-            "the control plane is a real one",
+            NEEDS_EMULATOR,
             client=target.client,
             account_token=target.client.account_token,
         )
@@ -209,7 +212,7 @@ class ClusterBackend:
     def stop_worker(self) -> None:
         """Scale the worker to zero. Raises Unsupported."""
         if not self._privileged:
-            raise Unsupported("only with --privileged is the worker stopped")
+            raise Unsupported("the test has to stop the worker, which needs --privileged")
         self._installed.stop_worker()
 
     def start_worker(self) -> None:
@@ -237,7 +240,7 @@ class ClusterBackend:
             self._reached[node] = is_reached(url)
         if not self._reached[node]:
             raise Unsupported(
-                "the API server does not reach the plugins' HTTPS port: admit its address in "
+                "the API server cannot reach the plugins' HTTPS port: allow its address in "
                 "their NetworkPolicy"
             )
         return url

@@ -30,6 +30,7 @@ from spec_tests.witness import Witness
 from spec_tests.worlds import WorldOptions
 
 Found = TypeVar("Found")
+NO_PEER_PORT: Final = "the test needs peer sync, which is turned off in the installed plugins"
 _TIMEOUT_SECONDS: Final = 60
 _POLL_SECONDS: Final = 0.2
 _CONNECT_SECONDS: Final = 5
@@ -59,7 +60,7 @@ class ClusterWorld(World):
         self.backend = backend
         self.options = replace(options, worker=True, peer_port=backend.peer_port())
         if options.peer_port and not self.options.peer_port:
-            raise Unsupported("the plugins are installed without a port for peers")
+            raise Unsupported(NO_PEER_PORT)
         self.api = Witness(backend.cluster.client)
         self.hub = backend.hub
         self.log = backend.log
