@@ -65,7 +65,10 @@ def target(request: pytest.FixtureRequest, pytestconfig: pytest.Config) -> Itera
     if manifest is not None:
         with closing(_of_manifest(pytestconfig, manifest)) as found:
             cluster = description(found.client) if isinstance(found, RealCluster) else {}
-            _record_run_info(pytestconfig, found.kind, manifest.title, found.manifest, cluster)
+            clock = found.clock if isinstance(found, Processes) else ""
+            _record_run_info(
+                pytestconfig, found.kind, manifest.title, found.manifest, cluster, clock=clock
+            )
             yield found
         return
     implementation = request.getfixturevalue("implementation")
@@ -93,6 +96,8 @@ def _record_run_info(
     name: str,
     tested: Implementation | ProgramManifest,
     cluster: Mapping[str, Any],
+    *,
+    clock: str = "",
 ) -> None:
     """Record the implementation and the command line for the report."""
     program, *arguments = getattr(config, "workerinput", {}).get("mainargv", sys.argv)
@@ -110,6 +115,7 @@ def _record_run_info(
         command=shlex.join([*words, *arguments]),
         date=SystemClock().now(),
         cluster=cluster,
+        clock=clock,
     )
 
 
@@ -117,13 +123,16 @@ def _relative(word: str) -> str:
     return word.replace(f"{Path.cwd()}/", "") if Path.cwd().name else word
 
 
+def _rules(test: pytest.Item) -> list[str]:
+    return [str(rule) for mark in test.iter_markers("rule") for rule in mark.args]
+
+
 @pytest.fixture(autouse=True)
 def _features(request: pytest.FixtureRequest, target: Target) -> None:
     """Skip a test as unsupported if it needs an undeclared feature or level."""
     node = request.node
     node.user_properties.append(("run-info", asdict(request.config.stash[RUN_INFO])))
-    rules = [str(rule) for mark in node.iter_markers("rule") for rule in mark.args]
-    levels = {level_of(rule) for rule in rules}
+    levels = {level_of(rule) for rule in _rules(node)}
     if levels.isdisjoint(target.levels):
         raise Unsupported(not_claimed(min(levels)))
     if missing := needed_features(node) - set(target.features):
@@ -166,6 +175,7 @@ class WorldFactory:
 def worlds(request: pytest.FixtureRequest, target: Target) -> Iterator[WorldFactory]:
     """Give a factory of worlds, which are searched for leaked secrets at teardown."""
     if isinstance(target, Processes):
+        target.rules = _rules(request.node)
         target.gaps.clear()
         request.node.stash[GAPS] = target.gaps
     with ExitStack() as stack:

@@ -20,6 +20,8 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Final
 
+from spec_tests.targets.go_clock.applicability import machine_obstacle
+
 _ROOT: Final = Path(__file__).resolve().parent.parent
 _LOOP_CONTROL: Final = Path("/dev/loop-control")
 
@@ -105,6 +107,8 @@ PROBES: Final[Mapping[str, Callable[[], bool]]] = {
     "ipv6": _ipv6,
     "huggingface.co": _hugging_face,
     "git": lambda: shutil.which("git") is not None and (_ROOT / ".git").exists(),
+    "go": lambda: shutil.which("go") is not None,
+    "ptrace": lambda: not machine_obstacle(),
     "root": lambda: os.geteuid() == 0,
     "kernel-mounts": _kernel_mounts,
     "loop-mounts": lambda: shutil.which("mkfs.ext4") is not None and _LOOP_CONTROL.exists(),

@@ -14,9 +14,10 @@ import msgspec
 
 from emulator import services
 from emulator.admission.review import WebhookError
-from emulator.contracts import Json
+from emulator.contracts import Clock, Json
 from emulator.objects import ObjectStore
 from emulator.services import Address, Routes, ServiceError
+from emulator.skipping_clock import for_clock
 
 DEFAULT_TIMEOUT_SECONDS = 10
 
@@ -24,16 +25,17 @@ DEFAULT_TIMEOUT_SECONDS = 10
 class WebhookClient:
     """Posts reviews. `routes` maps (namespace, service) to the (host, port) that stands for it."""
 
-    def __init__(self, reader: ObjectStore, routes: Routes) -> None:
+    def __init__(self, reader: ObjectStore, routes: Routes, clock: Clock) -> None:
         """`routes` is read at each call; its owner may change it."""
-        self._reader, self._routes = reader, routes
+        self._reader, self._routes, self._clock = reader, routes, clock
 
     def post(self, client: Json, review: Json, timeout_seconds: int) -> Any:
         """Return the webhook's JSON response. Raises WebhookError."""
         url = f"{_url(client)}?timeout={timeout_seconds}s"
         address = self._address(client, url)
         try:
-            status, headers, body = _exchange(address, url, client, review, timeout_seconds)
+            trust = for_clock(_tls_context(client), self._clock)
+            status, headers, body = _exchange(address, url, trust, review, timeout_seconds)
         except services.FAILURES as error:
             text = services.reason(error, address)
             raise WebhookError(f'failed to call webhook: Post "{url}": {text}') from None
@@ -68,11 +70,11 @@ def _url(client: Json) -> str:
 
 
 def _exchange(
-    address: Address, url: str, client: Json, review: Json, timeout_seconds: int
+    address: Address, url: str, trust: ssl.SSLContext, review: Json, timeout_seconds: int
 ) -> tuple[int, http.client.HTTPMessage, bytes]:
     parts = urlsplit(url)
     body = msgspec.json.encode(review)
-    connection = services.connect(address, _tls_context(client), timeout_seconds)
+    connection = services.connect(address, trust, timeout_seconds)
     try:
         headers = {
             "Host": parts.netloc,

@@ -32,7 +32,7 @@ class Webhooks:
         """`routes` stand in for Services: (namespace, name) to (host, port)."""
         self.routes = Routes()
         self._state = state
-        self._client = WebhookClient(state.store, self.routes)
+        self._client = WebhookClient(state.store, self.routes, state.clock)
 
     def mutate(self, attributes: Attributes, warn: Callable[[str], None]) -> Json | None:
         """Return the object as the webhooks patched it, None when none did. Raises ApiError."""

@@ -33,7 +33,7 @@ class Aggregation:
         """`client` acts as the API server itself; `routes` stand in for Services."""
         self._client, self._proxy = client, proxy
         self._store = client.api.store
-        self._backends = Backends(self._store, routes, proxy)
+        self._backends = Backends(self._store, routes, proxy, clock)
         self._local = LocalServices(client)
         self.specifications = OpenApiAggregator(self._backends, self._services)
         self._availability = AvailabilityController(

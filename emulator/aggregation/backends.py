@@ -15,7 +15,7 @@ from contextlib import closing, suppress
 from dataclasses import dataclass
 
 from emulator.aggregation.front_proxy import AGGREGATOR_USER, FrontProxy
-from emulator.contracts import Caller, Json
+from emulator.contracts import Caller, Clock, Json
 from emulator.http_server import Response
 from emulator.objects import ObjectStore
 from emulator.services import (
@@ -28,6 +28,7 @@ from emulator.services import (
     resolve,
     server_name,
 )
+from emulator.skipping_clock import for_clock
 
 CHECK_SECONDS = 5.0
 FORWARD_SECONDS = 60.0
@@ -64,7 +65,10 @@ class _BackendResponse:
 class Backends:
     """Calls servers by the `spec` of their APIServices. Thread-safe."""
 
-    def __init__(self, objects: ObjectStore, routes: Routes, proxy: FrontProxy) -> None:
+    def __init__(
+        self, objects: ObjectStore, routes: Routes, proxy: FrontProxy, clock: Clock
+    ) -> None:
+        self._clock = clock
         self._objects, self._routes, self._proxy = objects, routes, proxy
         self._lock = threading.Lock()
         self._trust: dict[str | None, ssl.SSLContext] = {}
@@ -130,7 +134,7 @@ class Backends:
         key = None if spec.get("insecureSkipTLSVerify") else str(spec.get("caBundle") or "")
         with self._lock:
             if key not in self._trust:
-                self._trust[key] = _context(key, self._proxy)
+                self._trust[key] = for_clock(_context(key, self._proxy), self._clock)
             return self._trust[key]
 
 

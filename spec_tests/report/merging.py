@@ -77,6 +77,7 @@ def merge(parts: Sequence[Path], folder: Path, registry: RuleCatalogue) -> Suite
         command="; ".join(dict.fromkeys(each["run"]["command"] for each in documents)),
         date=min(datetime.fromisoformat(each["run"]["date"]).timestamp() for each in documents),
         cluster=first["target"].get("cluster", {}),
+        clock=first["target"].get("clock", ""),
     )
     write(folder, info, registry, run, commit=first["suite"]["commit"])
     return run

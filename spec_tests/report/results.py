@@ -38,6 +38,7 @@ from spec_tests.report.verdicts import (
 from spec_tests.report.writer import reported_rules, write
 from spec_tests.stash import MANIFEST, REGISTRY, RIGHTS, RUN_INFO, WORKER_RIGHTS
 from spec_tests.strict_lists import expected_failures, reasons
+from spec_tests.targets.go_clock.applicability import obstacle
 from spec_tests.targets.preflight import run_trial
 
 NOTHING_TRIED: Final = pytest.ExitCode.NO_TESTS_COLLECTED
@@ -70,7 +71,11 @@ class Results:
         if self._live:  # the report names what was loaded, whatever the checkout holds by then
             commit()
             tests_fingerprint()
-        if option.target == "processes" and not option.collectonly and not option.no_trial:
+        starts_programs = option.target == "processes" and not option.collectonly
+        terminal = self._config.pluginmanager.get_plugin("terminalreporter")
+        if starts_programs and terminal and (why := obstacle(self._config.stash[MANIFEST])):
+            terminal.line(why, yellow=True)
+        if starts_programs and not option.no_trial:
             file: Path = self._config.getoption("--manifest")
             try:
                 message = run_trial(file)

@@ -25,6 +25,8 @@ class RunInfo:
     date: float
     cluster: Mapping[str, Any] = field(default_factory=dict)
     """What a real cluster is made of."""
+    clock: str = ""
+    """The manifest's `clock`, if it had an effect."""
 
     @classmethod
     def from_wire(cls, wire: Mapping[str, Any]) -> Self:

@@ -62,6 +62,7 @@ def as_json(
             "name": info.name,
             "version": info.version,
             "features": sorted(info.features),
+            **({"clock": info.clock} if info.clock else {}),
             **({"cluster": info.cluster} if info.cluster else {}),
         },
         "summary": {

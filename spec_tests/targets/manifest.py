@@ -22,6 +22,8 @@ STAND_IN_ACCOUNT: Final = "suite-model-manager"
 """The plugin's account where the suite stands in for the plugin and the manifest names none."""
 CLOCK: Final = "clock"
 """The feature of programs that follow the suite's clock."""
+GO: Final = "go"
+"""The value of the key `clock` for unchanged Go binaries, which the suite puts on its clock."""
 
 PLACEHOLDERS: Final[Mapping[str, frozenset[str]]] = {
     WORKER: frozenset(
@@ -79,7 +81,7 @@ _KEYS: Final = (
     {"name", "version", WORKER, MODEL_MANAGER, "objects", "features", "levels"}
     | {"expected-failures", "preload"}
     | {"environment", "chart-values", "consumer-specs"}
-    | {"startup-seconds", "files", "services", "cache-host-path"}
+    | {"startup-seconds", "files", "services", "cache-host-path", CLOCK}
     | _ACCOUNTS
 )
 _PATHS: Final = (
@@ -124,6 +126,7 @@ class ProgramManifest:
         services: the worker's port for each Service whose webhooks or APIServices it registers
             itself: a number, `{webhook_port}` or `{api_port}`.
         cache_host_path: on a cluster, which of the plugin's host paths is the cache.
+        clock: `GO`, or "" if the suite leaves the programs' clocks alone.
     """
 
     name: str
@@ -143,6 +146,7 @@ class ProgramManifest:
     files: Mapping[Path, str] = field(default_factory=dict)
     services: Mapping[str, int | str] = field(default_factory=dict)
     cache_host_path: str = ""
+    clock: str = ""
 
     @property
     def title(self) -> str:
@@ -252,7 +256,18 @@ def _manifest(folder: Path, table: Mapping[str, Any]) -> ProgramManifest:
         files=_files(table.get("files", {})),
         services=_services(table.get("services", {})),
         cache_host_path=_string(table, "cache-host-path", required=False),
+        clock=_clock(table, features),
     )
+
+
+def _clock(table: Mapping[str, Any], features: tuple[str, ...]) -> str:
+    if CLOCK not in table:
+        return ""
+    if table[CLOCK] != GO:
+        raise ManifestError(f'clock must be "{GO}"; leave the key out for real time')
+    if CLOCK in features:
+        raise ManifestError(f"clock = \"{GO}\" replaces the feature 'clock': remove one of them")
+    return GO
 
 
 def _startup_seconds(seconds: Any) -> float:

@@ -24,6 +24,7 @@ from spec_tests import contract
 from spec_tests.limits import allow
 from spec_tests.targets.disks import ProgramMounts, Tmpfs
 from spec_tests.targets.fixed_paths import SERVICE_ACCOUNT, FixedPaths
+from spec_tests.targets.go_clock.advancing import GoClock
 from spec_tests.targets.loopback import HOST, free_port, listens
 from spec_tests.targets.manifest import MODEL_MANAGER, WORKER, ProgramManifest
 from spec_tests.targets.objects import plugin_objects, pod_template, read, services, without_worker
@@ -56,6 +57,7 @@ class ProcessBackend:
         server: ForkServer | None,
         *,
         fixed_paths: FixedPaths,
+        why_real_time: str = "",
     ) -> None:
         self._fixed_paths = fixed_paths
         self._server = server
@@ -87,8 +89,8 @@ class ProcessBackend:
         self._started: list[Program] = []
         self._worker: Program | None = None
         self.clock_socket = self._folder / "clock"
-        moved = isinstance(cluster.clock, ManualClock)
-        self._time: Any = cluster.clock if moved else RealTime(real_seconds)
+        moved = isinstance(cluster.clock, ManualClock | GoClock)
+        self._time: Any = cluster.clock if moved else RealTime(real_seconds, why_real_time)
         self.max_advance_seconds = math.inf if moved else real_seconds
         self._version = cluster.api.store.version
         self._tokens: set[str] = set()
@@ -281,6 +283,7 @@ class ProcessBackend:
         }
         account = self._write_account(log.with_suffix(".account"), Path(values["kubeconfig"]))
         sources = {SERVICE_ACCOUNT: account, **self._manifest.sources(values)}
+        go_clock = self.clock if isinstance(self.clock, GoClock) else None
         with self._fixed_paths.showing(sources, log.with_suffix(".files")) as files:
             program = Program(
                 f"{command} {name}",
@@ -290,7 +293,10 @@ class ProcessBackend:
                 folder=self._manifest.folder,
                 server=self._server,
                 files=files,
+                offset=go_clock.shared if go_clock else None,
             )
+        if go_clock:
+            go_clock.follow(program)
         self._started.append(program)
         return program
 

@@ -1,14 +1,15 @@
 """The processes target: a manifest's programs as child processes against the emulator.
 
 They share private mount and network namespaces with the suite, and each cache is a tmpfs. Programs
-that declare `clock` follow a manual clock that is served on a socket. Others run in real time,
-where a step longer than `--real-seconds` is `unsupported`.
+that declare `clock` follow a manual clock that is served on a socket, and `clock = "go"` puts Go
+binaries on a clock that skips idle time. Others run in real time, where a step longer than
+`--real-seconds` is `unsupported`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from collections.abc import Callable, Collection, Iterator
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, nullcontext
 from dataclasses import replace
 
 from emulator.clock import ManualClock, SystemClock
@@ -18,6 +19,8 @@ from spec_tests.limits import ImpatientClock
 from spec_tests.scenario import World
 from spec_tests.targets import Inapplicable, Missing
 from spec_tests.targets.fixed_paths import SERVICE_ACCOUNT, FixedPaths
+from spec_tests.targets.go_clock.advancing import GoClock
+from spec_tests.targets.go_clock.applicability import distortion, obstacle
 from spec_tests.targets.loopback import enter_private_network
 from spec_tests.targets.manifest import CLOCK, MODEL_MANAGER, WORKER, ProgramManifest
 from spec_tests.targets.preloaded import ForkServer
@@ -47,6 +50,11 @@ class Processes:
         self._watch = watch
         self.gaps: list[str] = []
         """The requests that failed because of the emulator, since the list was last cleared."""
+        self.rules: Collection[str] = ()
+        """The rules of the test that builds the next worlds."""
+        self._obstacle = obstacle(manifest)
+        self.clock = "" if self._obstacle else manifest.clock
+        """The manifest's `clock`, if it has an effect here."""
         self.manifest = manifest
         self.features = manifest.features
         self.levels = manifest.levels
@@ -79,9 +87,12 @@ class Processes:
                 raise (
                     Inapplicable(reason) if options.worker and plugins else Missing(program, reason)
                 )
-        clock = ImpatientClock() if CLOCK in self.features else SystemClock()
-        with Cluster(kubernetes=options.kubernetes, clock=clock, kernel_mounts=True) as cluster:
-            if isinstance(clock, ManualClock):
+        why_real_time = distortion(self.rules) if self.clock else self._obstacle
+        with (
+            self._new_clock(skips=bool(self.clock) and not why_real_time) as clock,
+            Cluster(kubernetes=options.kubernetes, clock=clock, kernel_mounts=True) as cluster,
+        ):
+            if isinstance(clock, ManualClock | GoClock):
                 cluster.api.heartbeat_seconds = HEARTBEAT_SECONDS
             cluster.api.gap_listeners.append(self.gaps.append)
             self._watch(cluster)
@@ -92,6 +103,7 @@ class Processes:
                 self._real_seconds,
                 self._server,
                 fixed_paths=self._fixed_paths,
+                why_real_time=why_real_time,
             )
             with ExitStack() as stack:
                 stack.callback(backend.close)
@@ -104,3 +116,8 @@ class Processes:
                     point_at_hub(cluster, backend.hub.url)
                     backend.start_worker()
                 yield World(backend, replace(options, kernel_mounts=True))
+
+    def _new_clock(self, *, skips: bool) -> AbstractContextManager[ManualClock | SystemClock]:
+        if skips:
+            return closing(GoClock())
+        return nullcontext(ImpatientClock() if CLOCK in self.features else SystemClock())

@@ -10,11 +10,12 @@ import subprocess
 import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from emulator.idle import runnable
-from spec_tests.targets import ProgramExited
+from spec_tests.targets import ProgramExited, Unsupported
 from spec_tests.targets.fixed_paths import ProgramFiles
+from spec_tests.targets.go_clock.launcher import LaunchError, SharedOffset, launch
 from spec_tests.targets.preloaded import Forked, ForkServer, can_fork
 
 STOP_SECONDS: Final = 30.0
@@ -36,6 +37,11 @@ def search_path() -> str:
     return os.environ.get("PATH", os.defpath)
 
 
+def find_executable(word: str, environment: Mapping[str, str]) -> Path:
+    """Return the file that the first word of a command starts; the word itself if none is found."""
+    return Path(shutil.which(word, path=environment.get("PATH", search_path())) or word)
+
+
 class Program:
     """One running child process."""
 
@@ -49,11 +55,16 @@ class Program:
         folder: Path = Path(),
         server: ForkServer | None = None,
         files: ProgramFiles | None = None,
+        offset: SharedOffset | None = None,
     ) -> None:
         """Start it in a folder, and in the mount namespace of the calling thread.
 
+        Args:
+            offset: by which its clocks are ahead of the system's.
+
         Raises:
             ProgramError: it cannot be started.
+            Unsupported: it cannot be given the offset.
         """
         self.name = name
         self.log = log
@@ -65,24 +76,39 @@ class Program:
             self._process = server.start(command, variables, folder, log, files)
             return
         with log.open("ab") as output:
+            argv = [*_KILL_WITH_PARENT, *command]
+            options: dict[str, Any] = {
+                "stdout": output,
+                "stderr": subprocess.STDOUT,
+                "cwd": folder,
+                "env": variables,
+                "pass_fds": [files.descriptor] if files else [],
+                "start_new_session": True,
+            }
             try:
-                self._process = subprocess.Popen(  # noqa: S603 - the manifest's own command
-                    [*_KILL_WITH_PARENT, *command],
-                    stdin=subprocess.DEVNULL,
-                    stdout=output,
-                    stderr=subprocess.STDOUT,
-                    cwd=folder,
-                    env=variables,
-                    pass_fds=[files.descriptor] if files else [],
-                    start_new_session=True,
-                )
+                if offset is None:
+                    self._process = subprocess.Popen(argv, stdin=subprocess.DEVNULL, **options)  # noqa: S603 - the manifest's own command
+                else:
+                    executable = find_executable(command[0], variables)
+                    self._process = launch(argv, executable, offset, **options)
             except OSError as error:
                 raise ProgramError(f"{name} does not start: {error}") from error
+            except LaunchError as error:
+                raise Unsupported(f"{name} could not be put on the clock: {error}") from error
 
     @property
     def pid(self) -> int:
         """Return its process id."""
         return self._process.pid
+
+    @property
+    def cpu_clock(self) -> int:
+        """Return the clock of its CPU time, as clock_getcpuclockid(3) computes it."""
+        return (~self.pid << 3) | 2
+
+    def has_exited(self) -> bool:
+        """Return whether it has exited; until this is true, `pid` names no other process."""
+        return self._process.poll() is not None
 
     def check(self) -> None:
         """Raise ProgramError if it has exited."""
@@ -114,8 +140,7 @@ class Program:
     def was_active(self) -> bool:
         """Return whether it has used CPU time since the previous call or has a runnable thread."""
         try:
-            # The CPU-time clock of another process, as clock_getcpuclockid(3) computes it.
-            used = time.clock_gettime((~self.pid << 3) | 2)
+            used = time.clock_gettime(self.cpu_clock)
         except OSError:  # it has exited
             return False
         before, self._cpu_seconds = self._cpu_seconds, used

@@ -20,8 +20,10 @@ _STEPS: Final = 6
 class RealTime:
     """Sleeps for a test, within a limit for each step and one for the total."""
 
-    def __init__(self, most_seconds: float) -> None:
+    def __init__(self, most_seconds: float, why: str = "") -> None:
+        """`why` says why time is real, if the manifest asks for another clock."""
         self._most_seconds = most_seconds
+        self._why = why
         self._waited = 0.0
 
     def advance(self, seconds: float) -> None:
@@ -30,18 +32,16 @@ class RealTime:
         Raises:
             Unsupported: it is too long, or all the steps together are.
         """
-        check(seconds, self._most_seconds)
+        self._check(seconds)
         # One-second steps are polling, whose timeout must be a failure and not `unsupported`.
         self._waited += seconds if seconds > 1 else 0
-        check(self._waited / _STEPS, self._most_seconds)
+        self._check(self._waited / _STEPS)
         allow(seconds)
         pause(seconds)
 
-
-def check(seconds: float, most_seconds: float) -> None:
-    """Raise Unsupported if a step is longer than the limit."""
-    if why := refusal([seconds], most_seconds):
-        raise Unsupported(why)
+    def _check(self, seconds: float) -> None:
+        if refused := refusal([seconds], self._most_seconds):
+            raise Unsupported(f"{refused}; {self._why}" if self._why else refused)
 
 
 def refusal(waits: Sequence[float], most_seconds: float) -> str:

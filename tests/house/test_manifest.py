@@ -113,6 +113,12 @@ def test_objects_are_filled_in(tmp_path: Path) -> None:
             "needs the key model-manager-acc",
         ),
         ("name = ", "manifest.toml"),
+        (MINIMAL + "clock = true\n", 'clock must be "go"'),
+        (
+            'name = "a"\nversion = "1"\nworker = ["w", "{clock_socket}"]\n'
+            'features = ["clock"]\nclock = "go"\n',
+            "replaces the feature 'clock'",
+        ),
         (MINIMAL + "startup-seconds = 0\n", "startup-seconds must be a number above 0"),
         (MINIMAL + "startup-seconds = true\n", "startup-seconds must be a number above 0"),
         (MINIMAL + "startup-seconds = inf\n", "startup-seconds must be a number above 0"),

@@ -1,0 +1,1 @@
+"""Lets unchanged Go binaries follow the suite's clock; docs/go-clock.md describes how."""

@@ -1,0 +1,120 @@
+"""Advances the time of Go programs and the emulator by skipping the time in which all are idle."""
+
+from __future__ import annotations
+
+import time
+from typing import Final
+
+from emulator.idle import wait_until_idle
+from emulator.skipping_clock import SkippingClock
+from spec_tests.limits import allow
+from spec_tests.targets import Unsupported
+from spec_tests.targets.go_clock.launcher import SharedOffset
+from spec_tests.targets.go_clock.runtime import GoRuntime
+from spec_tests.targets.programs import Program
+from spec_tests.waiting import pause
+
+_SHORTEST_STEP: Final = 0.1
+"""The most by which a timer fires late. It bounds the cost of a program that polls very often."""
+_FAR_SECONDS: Final = 1000.0
+_SHORTEST_FAR_STEP: Final = 1.0
+"""The same while the end of a wait is far away. Each of Go's work queues ticks twice a second."""
+_LONGEST_STEP: Final = 10.0
+_MARGIN_SECONDS: Final = 0.01
+"""A step ends this long after a timer, so that timers that were started together share it."""
+_POLL_SECONDS: Final = 0.002
+_BUSY_SECONDS: Final = 120.0
+_TOTAL_SECONDS: Final = 1200.0
+"""The real time after which a test is left out: without a step, and for all steps together."""
+
+
+class GoClock(SkippingClock):
+    """The clock of one world, which its programs follow, until `close`."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.shared = SharedOffset()
+        self._runtimes: list[GoRuntime] = []
+        self._woken_at = self.monotonic()
+        self._spent_seconds = 0.0
+
+    def close(self) -> None:
+        """Release the page that the programs share."""
+        self.shared.close()
+
+    def follow(self, program: Program) -> None:
+        """Take account of a program that was started with `shared`."""
+        self._runtimes.append(GoRuntime(program))
+
+    def advance(self, seconds: float) -> None:
+        """Let time pass: in real time while anything works, and otherwise from timer to timer.
+
+        Raises:
+            Unsupported: the programs are idle too rarely.
+        """
+        target = self.monotonic() + seconds
+        counted_until = stepped_at = time.monotonic()
+        offset_before = self.offset
+        try:
+            while (left := target - self.monotonic()) > 0:
+                if (timer := self._next_timer(min(left, 1))) is None:
+                    pause(_POLL_SECONDS)
+                else:
+                    now = self.monotonic()
+                    shortest = _SHORTEST_FAR_STEP if left > _FAR_SECONDS else _SHORTEST_STEP
+                    self._step_to(min(max(timer, now + shortest), now + _LONGEST_STEP, target))
+                    stepped_at = time.monotonic()
+                before, counted_until = counted_until, time.monotonic()
+                self._count(counted_until - before, busy_seconds=counted_until - stepped_at)
+        finally:
+            if self.offset != offset_before:
+                self.wake_all()
+
+    def _count(self, seconds: float, *, busy_seconds: float) -> None:
+        """Charge real time to this clock's limits, and not to the limit that fails a test."""
+        allow(seconds)
+        self._spent_seconds += seconds
+        if busy_seconds > _BUSY_SECONDS:
+            raise Unsupported(
+                f"no time could be skipped for {_BUSY_SECONDS:g} s: a program is never idle, waits "
+                "for a child process, or has executed another program"
+            )
+        if self._spent_seconds > _TOTAL_SECONDS:
+            raise Unsupported(
+                f"the programs wake up so often that the test takes more than {_TOTAL_SECONDS:g} s "
+                "of real time"
+            )
+
+    def _next_timer(self, timeout_seconds: float) -> float | None:
+        """Wait until everything is idle, and return when the next timer is due; None if busy."""
+        self._runtimes = [each for each in self._runtimes if not each.program.has_exited()]
+        if not wait_until_idle(self._any_active, timeout_seconds=timeout_seconds):
+            return None
+        deadline = self.next_deadline()
+        # The programs' sleeps began at some time since the last step. If that was long ago, assume
+        # an early one: a step that is too short costs only another step.
+        began = min(self.monotonic() + _MARGIN_SECONDS, self._woken_at + _SHORTEST_STEP)
+        for runtime in self._runtimes:
+            if (timeout := runtime.timeout()) is None:
+                return None
+            deadline = min(deadline, began + timeout)
+        return None if self._any_active() else deadline
+
+    def _step_to(self, stop: float) -> None:
+        seconds = max(stop - self.monotonic(), 0)
+        self.shared.set(self.offset + seconds)
+        disturbed = self._any_active()
+        self.skip(seconds)
+        self._wake_programs()
+        # A program that ran during the jump may have computed its next timeout from the old time.
+        if disturbed and self._next_timer(1) is not None:
+            self._wake_programs()
+
+    def _wake_programs(self) -> None:
+        self._woken_at = self.monotonic()
+        for runtime in self._runtimes:
+            runtime.wake()
+
+    def _any_active(self) -> bool:
+        # Each call also resets that program's baseline, so none may be left out.
+        return any([runtime.is_active() for runtime in self._runtimes])  # noqa: C419 - see above

@@ -1,0 +1,75 @@
+"""Decides where `clock = "go"` applies. Everywhere else the suite uses real time."""
+
+from __future__ import annotations
+
+import os
+import platform
+import subprocess
+import sys
+from collections.abc import Collection, Mapping
+from contextlib import closing
+from pathlib import Path
+from typing import Final
+
+from emulator.clock import SystemClock
+from spec_tests.targets.go_clock.elf import is_go_binary
+from spec_tests.targets.go_clock.launcher import LaunchError, SharedOffset, launch
+from spec_tests.targets.manifest import PLACEHOLDERS, ProgramManifest
+from spec_tests.targets.programs import find_executable
+
+_FILE_TIMES: Final = "a program may go by the times of files, which the kernel sets"
+REAL_TIME_RULES: Final[Mapping[str, str]] = {
+    "NS-DL-13": "a bandwidth limiter sleeps for less than one step of the clock",
+    **dict.fromkeys(
+        ("NS-GC-02", "NS-GC-03", "NS-GC-04", "NS-GC-05", "NS-RES-08", "NS-RES-20"), _FILE_TIMES
+    ),
+}
+"""The rules on which skipped time could give a wrong verdict, each with the reason."""
+
+_PROBE_SECONDS: Final = 1_000_000
+_PROBE: Final = "import time; print(time.time())"
+
+
+def obstacle(manifest: ProgramManifest) -> str:
+    """Return why a manifest's `clock = "go"` has no effect on this machine; "" if it has."""
+    why = machine_obstacle() or _of_programs(manifest) if manifest.clock else ""
+    return why and f'the suite uses real time in spite of clock = "go", because {why}'
+
+
+def distortion(rules: Collection[str]) -> str:
+    """Return why a test of these rules has to run in real time; "" if it need not."""
+    rule = min(REAL_TIME_RULES.keys() & rules, default="")
+    return rule and f"{rule} is tested in real time, because {REAL_TIME_RULES[rule]}"
+
+
+def _of_programs(manifest: ProgramManifest) -> str:
+    for program, (word, *_) in manifest.commands.items():
+        command = manifest.command(program, dict.fromkeys(PLACEHOLDERS[program], "x"))
+        if not is_go_binary(find_executable(command[0], manifest.environment)):
+            return f"{word} is not a Go binary for x86-64"
+    return ""
+
+
+def machine_obstacle() -> str:
+    """Return why the launcher cannot work on this machine; "" if it can.
+
+    It is tried on the suite's own Python, whose C library also reads the vDSO.
+    """
+    if platform.machine() != "x86_64":
+        return f"the launcher needs x86-64, and this machine is {platform.machine()}"
+    command = [sys.executable, "-S", "-P", "-c", _PROBE]
+    libraries = {"LD_LIBRARY_PATH": os.environ.get("LD_LIBRARY_PATH", "")}  # Python may need it.
+    try:
+        with closing(SharedOffset()) as offset:
+            offset.set(_PROBE_SECONDS)
+            child = launch(
+                command, Path(sys.executable), offset, env=libraries, stdout=subprocess.PIPE
+            )
+    except (LaunchError, OSError) as error:
+        return f"the launcher failed ({error})"
+    with child:
+        assert child.stdout is not None
+        ahead = float(child.stdout.read() or 0) - SystemClock().now()
+    if round(ahead / _PROBE_SECONDS) != 1:
+        return "the launcher had no effect on the clock of a trial program"
+    return ""

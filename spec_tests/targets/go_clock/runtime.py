@@ -1,0 +1,80 @@
+"""Observes the Go runtime of a child process through /proc, and wakes it.
+
+In an idle Go program, one thread waits in `epoll_pwait` until the earliest timer is due. The
+kernel shows the timeout of that call. A signal ends the call, and the runtime then reads the
+clock, runs the timers that are due, and waits again.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import math
+import os
+import signal
+import time
+from typing import Final
+
+from emulator.idle import runnable
+from spec_tests.targets.go_clock.launcher import has_offset
+from spec_tests.targets.programs import Program
+
+_EPOLL_WAITS: Final = frozenset((b"232", b"281"))
+_CHILD_WAITS: Final = frozenset((b"61", b"247"))
+"""The numbers of epoll_wait and epoll_pwait, and of wait4 and waitid, on x86-64."""
+_TIMEOUT_FIELD: Final = 4
+_LINE_BYTES: Final = 256
+_SYS_TGKILL: Final = 234
+_LIBC: Final = ctypes.CDLL(None)
+
+
+class GoRuntime:
+    """The runtime of one program, which must not have been waited for when a method is called."""
+
+    def __init__(self, program: Program) -> None:
+        self.program = program
+        self._tasks = f"/proc/{program.pid}/task"
+        self._cpu_nanoseconds = 0
+        self._pollers: list[int] = []
+
+    def is_active(self) -> bool:
+        """Return whether it has run at all since the previous call, or is about to."""
+        before, self._cpu_nanoseconds = (
+            self._cpu_nanoseconds,
+            time.clock_gettime_ns(self.program.cpu_clock),
+        )
+        return before != self._cpu_nanoseconds or runnable(self._tasks)
+
+    def timeout(self) -> float | None:
+        """Return the seconds that it meant to sleep when it last became idle; 0 if unknown.
+
+        None means that no time may be skipped now: a thread runs, or the program waits for a child
+        process or has become another program, and those have the system's clock.
+        """
+        try:
+            calls = {
+                int(thread): _read(f"{self._tasks}/{thread}/syscall").split()
+                for thread in os.listdir(self._tasks)  # noqa: PTH208 - only the names are needed
+            }
+            if not has_offset(self.program.pid):
+                return None
+        except OSError:  # A thread has just ended.
+            return None
+        if any(call[0] == b"running" or call[0] in _CHILD_WAITS for call in calls.values()):
+            return None
+        self._pollers = [thread for thread, call in calls.items() if call[0] in _EPOLL_WAITS]
+        timeouts = (ctypes.c_int(int(calls[t][_TIMEOUT_FIELD], 16)).value for t in self._pollers)
+        return min((math.inf if ms < 0 else ms / 1000 for ms in timeouts), default=0)
+
+    def wake(self) -> None:
+        """Interrupt the waits that `timeout` has seen, with the signal that Go sends to itself."""
+        for thread in self._pollers:
+            _LIBC.syscall(_SYS_TGKILL, self.program.pid, thread, int(signal.SIGURG))
+
+
+def _read(file: str) -> bytes:
+    """Read a short file. This runs for every thread at every step, where `pathlib` is too slow."""
+    descriptor = os.open(file, os.O_RDONLY)
+    try:
+        return os.read(descriptor, _LINE_BYTES)
+    finally:
+        os.close(descriptor)
