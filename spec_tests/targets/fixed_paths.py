@@ -13,7 +13,6 @@ from __future__ import annotations
 import ctypes
 import fcntl
 import os
-import tempfile
 import threading
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager, suppress
@@ -29,7 +28,7 @@ TEMPORARY: Final = Path("/tmp")
 _LOWEST_DESCRIPTOR: Final = 200
 """Shell scripts use the low numbers for their own purposes."""
 _CLONE_NEWNS: Final = 0x20000
-_MS_BIND, _MS_MOVE, _MS_REC, _MS_PRIVATE = 0x1000, 0x2000, 0x4000, 0x40000
+_MS_BIND, _MS_REC, _MS_PRIVATE = 0x1000, 0x4000, 0x40000
 _MNT_DETACH: Final = 0x2
 _LIBC: Final = ctypes.CDLL(None, use_errno=True)
 
@@ -120,23 +119,30 @@ def _link(path: Path, destination: str) -> None:
 
 def _cover(folder: Path, links: Mapping[Path, str]) -> None:
     """Cover a folder with a tmpfs that has its entries, and links at some relative paths."""
-    entries = [each for each in folder.iterdir() if Path(each.name) not in links]
-    # A failure must not lead to a recursive removal here, which would follow the mounts.
-    cover = Path(tempfile.mkdtemp(prefix="fixed-paths-"))
-    _mount("tmpfs", cover, 0, filesystem=b"tmpfs")
+    if folder == folder.parent:  # Paths ignore a mount on the root, and would reach the machine.
+        raise OSError(f"the fixed path /{min(links)} needs its first folder: create it")
+    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
+    hidden = Path(f"/proc/self/fd/{descriptor}")  # This still leads to the machine's folder.
     try:
-        cover.chmod(folder.stat().st_mode)
-        for rest, destination in links.items():
-            _link(cover / rest, destination)
-        for entry in entries:
+        _mount("tmpfs", folder, 0, filesystem=b"tmpfs")
+        try:
+            _fill(folder, hidden, links)
+        except BaseException:
+            _LIBC.umount2(os.fsencode(folder), _MNT_DETACH)
+            raise
+    finally:
+        os.close(descriptor)
+
+
+def _fill(cover: Path, hidden: Path, links: Mapping[Path, str]) -> None:
+    cover.chmod(hidden.stat().st_mode)
+    # The links come first, so that none is written through a mount into the machine's folders.
+    for rest, destination in links.items():
+        _link(cover / rest, destination)
+    for entry in hidden.iterdir():
+        if Path(entry.name) not in links:
             with suppress(FileNotFoundError):  # Another process has just removed it.
                 _mirror(entry, cover / entry.name)
-        _mount(cover, folder, _MS_MOVE)
-    except BaseException:
-        _LIBC.umount2(os.fsencode(cover), _MNT_DETACH)
-        raise
-    finally:
-        cover.rmdir()
 
 
 def _mirror(entry: Path, mirror: Path) -> None:

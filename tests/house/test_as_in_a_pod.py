@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from spec_tests.targets import fixed_paths
 from spec_tests.targets.preflight import run_trial
 
 pytestmark = pytest.mark.needs("kernel-mounts")
@@ -120,14 +121,27 @@ def test_a_start_that_the_emulator_prevents_is_explained(tmp_path: Path) -> None
     assert message.startswith("the emulator could not serve GET /api/v1/resourcequotas")
 
 
-def test_programs_have_their_own_files_and_the_machine_keeps_its_own(tmp_path: Path) -> None:
-    """A file at the same path is hidden and not changed, and its neighbours stay visible."""
+def test_programs_have_their_own_files_and_the_machine_keeps_its_own(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A file at the same path is hidden and not changed, and its neighbours stay visible.
+
+    The folder may contain TMPDIR, as /run does on some machines.
+    """
     machine = tmp_path / "machine"
-    machine.mkdir()
+    (machine / "tmp").mkdir(parents=True)
+    monkeypatch.setenv("TMPDIR", str(machine / "tmp"))
     (machine / "token").write_text("the machine's")
     (machine / "kept").write_text(" kept\n")
     # A folder below /tmp is covered too, if that is not taken for the temporary folder.
     program = "import spec_tests.targets.fixed_paths as f; f.TEMPORARY /= 'none'" + TWO_PROGRAMS
     assert python(program, tmp_path) == "one kept\ntwo kept\n"
     assert (machine / "token").read_text() == "the machine's"
-    assert sorted(each.name for each in machine.iterdir()) == ["kept", "report", "token"]
+    assert sorted(each.name for each in machine.rglob("*")) == ["kept", "report", "tmp", "token"]
+
+
+def test_the_root_is_never_covered(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The links would be written to the machine's own root."""
+    monkeypatch.setattr(fixed_paths, "_mount", lambda *_, **__: pytest.fail("it has mounted"))
+    with pytest.raises(OSError, match="/absent/file needs its first folder"):
+        fixed_paths._cover(Path("/"), {Path("absent/file"): "nowhere"})
