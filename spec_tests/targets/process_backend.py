@@ -236,7 +236,11 @@ class ProcessBackend:
         Raises:
             Unsupported: time is real and the step is too long.
         """
-        self._time.advance(seconds)
+        if isinstance(self._time, GoClock):
+            # A limiter may count its sleeps, so each one that ends late would lower its rate.
+            self._time.advance(seconds, exact=self._limits_bandwidth())
+        else:
+            self._time.advance(seconds)
         # Most steps of a manual clock wake nothing, and then there is nothing to wait for.
         if not self._was_active() and isinstance(self.clock, ManualClock):
             return
@@ -244,6 +248,12 @@ class ProcessBackend:
             pause(_IDLE_SECONDS)
             if not self._was_active():
                 return
+
+    def _limits_bandwidth(self) -> bool:
+        stores = self.cluster.api.store.all((contract.GROUP, "nodemodelstores"))
+        return any(
+            each.get("spec", {}).get("download", {}).get("bytesPerSecond") for each in stores
+        )
 
     def _was_active(self) -> bool:
         """Return whether a program or the API server has worked since the previous call."""

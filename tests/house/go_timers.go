@@ -5,6 +5,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"io"
 	"net/http"
 	"os"
 	"os/exec"
@@ -17,10 +18,29 @@ func main() {
 	switch os.Args[1] {
 	case "sleep":
 		began := time.Now()
-		for range 100 {
+		for round := 0; round < 100; round++ {
 			time.Sleep(37 * time.Second)
 		}
 		fmt.Println(time.Since(began).Seconds(), time.Now().Unix())
+	case "count":
+		for round := 0; round < 200; round++ {
+			time.Sleep(50 * time.Millisecond)
+		}
+		fmt.Println("counted")
+	case "pipe":
+		child := exec.Command("sleep", "1")
+		output, _ := child.StdoutPipe()
+		limit := time.AfterFunc(time.Minute, func() { output.Close() })
+		child.Start()
+		_, err := io.ReadAll(output)
+		limit.Stop()
+		child.Wait()
+		fmt.Println(err)
+	case "call":
+		limit := time.AfterFunc(time.Minute, func() { fmt.Println("too late") })
+		syscall.Select(0, nil, nil, nil, &syscall.Timeval{Sec: 1})
+		limit.Stop()
+		fmt.Println(nil)
 	case "request":
 		_, err := (&http.Client{Timeout: time.Minute}).Get(os.Args[2])
 		fmt.Println(err)

@@ -48,6 +48,22 @@ with closing(Processes(load(Path(sys.argv[1])), 10)) as target:
             except Unsupported as error:
                 print(error)
 """
+LIMIT_THE_BANDWIDTH = """
+import sys
+from contextlib import closing
+from pathlib import Path
+from spec_tests.targets.manifest import load
+from spec_tests.targets.processes import Processes
+from spec_tests.worlds import WorldOptions
+
+options = WorldOptions(plugins=False)
+with closing(Processes(load(Path(sys.argv[1])), 10)) as target, target.world(options) as world:
+    world.backend.clock.advance = lambda seconds, exact: print(exact)
+    for limit in (0, 1000, 0):
+        change = lambda spec: spec["download"].update(bytesPerSecond=limit)
+        world.stand_in.reconfigure(world.node.name, change)
+        world.advance(1)
+"""
 
 
 @pytest.fixture(scope="module")
@@ -160,11 +176,41 @@ def test_a_request_times_out_only_if_it_would_in_real_time(
 
 
 @pytest.mark.needs("go", "ptrace")
-def test_no_time_is_skipped_while_a_child_process_runs(clock: GoClock, start: Start) -> None:
-    """The child has the system's clock, and would miss its parent's deadline."""
-    program = start("child")
+@pytest.mark.parametrize("work", ["child", "pipe", "call"])
+def test_no_time_is_skipped_during_work_in_real_time(
+    clock: GoClock, start: Start, work: str
+) -> None:
+    """A child process, awaited or only read from, or a system call would miss the deadline."""
+    program = start(work)
     clock.advance(600)
     assert result(program) == "<nil>"
+
+
+@pytest.mark.needs("go", "ptrace")
+def test_exact_steps_delay_no_sleep(
+    clock: GoClock, start: Start, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A limiter that counts its short sleeps keeps its rate: no step is longer than one of them."""
+    program, steps, skip = start("count"), [], clock.skip
+
+    def counted(seconds: float) -> None:
+        skip(seconds)
+        if "counted" not in program.log.read_text():
+            steps.append(seconds)
+
+    monkeypatch.setattr(clock, "skip", counted)
+    clock.advance(2000, exact=True)
+    assert result(program) == "counted"
+    assert max(steps, default=0) <= 0.05
+
+
+@pytest.mark.needs("go", "ptrace", "kernel-mounts")
+def test_steps_are_exact_while_a_node_has_a_bandwidth_limit(binary: Path, tmp_path: Path) -> None:
+    """No test has to ask for it."""
+    file = manifest(tmp_path, str(binary), "nothing")
+    command = [sys.executable, "-c", LIMIT_THE_BANDWIDTH, str(file)]
+    printed = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout  # noqa: S603 - ours
+    assert printed.split() == ["False", "True", "False"]
 
 
 @pytest.mark.needs("go", "ptrace")

@@ -46,8 +46,11 @@ class GoClock(SkippingClock):
         """Take account of a program that was started with `shared`."""
         self._runtimes.append(GoRuntime(program))
 
-    def advance(self, seconds: float) -> None:
+    def advance(self, seconds: float, *, exact: bool = False) -> None:
         """Let time pass: in real time while anything works, and otherwise from timer to timer.
+
+        Args:
+            exact: whether no step may pass a timer, however many steps that takes.
 
         Raises:
             Unsupported: the programs are idle too rarely.
@@ -57,12 +60,13 @@ class GoClock(SkippingClock):
         offset_before = self.offset
         try:
             while (left := target - self.monotonic()) > 0:
-                if (timer := self._next_timer(min(left, 1))) is None:
+                if (timer := self._next_timer(min(left, 1), exact=exact)) is None:
                     pause(_POLL_SECONDS)
                 else:
                     now = self.monotonic()
                     shortest = _SHORTEST_FAR_STEP if left > _FAR_SECONDS else _SHORTEST_STEP
-                    self._step_to(min(max(timer, now + shortest), now + _LONGEST_STEP, target))
+                    stop = timer if exact else max(timer, now + shortest)
+                    self._step_to(min(stop, now + _LONGEST_STEP, target))
                     stepped_at = time.monotonic()
                 before, counted_until = counted_until, time.monotonic()
                 self._count(counted_until - before, busy_seconds=counted_until - stepped_at)
@@ -76,8 +80,8 @@ class GoClock(SkippingClock):
         self._spent_seconds += seconds
         if busy_seconds > _BUSY_SECONDS:
             raise Unsupported(
-                f"no time could be skipped for {_BUSY_SECONDS:g} s: a program is never idle, waits "
-                "for a child process, or has executed another program"
+                f"no time could be skipped for {_BUSY_SECONDS:g} s: a program is never idle, has "
+                "a child process, or has executed another program"
             )
         if self._spent_seconds > _TOTAL_SECONDS:
             raise Unsupported(
@@ -85,7 +89,7 @@ class GoClock(SkippingClock):
                 "of real time"
             )
 
-    def _next_timer(self, timeout_seconds: float) -> float | None:
+    def _next_timer(self, timeout_seconds: float, *, exact: bool = False) -> float | None:
         """Wait until everything is idle, and return when the next timer is due; None if busy."""
         self._runtimes = [each for each in self._runtimes if not each.program.has_exited()]
         if not wait_until_idle(self._any_active, timeout_seconds=timeout_seconds):
@@ -93,7 +97,8 @@ class GoClock(SkippingClock):
         deadline = self.next_deadline()
         # The programs' sleeps began at some time since the last step. If that was long ago, assume
         # an early one: a step that is too short costs only another step.
-        began = min(self.monotonic() + _MARGIN_SECONDS, self._woken_at + _SHORTEST_STEP)
+        latest = self._woken_at if exact else self._woken_at + _SHORTEST_STEP
+        began = min(self.monotonic() + _MARGIN_SECONDS, latest)
         for runtime in self._runtimes:
             if (timeout := runtime.timeout()) is None:
                 return None

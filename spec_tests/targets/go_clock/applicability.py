@@ -19,7 +19,7 @@ from spec_tests.targets.programs import find_executable
 
 _FILE_TIMES: Final = "a program may go by the times of files, which the kernel sets"
 REAL_TIME_RULES: Final[Mapping[str, str]] = {
-    "NS-DL-13": "a bandwidth limiter sleeps for less than one step of the clock",
+    "NS-DL-13": "it measures a rate, which the real time of every step would lower",
     **dict.fromkeys(
         ("NS-GC-02", "NS-GC-03", "NS-GC-04", "NS-GC-05", "NS-RES-08", "NS-RES-20"), _FILE_TIMES
     ),

@@ -43,7 +43,7 @@ _HOLD: Final = ("/bin/sh", "-c", 'read -r _ && exec "$@" </dev/null', "launcher"
 _POKE, _CONTINUE, _STEP, _GET_REGISTERS, _SET_REGISTERS, _DETACH, _SEIZE = (
     5, 7, 9, 12, 13, 17, 0x4206,
 )  # fmt: skip
-_TRACE_EXEC: Final = 0x10
+_TRACE_EXEC, _KILL_WITH_TRACER = 0x10, 0x100000
 _STOPPED_AT_EXEC: Final = signal.SIGTRAP | 4 << 8
 _SYS_CLOSE, _SYS_MMAP = 3, 9
 _SYSCALL: Final = b"\x0f\x05"
@@ -115,7 +115,7 @@ def launch(
     assert child.stdin is not None
     try:
         with child.stdin as release:
-            _ptrace(_SEIZE, child.pid, 0, _TRACE_EXEC)
+            _ptrace(_SEIZE, child.pid, 0, _TRACE_EXEC | _KILL_WITH_TRACER)
             release.write(b"\n")
         if _run_until_exec(child.pid, executable):
             _replace_clock(child.pid, offset.descriptor)

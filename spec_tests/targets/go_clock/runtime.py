@@ -19,8 +19,9 @@ from spec_tests.targets.go_clock.launcher import has_offset
 from spec_tests.targets.programs import Program
 
 _EPOLL_WAITS: Final = frozenset((b"232", b"281"))
-_CHILD_WAITS: Final = frozenset((b"61", b"247"))
-"""The numbers of epoll_wait and epoll_pwait, and of wait4 and waitid, on x86-64."""
+"""The numbers of epoll_wait and epoll_pwait on x86-64."""
+_IDLE_CALLS: Final = _EPOLL_WAITS | {b"202"}
+"""With futex, where the runtime parks its other threads. Any other call takes real time."""
 _TIMEOUT_FIELD: Final = 4
 _LINE_BYTES: Final = 256
 _SYS_TGKILL: Final = 234
@@ -47,8 +48,8 @@ class GoRuntime:
     def timeout(self) -> float | None:
         """Return the seconds that it meant to sleep when it last became idle; 0 if unknown.
 
-        None means that no time may be skipped now: a thread runs, or the program waits for a child
-        process or has become another program, and those have the system's clock.
+        None means that no time may be skipped now: a thread runs or is in a system call, or the
+        program has a child process or has become another program, which have the system's clock.
         """
         try:
             calls = {
@@ -59,7 +60,7 @@ class GoRuntime:
                 return None
         except OSError:  # A thread has just ended.
             return None
-        if any(call[0] == b"running" or call[0] in _CHILD_WAITS for call in calls.values()):
+        if any(call[0] not in _IDLE_CALLS for call in calls.values()) or self._has_children():
             return None
         self._pollers = [thread for thread, call in calls.items() if call[0] in _EPOLL_WAITS]
         timeouts = (ctypes.c_int(int(calls[t][_TIMEOUT_FIELD], 16)).value for t in self._pollers)
@@ -69,6 +70,12 @@ class GoRuntime:
         """Interrupt the waits that `timeout` has seen, with the signal that Go sends to itself."""
         for thread in self._pollers:
             _LIBC.syscall(_SYS_TGKILL, self.program.pid, thread, int(signal.SIGURG))
+
+    def _has_children(self) -> bool:
+        """Return whether its session has another process. Not every kernel lists children."""
+        own = self.program.pid
+        others = (int(name) for name in os.listdir("/proc") if name.isdigit())  # noqa: PTH208 - only the names are needed
+        return any(pid != own and _LIBC.getsid(pid) == own for pid in others)
 
 
 def _read(file: str) -> bytes:
