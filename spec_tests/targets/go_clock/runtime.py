@@ -12,6 +12,8 @@ import math
 import os
 import signal
 import time
+from collections.abc import Collection, Iterable
+from pathlib import Path
 from typing import Final
 
 from emulator.idle import runnable
@@ -36,6 +38,8 @@ class GoRuntime:
         self._tasks = f"/proc/{program.pid}/task"
         self._cpu_nanoseconds = 0
         self._pollers: list[int] = []
+        self._newest_pid = program.pid
+        self._children: set[int] = set()
 
     def is_active(self) -> bool:
         """Return whether it has run at all since the previous call, or is about to."""
@@ -52,6 +56,8 @@ class GoRuntime:
         program has a child process or has become another program, which have the system's clock.
         """
         try:
+            # This comes first, so that a fork with an earlier id is complete or among the calls.
+            newest_pid = int(_read("/proc/loadavg").split()[-1])
             calls = {
                 int(thread): _read(f"{self._tasks}/{thread}/syscall").split()
                 for thread in os.listdir(self._tasks)  # noqa: PTH208 - only the names are needed
@@ -60,7 +66,9 @@ class GoRuntime:
                 return None
         except OSError:  # A thread has just ended.
             return None
-        if any(call[0] not in _IDLE_CALLS for call in calls.values()) or self._has_children():
+        if any(call[0] not in _IDLE_CALLS for call in calls.values()):
+            return None
+        if self._has_children(newest_pid, calls):
             return None
         self._pollers = [thread for thread, call in calls.items() if call[0] in _EPOLL_WAITS]
         timeouts = (ctypes.c_int(int(calls[t][_TIMEOUT_FIELD], 16)).value for t in self._pollers)
@@ -71,11 +79,18 @@ class GoRuntime:
         for thread in self._pollers:
             _LIBC.syscall(_SYS_TGKILL, self.program.pid, thread, int(signal.SIGURG))
 
-    def _has_children(self) -> bool:
-        """Return whether its session has another process. Not every kernel lists children."""
-        own = self.program.pid
-        others = (int(name) for name in os.listdir("/proc") if name.isdigit())  # noqa: PTH208 - only the names are needed
-        return any(pid != own and _LIBC.getsid(pid) == own for pid in others)
+    def _has_children(self, newest_pid: int, threads: Collection[int]) -> bool:
+        """Return whether its session has another process. Not every kernel lists children.
+
+        Only the ids given out since the previous call are examined, unless they have wrapped.
+        """
+        new: Iterable[int] = range(self._newest_pid + 1, newest_pid + 1)
+        if newest_pid < self._newest_pid:
+            new = (int(each.name) for each in Path("/proc").glob("[0-9]*"))
+        self._newest_pid = newest_pid
+        others = self._children.union(new).difference(threads)
+        self._children = {pid for pid in others if _LIBC.getsid(pid) == self.program.pid}
+        return bool(self._children)
 
 
 def _read(file: str) -> bytes:
