@@ -203,8 +203,8 @@ def test_shipped_manifests_name_only_what_is_shipped() -> None:
     """Their objects lie in the installed packages, and their programs need no PATH."""
     packages = [ROOT / "conformance", ROOT / "gpustack_delivery"]
     for file in (ROOT / "conformance").rglob("*.toml"):
-        if "\nversion = " not in file.read_text("utf-8"):
-            continue
+        if "\nversion = " not in file.read_text("utf-8") or file.parent.name == "go":
+            continue  # The Go example is not shipped, and its programs have to be built.
         manifest = load(file)
         check(replace(manifest, environment={"PATH": ""}))
         for pattern in manifest.objects:

@@ -57,7 +57,7 @@ def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def test_every_file_is_in_the_package(wheel: Path) -> None:
-    """The wheel has each file of the packages and of the chart."""
+    """The wheel has each file of the packages and of the chart, and none of the Go example."""
     with zipfile.ZipFile(wheel) as archive:
         packed = set(archive.namelist())
     files = {
@@ -72,7 +72,9 @@ def test_every_file_is_in_the_package(wheel: Path) -> None:
         for path in (ROOT / "chart").rglob("[!.]*")
         if path.is_file()
     }
-    assert sorted((files | chart) - packed) == []
+    go = {name for name in files if name.startswith("conformance/go/")}
+    assert sorted((files | chart) - go - packed) == []
+    assert sorted(go & packed) == []
 
 
 def test_the_installed_package_runs_the_demo(wheel: Path, tmp_path: Path) -> None:

@@ -218,10 +218,10 @@ def test_only_a_second_signal_ends_the_cleaning_up(monkeypatch):
 
 def test_every_edit_of_the_kopf_worker_still_fits() -> None:
     """`make promises` is slow, so this finds an edit that a change of the worker has outdated."""
-    faults = prove_worker.edits("faults")
+    faults = prove_worker.EXAMPLE.edits("faults")
     assert len(faults) >= 20
-    for name, edit in (faults | prove_worker.edits("variants")).items():
-        compile(prove_worker.edited(edit), name, "exec")
+    for name, edit in (faults | prove_worker.EXAMPLE.edits("variants")).items():
+        compile(prove_worker.EXAMPLE.edited(edit), name, "exec")
 
 
 def test_the_kopf_worker_shares_no_code_with_ours() -> None:

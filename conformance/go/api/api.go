@@ -1,4 +1,4 @@
-// Package api declares the contract's five kinds, with the fields that the examples use.
+// Package api declares the kinds of worker.gpustack.ai, with the fields that the example uses.
 //
 // +kubebuilder:object:generate=true
 package api
@@ -21,7 +21,7 @@ const (
 	AttributeDigest   = "manifestDigest"
 )
 
-// GroupVersion is the API group and version of all five kinds.
+// GroupVersion is the API group and version of all kinds.
 var GroupVersion = schema.GroupVersion{Group: "worker.gpustack.ai", Version: "v1alpha1"}
 
 // AddToScheme registers the kinds.
@@ -32,6 +32,9 @@ func AddToScheme(scheme *runtime.Scheme) error {
 		&ModelStore{}, &ModelStoreList{},
 		&ModelStoreBinding{}, &ModelStoreBindingList{},
 		&ModelPrefetch{}, &ModelPrefetchList{},
+		&ModelDeployment{}, &ModelDeploymentList{},
+		&Instance{}, &InstanceList{},
+		&InstanceType{}, &InstanceTypeList{},
 	)
 	metav1.AddToGroupVersion(scheme, GroupVersion)
 	return nil

@@ -21,6 +21,16 @@ type NodeModelStoreList struct {
 	Items []NodeModelStore `json:"items"`
 }
 
+// Model returns the entry for a digest, or nil if the node lists none.
+func (s *NodeModelStore) Model(digest string) *Model {
+	for i := range s.Status.Models {
+		if s.Status.Models[i].Digest == digest {
+			return &s.Status.Models[i]
+		}
+	}
+	return nil
+}
+
 type NodeModelStoreSpec struct {
 	Watermarks Watermarks `json:"watermarks"`
 	Download   Download   `json:"download"`

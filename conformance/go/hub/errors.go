@@ -3,7 +3,7 @@ package hub
 import (
 	"errors"
 	"fmt"
-	"net/url"
+	"net"
 )
 
 // Reason is the contract's name for a kind of failure.
@@ -39,11 +39,11 @@ func ReasonOf(err error) Reason {
 	return SourceUnavailable
 }
 
-// unreachable describes a failed request. A *url.Error prints its URL, which names the repository
-// and carries a signature after a redirect, so only its cause is kept.
+// unreachable describes a failed request. The errors of net/http quote URLs, which name the
+// repository and carry a signature after a redirect, so only an error of the network is repeated.
 func unreachable(err error) error {
-	if failure, ok := errors.AsType[*url.Error](err); ok {
-		err = failure.Err
+	if cause, ok := errors.AsType[*net.OpError](err); ok {
+		return Errorf(SourceUnavailable, "the hub cannot be reached: %v", cause)
 	}
-	return Errorf(SourceUnavailable, "the hub did not answer: %v", err)
+	return Errorf(SourceUnavailable, "the hub sent no valid answer")
 }

@@ -9,7 +9,6 @@ import (
 	"k8s.io/apimachinery/pkg/runtime/serializer"
 	"k8s.io/client-go/rest"
 	toolscache "k8s.io/client-go/tools/cache"
-	"k8s.io/client-go/tools/clientcmd"
 
 	"example.com/go-delivery/api"
 )
@@ -23,8 +22,8 @@ type cluster struct {
 }
 
 // watchCluster starts the informers. Every change of the NodeModelStore fires the trigger.
-func watchCluster(ctx context.Context, kubeconfig, node string, changed trigger) (*cluster, error) {
-	client, err := newClient(kubeconfig)
+func watchCluster(ctx context.Context, node string, changed trigger) (*cluster, error) {
+	client, err := newClient()
 	if err != nil {
 		return nil, err
 	}
@@ -47,8 +46,8 @@ func watchCluster(ctx context.Context, kubeconfig, node string, changed trigger)
 	return c, err
 }
 
-func newClient(kubeconfig string) (rest.Interface, error) {
-	config, err := clientcmd.BuildConfigFromFlags("", kubeconfig)
+func newClient() (rest.Interface, error) {
+	config, err := rest.InClusterConfig()
 	if err != nil {
 		return nil, err
 	}

@@ -28,7 +28,6 @@ import (
 
 var (
 	nodeName     = flag.String("node", "", "the name of this Node")
-	kubeconfig   = flag.String("kubeconfig", "", "a kubeconfig file; a Pod needs none")
 	csiSocket    = flag.String("csi-socket", "/csi/csi.sock", "the socket that kubelet calls")
 	httpsAddress = flag.String("https", ":32444", "the address for health checks and metrics")
 	cacheRoot    = flag.String("cache", "/var/lib/models", "the directory that holds the weights")
@@ -49,7 +48,7 @@ func run() error {
 	group, ctx := errgroup.WithContext(ctx)
 
 	changed := newTrigger()
-	cluster, err := watchCluster(ctx, *kubeconfig, *nodeName, changed)
+	cluster, err := watchCluster(ctx, *nodeName, changed)
 	if err != nil {
 		return fmt.Errorf("connecting to the API server: %w", err)
 	}

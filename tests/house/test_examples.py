@@ -1,0 +1,45 @@
+"""The edits of the example implementations, and how the Go example is built with them."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import pytest
+
+from conformance.go import prove
+from spec_tests import rule_sources
+from spec_tests.levels import level_of
+from spec_tests.targets.manifest import load
+from tests.house.tree import ROOT
+
+GO = prove.EXAMPLE
+
+
+def test_every_edit_of_the_go_example_still_fits() -> None:
+    """Proving is slow and needs Go, so this finds an edit that a change has outdated."""
+    faults, variants = GO.edits("faults"), GO.edits("variants")
+    assert faults.keys().isdisjoint([*variants, *GO.originals])
+    claimed = {level for name in GO.originals for level in load(GO.folder / f"{name}.toml").levels}
+    assert {level_of(edit["rule"]) for edit in faults.values()} == claimed
+    for name, edit in (faults | variants).items():
+        assert edit["rule"] in rule_sources.tests(ROOT), name
+        assert GO.edited(edit) != (GO.folder / edit["file"]).read_text("utf-8"), name
+
+
+@pytest.mark.parametrize(
+    ("fault", "program"), [("quotes-a-signed-url", "plugin"), ("a-star-stops-at-a-slash", "worker")]
+)
+def test_a_fault_is_an_overlay_for_the_program_of_its_rule(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fault: str, program: str
+) -> None:
+    """Both faults are in the package that the programs share."""
+    calls: list[tuple[str, ...]] = []
+    monkeypatch.setattr(prove, "_go", lambda *arguments: calls.append(arguments))
+    edit = GO.edits("faults")[fault]
+    manifest = load(GO.install(tmp_path, fault, edit))
+    ((*_, overlay, _, binary, package),) = calls
+    ((command, *_),) = manifest.commands.values()
+    assert (Path(binary), package) == (manifest.folder / command, f"./{program}")
+    replaced = json.loads(Path(overlay).read_text("utf-8"))["Replace"]
+    assert Path(replaced[edit["file"]]).read_text("utf-8") == GO.edited(edit)
