@@ -23,6 +23,7 @@ import os
 import random
 import signal
 import sys
+import threading
 import time
 import traceback
 from collections.abc import Callable, Mapping, Sequence
@@ -44,6 +45,7 @@ Deadline = Callable[[], bool]
 LANES: Final = ({"calls": 0.3, "prove": 0.4, "race": 0.3}, {"crash": 0.65, "power": 0.35})
 """The modes of each process, with their shares of its time."""
 _CLEANUP_SECONDS: Final = 5
+_INTERRUPTED: Final = threading.Event()
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,6 +105,8 @@ def run_modes(budgets: Mapping[str, Budget], seed: int) -> int:
     """Run some modes in turn and print a summary of each; return 1 if any of them failed."""
     status = 0
     for name, budget in budgets.items():
+        if _INTERRUPTED.is_set():  # a failed clean-up has hidden the KeyboardInterrupt
+            return 130
         began = time.monotonic()
         try:
             with STEPS.step(name):
@@ -113,6 +117,13 @@ def run_modes(budgets: Mapping[str, Budget], seed: int) -> int:
         sys.stdout.write(f"{name:6} {summary} ({time.monotonic() - began:.0f} s, --seed {seed})\n")
         sys.stdout.flush()
     return status
+
+
+def _interrupt(_number: int, _frame: object) -> None:
+    """Interrupt once. A second signal, such as the one that make passes on, would end clean-up."""
+    if not _INTERRUPTED.is_set():
+        _INTERRUPTED.set()
+        raise KeyboardInterrupt
 
 
 def main(argv: Sequence[str] | None = None) -> int:
@@ -135,7 +146,8 @@ def main(argv: Sequence[str] | None = None) -> int:
     fork = multiprocessing.get_context("fork").Process
     lanes = [{args.only: 1.0}] if args.only else LANES
     processes = [fork(target=run_lane, args=(lane,)) for lane in lanes]
-    signal.signal(signal.SIGTERM, signal.default_int_handler)  # inherited: the modes clean up
+    for number in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, _interrupt)  # the processes inherit this, so their modes clean up
     for process in processes:
         process.start()
     try:
