@@ -27,7 +27,7 @@ ON_processes := $(PYTEST) spec_tests -n $(WORKERS) --dist worksteal --tb=no -rN 
 ON_cluster   := $(BIN)/python -m tests.cluster.enter $(BIN)/python -m spec_tests.targets.cluster.run
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo test gate check quick slow unit emulator huggingface spec user lowest newest cluster-test cluster-newest cluster-oldest conformance promises engines cluster cluster-down cluster-life tutorial kind mutants bench bench-far bench-scale soak soak-full upgrades walk docs site figures headline stubs kubernetes-schema lock release clean
+.PHONY: help setup demo test gate check quick slow unit emulator huggingface spec user lowest newest cluster-test cluster-newest cluster-oldest conformance promises go-example engines cluster cluster-down cluster-life tutorial kind mutants bench bench-far bench-scale soak soak-full upgrades walk docs site figures headline stubs kubernetes-schema lock release clean
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  %-15s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -109,6 +109,11 @@ promises: $(READY) ## the example plugin and worker: a single fault fails its ru
 	$(BIN)/python -m pip install --quiet --disable-pip-version-check --require-hashes -r requirements/promises.lock
 	$(BIN)/python -m conformance.minimal.prove
 	$(BIN)/python -m conformance.prove_worker
+
+go-example: export GATE_OMISSIONS :=
+go-example: $(READY) ## the Go plugin and worker meet their levels, and a single fault fails its rule; needs root and Go
+	cd conformance/go && test -z "$$(gofmt -l . | tee /dev/stderr)" && go vet ./...
+	$(BIN)/python -m conformance.go.prove
 
 $(ENGINES)/.ready: pyproject.toml requirements/engines.lock
 	@$(CHECK_PYTHON)

@@ -27,6 +27,7 @@ GATE: Final = (
     Part("soak-full", ("kernel-mounts",)),
     Part("upgrades", ("kernel-mounts", "git")),
     Part("promises", ("kernel-mounts",)),
+    Part("go-example", ("kernel-mounts", "go", "ptrace")),
     Part("cluster-life"),
     Part("bench-far", ("kernel-mounts", "aria2c")),
 )
