@@ -34,10 +34,8 @@ def read(file: Path) -> tuple[int, list[str]]:
 def persists(reason: str) -> bool:
     """Return whether tests would certainly be skipped for the same reason now."""
     needs = tuple(reason.removeprefix("needs ").split(", "))
-    path = os.pathsep.join(
-        [str(BESIDE), os.environ.get("PATH", os.defpath)]
-    )  # as the tests have it
-    with patch.dict(os.environ, PATH=path):
+    tests_path = os.pathsep.join([str(BESIDE), *os.get_exec_path()])
+    with patch.dict(os.environ, PATH=tests_path):
         return set(needs) <= PROBES.keys() and bool(missing(needs))
 
 

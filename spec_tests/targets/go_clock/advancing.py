@@ -18,14 +18,15 @@ _SHORTEST_STEP: Final = 0.1
 """The most by which a timer fires late. It bounds the cost of a program that polls very often."""
 _FAR_SECONDS: Final = 1000.0
 _SHORTEST_FAR_STEP: Final = 1.0
-"""The same while the end of a wait is far away. Each of Go's work queues ticks twice a second."""
+"""The shortest step while a wait's end is far away, since Go's work queues tick twice a second."""
 _LONGEST_STEP: Final = 10.0
 _MARGIN_SECONDS: Final = 0.01
 """A step ends this long after a timer, so that timers that were started together share it."""
 _POLL_SECONDS: Final = 0.002
 _BUSY_SECONDS: Final = 120.0
+"""A test is `unsupported` if no time could be skipped for this much real time."""
 _TOTAL_SECONDS: Final = 1200.0
-"""The real time after which a test is left out: without a step, and for all steps together."""
+"""A test is `unsupported` once its waits have taken this much real time in all."""
 
 
 class GoClock(SkippingClock):

@@ -32,7 +32,9 @@ _PROBE: Final = "import time; print(time.time())"
 
 def obstacle(manifest: ProgramManifest) -> str:
     """Return why a manifest's `clock = "go"` has no effect on this machine; "" if it has."""
-    why = machine_obstacle() or _of_programs(manifest) if manifest.clock else ""
+    if not manifest.clock:
+        return ""
+    why = machine_obstacle() or _of_programs(manifest)
     return why and f'the suite uses real time in spite of clock = "go", because {why}'
 
 
