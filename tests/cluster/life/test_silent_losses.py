@@ -165,6 +165,11 @@ def require(cluster, mount):
 
 def test_a_missing_disk(cluster: Cluster, disks: str) -> None:
     """The move to the root disk is named; with a required mount the plugin waits instead."""
+    namespace = cluster.namespace("disk")
+    artifact = resolved(cluster, namespace, "model", "demo/model")
+    cluster.apply(pod("first", artifact, "node-2", _READ))  # An empty cache may move unreported.
+    hashes(cluster, "first", namespace)
+    cluster.kubectl("delete", "pod", "first", "-n", namespace)
     eventually(lambda: '"/models"' in on_node(cluster, 2, f"cat {_MEMORY} || true"), "it is known")
     on_node(cluster, 2, f"umount {_DISK}")
     restart_plugin(cluster, 2)
@@ -181,8 +186,6 @@ def test_a_missing_disk(cluster: Cluster, disks: str) -> None:
         lambda: "no filesystem is mounted" in condition(store(cluster, 2), "Ready")["message"],
         "the plugin waits",
     )
-    namespace = cluster.namespace("disk")
-    artifact = resolved(cluster, namespace, "model", "demo/model")
     cluster.apply(pod("reader", artifact, "node-2", _READ))
     assert not on_node(cluster, 2, f"ls {_DISK}/models")
     on_node(cluster, 2, disks)

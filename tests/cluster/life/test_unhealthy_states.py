@@ -131,7 +131,8 @@ def test_a_policy_refuses_the_warm_up_pods(cluster: Cluster, team: str) -> None:
         kind | {"kind": "ValidatingAdmissionPolicy", "spec": policy},
         kind | {"kind": "ValidatingAdmissionPolicyBinding", "spec": binding},
     )
-    artifact = resolved(cluster, team, "cold", "demo/large", allowPatterns=["*.json"])
+    # No other test selects these files. A node that had them would need no warm-up Pod.
+    artifact = resolved(cluster, team, "cold", "demo/model", ignorePatterns=["config.json"])
 
     def is_enforced():
         try:
