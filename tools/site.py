@@ -41,9 +41,11 @@ def build(site: Path) -> None:
         source, config = Path(scratch, "source"), Path(scratch, "mkdocs.yml")
         shutil.copytree(_DOCS, source / "docs")
         shutil.copytree(_THEME / "assets", source / "assets")
-        for page in (*ROOT.glob("*.md"), *_DOCS.rglob("*.md")):
+        for page in (*ROOT.glob("*.md"), *_DOCS.rglob("*.md"), *ROOT.glob("conformance/*/*.md")):
             text = _LOCAL_LINK.sub(partial(_to_source_page, page, linked), page.read_text("utf-8"))
-            (source / page.relative_to(ROOT)).write_text("\n".join(_reindented(text)), "utf-8")
+            copy = source / page.relative_to(ROOT)
+            copy.parent.mkdir(parents=True, exist_ok=True)
+            copy.write_text("\n".join(_reindented(text)), "utf-8")
         for report in source.rglob("*.html"):
             text = report.read_text("utf-8")
             report.write_text(re.sub(r'(href="\.[^"]*)\.md\b', r"\1.html", text), "utf-8")
