@@ -105,10 +105,8 @@ conformance: $(READY) ## the specification against a manifest's programs, or TAR
 
 # The examples skip the levels that they do not claim, which is no gap in the gate.
 promises: export GATE_OMISSIONS :=
-promises: $(READY) ## the example plugin and worker: a single fault fails its rule, an allowed variant does not; needs root
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check --require-hashes -r requirements/promises.lock
+promises: $(READY) ## the example plugin in Python: a single fault fails its rule, an allowed variant does not; needs root
 	$(BIN)/python -m conformance.minimal.prove
-	$(BIN)/python -m conformance.prove_worker
 
 go-example: export GATE_OMISSIONS :=
 go-example: $(READY) ## the Go plugin and worker meet their levels, and a single fault fails its rule; needs root and Go
@@ -197,7 +195,6 @@ lock: ## resolve the dependency locks again (needs uv)
 	uv pip compile -q --universal --python-version 3.11 --generate-hashes --no-emit-index-url -c requirements/dev.lock --custom-compile-command "make lock" -o requirements/run.lock pyproject.toml
 	uv pip compile -q --universal --python-version 3.11 --generate-hashes --no-emit-index-url -c requirements/dev.lock --extra demo --custom-compile-command "make lock" -o requirements/demo.lock pyproject.toml
 	uv pip compile -q --universal --python-version 3.11 --generate-hashes --no-emit-index-url --custom-compile-command "make lock" -o requirements/release.lock requirements/release.in
-	uv pip compile -q --universal --python-version 3.11 --generate-hashes --no-emit-index-url -c requirements/dev.lock --custom-compile-command "make lock" -o requirements/promises.lock requirements/promises.in
 	uv pip compile -q --universal --python-version 3.11 --generate-hashes --no-emit-index-url -c requirements/dev.lock --extra spec --custom-compile-command "make lock" -o requirements/engines.lock pyproject.toml requirements/engines.in
 
 release: $(READY) ## wheel, source distribution, chart, image, bill of materials and checksums into dist/; says whether the gate has passed

@@ -1,4 +1,4 @@
-"""The edits of the example implementations, and how the Go example is built with them."""
+"""The edits of the Go example, and how it is built with them."""
 
 from __future__ import annotations
 
@@ -13,18 +13,18 @@ from spec_tests.levels import level_of
 from spec_tests.targets.manifest import load
 from tests.house.tree import ROOT
 
-GO = prove.EXAMPLE
-
 
 def test_every_edit_of_the_go_example_still_fits() -> None:
     """Proving is slow and needs Go, so this finds an edit that a change has outdated."""
-    faults, variants = GO.edits("faults"), GO.edits("variants")
-    assert faults.keys().isdisjoint([*variants, *GO.originals])
-    claimed = {level for name in GO.originals for level in load(GO.folder / f"{name}.toml").levels}
+    faults, variants = prove.edits("faults"), prove.edits("variants")
+    assert faults.keys().isdisjoint([*variants, *prove.PROGRAMS])
+    claimed = {
+        level for name in prove.PROGRAMS for level in load(prove.FOLDER / f"{name}.toml").levels
+    }
     assert {level_of(edit["rule"]) for edit in faults.values()} == claimed
     for name, edit in (faults | variants).items():
         assert edit["rule"] in rule_sources.tests(ROOT), name
-        assert GO.edited(edit) != (GO.folder / edit["file"]).read_text("utf-8"), name
+        assert prove.edited(edit) != (prove.FOLDER / edit["file"]).read_text("utf-8"), name
 
 
 @pytest.mark.parametrize(
@@ -36,10 +36,10 @@ def test_a_fault_is_an_overlay_for_the_program_of_its_rule(
     """Both faults are in the package that the programs share."""
     calls: list[tuple[str, ...]] = []
     monkeypatch.setattr(prove, "_go", lambda *arguments: calls.append(arguments))
-    edit = GO.edits("faults")[fault]
-    manifest = load(GO.install(tmp_path, fault, edit))
+    edit = prove.edits("faults")[fault]
+    manifest = load(prove.install(tmp_path, fault, edit))
     ((*_, overlay, _, binary, package),) = calls
     ((command, *_),) = manifest.commands.values()
     assert (Path(binary), package) == (manifest.folder / command, f"./{program}")
     replaced = json.loads(Path(overlay).read_text("utf-8"))["Replace"]
-    assert Path(replaced[edit["file"]]).read_text("utf-8") == GO.edited(edit)
+    assert Path(replaced[edit["file"]]).read_text("utf-8") == prove.edited(edit)

@@ -12,7 +12,6 @@ from unittest.mock import Mock
 
 import pytest
 
-from conformance import prove_worker
 from emulator.client import Client
 from emulator.clock import ManualClock
 from emulator.clock_service import ClockService
@@ -31,7 +30,7 @@ from spec_tests.targets.programs import Program
 from spec_tests.targets.real_time import RealTime
 from spec_tests.waiting import eventually
 from spec_tests.worlds import WorldOptions
-from tests.house.tree import PACKAGES, ROOT, imports, sources
+from tests.house.tree import ROOT
 
 SPIN = (
     "import pathlib, sys\nwhile not pathlib.Path(sys.argv[1]).exists(): pass\nopen(sys.argv[2])\n"
@@ -214,23 +213,3 @@ def test_only_a_second_signal_ends_the_cleaning_up(monkeypatch):
         with pytest.raises(KeyboardInterrupt):
             clean(count)
     assert cleaned == [2]
-
-
-def test_every_edit_of_the_kopf_worker_still_fits() -> None:
-    """`make promises` is slow, so this finds an edit that a change of the worker has outdated."""
-    faults = prove_worker.EXAMPLE.edits("faults")
-    assert len(faults) >= 20
-    for name, edit in (faults | prove_worker.EXAMPLE.edits("variants")).items():
-        compile(prove_worker.EXAMPLE.edited(edit), name, "exec")
-
-
-def test_the_kopf_worker_shares_no_code_with_ours() -> None:
-    """Of this repository it imports only the small plugin's clock."""
-    found = {
-        name
-        for source in sources("conformance")
-        if source.path.parent == prove_worker.WORKER
-        for name, _ in imports(source)
-        if name.partition(".")[0] in PACKAGES and "kopf_worker" not in name
-    }
-    assert {name.removesuffix(".Clock") for name in found} == {"conformance.minimal.clock"}
