@@ -60,7 +60,8 @@ func (d *driver) NodePublishVolume(ctx context.Context, request *csi.NodePublish
 	if err != nil {
 		return nil, status.Errorf(codes.Internal, "reading the mount table: %v", err)
 	}
-	current, mounted := mounts[target]
+	resolved, _ := resolve(target) // The table has no symbolic links. An error is authorize's to report.
+	current, mounted := mounts[resolved]
 	if mounted && current == digest {
 		return &csi.NodePublishVolumeResponse{}, nil
 	}
