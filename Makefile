@@ -110,7 +110,7 @@ promises: $(READY) ## the example plugin in Python: a single fault fails its rul
 
 go-example: export GATE_OMISSIONS :=
 go-example: $(READY) ## the Go plugin and worker meet their levels, and a single fault fails its rule; needs root and Go
-	cd conformance/go && test -z "$$(gofmt -l . | tee /dev/stderr)" && go vet ./...
+	cd conformance/go && ! gofmt -l . | grep . && go vet ./...
 	$(BIN)/python -m conformance.go.prove
 
 $(ENGINES)/.ready: pyproject.toml requirements/engines.lock

@@ -2,7 +2,8 @@
 
 Each program as it is meets every level that it claims, and no rule fails for an edit of
 variants.toml. For an edit of faults.toml, the rule that the edit names has to fail. An edit reaches
-the compiler as an overlay, so the sources stay as they are.
+the compiler as an overlay, so the sources stay as they are. The reports of the unedited programs
+are kept in build/spec-report.
 """
 
 from __future__ import annotations
@@ -25,11 +26,13 @@ from emulator.terminal import Parser
 from spec_tests import rule_sources
 from spec_tests.levels import level_of
 from spec_tests.report.results import STOPPED
-from spec_tests.report.summary import NOT_TRIED, obstacles, unmet
+from spec_tests.report.summary import unmet
 
 FOLDER: Final = Path(__file__).resolve().parent
 PROGRAMS: Final = ("plugin", "worker")
 _ROOT: Final = FOLDER.parents[1]
+_FAILED: Final = ("failed",)
+_PASSED: Final = ("passed", "passed-in-part")
 Edit = Mapping[str, str]
 """The `rule` to test, and the text `old` in a `file` that is replaced by `new`."""
 
@@ -44,22 +47,19 @@ def main() -> int:
     if unknown := sorted(set(names) - set(known)):
         parser.error(f"there is no {unknown[0]!r}: there are {', '.join(known)}")
     _go("mod", "download")  # After its first test, this process is in a private network namespace.
-    wrong = 0
+    wrong = []
     for name in names:
-        report = _run(name, faults.get(name) or variants.get(name))
-        rules = [rule for rule in report["rules"] if rule["verdict"] not in NOT_TRIED]
-        open_levels = unmet(report["levels"]) if name in PROGRAMS else []
-        right = {"failed"} if name in faults else {"passed", "passed-in-part"}
-        untrue = [rule for rule in rules if rule["verdict"] not in right]
-        wrong += bool(untrue or not rules or open_levels)
-        for level in open_levels:
-            _say(f"{name}: the level {level} is claimed and not met")
-            _say("\n".join(obstacles(report["rules"], [level])))
-        _say(f"{name}: {len(rules) - len(untrue)} of {len(rules)} verdicts are right")
-        for rule in rules if name in faults else untrue:
-            seen = [test["reason"] for test in rule["tests"] if "evidence" in test]
-            _say(f"    {rule['id']} {rule['verdict']}: {''.join(seen[:1])}")
-    return int(wrong > 0)
+        edit = faults.get(name) or variants.get(name)
+        with tempfile.TemporaryDirectory(prefix="go-example-") as folder:
+            manifest = install(Path(folder), name, edit)
+            if edit:
+                right = _verdict(manifest, name, edit) in (_FAILED if name in faults else _PASSED)
+            else:
+                right = _meets_its_levels(manifest)
+        if not right:
+            wrong.append(name)
+    _say(f"These {len(wrong)} are wrong: {', '.join(wrong)}" if wrong else "All are right.")
+    return int(bool(wrong))
 
 
 def edits(kind: str) -> dict[str, Edit]:
@@ -89,25 +89,43 @@ def install(folder: Path, name: str, edit: Edit | None) -> Path:
     return Path(shutil.copy(FOLDER / f"{program}.toml", folder))
 
 
-def _run(name: str, edit: Edit | None) -> dict[str, Any]:
-    """Test an edited program by the edit's rule, or an unedited one by all; return the report."""
-    with tempfile.TemporaryDirectory(prefix="go-example-") as temporary:
-        folder = Path(temporary)
-        manifest = install(folder, name, edit)
-        argv = ["--target=processes", "--manifest", str(manifest), "--no-trial"]
-        argv += ["--spec-report", temporary, "-p", "no:cacheprovider"]
-        if edit:
-            files = rule_sources.tests(_ROOT)[edit["rule"]]
-            argv += ["--rule", edit["rule"], "-x", *(str(_ROOT / file) for file in files)]
-        else:
-            argv += ["-n2", "--dist=worksteal", str(_ROOT / "spec_tests")]
-        with contextlib.redirect_stdout(io.StringIO()) as output:
-            if pytest.main(argv) == STOPPED:
-                sys.exit(STOPPED)
-        if not (folder / "report.json").exists():
-            sys.exit(output.getvalue())
-        report: dict[str, Any] = json.loads((folder / "report.json").read_text("utf-8"))
-    return report
+def _meets_its_levels(manifest: Path) -> bool:
+    """Test a program with the manual's command, and keep its report."""
+    reports = _ROOT / "build" / "spec-report" / f"go-{manifest.stem}"
+    program = Path(sys.executable).with_name("gpustack-delivery")
+    command = [str(program), "conformance", manifest.name, "--report", str(reports)]
+    # Ctrl-C also reaches the suite, which then needs time to stop the program.
+    with (
+        subprocess.Popen(command, cwd=manifest.parent) as suite,  # noqa: S603 - ours
+        contextlib.suppress(KeyboardInterrupt),
+    ):
+        suite.wait()
+    if suite.returncode == STOPPED:
+        sys.exit(STOPPED)
+    return suite.returncode == 0 and not unmet(_report(reports)["levels"])
+
+
+def _verdict(manifest: Path, name: str, edit: Edit) -> str:
+    """Test an edited program by the edit's rule; print and return that rule's verdict."""
+    folder, files = manifest.parent, rule_sources.tests(_ROOT)[edit["rule"]]
+    # The suite's trial start stays on, because a program that cannot start would fail any rule.
+    argv = ["--target=processes", "--manifest", str(manifest)]
+    argv += ["--spec-report", str(folder), "-p", "no:cacheprovider"]
+    argv += ["--rule", edit["rule"], "-x", *(str(_ROOT / file) for file in files)]
+    with contextlib.redirect_stdout(io.StringIO()) as output:
+        if pytest.main(argv) == STOPPED:
+            sys.exit(STOPPED)
+    if not (folder / "report.json").exists():
+        sys.exit(output.getvalue() or 1)
+    (rule,) = (rule for rule in _report(folder)["rules"] if rule["id"] == edit["rule"])
+    _say(f"{name}: {rule['id']} {rule['verdict']}")
+    for test in [test for test in rule["tests"] if "evidence" in test][:1]:
+        _say(f"    {'our addition' if test.get('addition') else 'seen'}: {test['reason']}")
+    return str(rule["verdict"])
+
+
+def _report(folder: Path) -> Any:
+    return json.loads((folder / "report.json").read_text("utf-8"))
 
 
 def _go(*arguments: str) -> None:
