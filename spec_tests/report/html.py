@@ -89,12 +89,13 @@ class _Row:
 
     rule: Rule
     results: Sequence[RuleResult | None]
+    differs: bool = False
 
     @property
     def tags(self) -> list[str]:
         """Return the choices of the verdict filter that show this row."""
         marks = sorted({_mark(result.verdict) for result in self.results if result})
-        return [*marks, _DIFFERENT] if len(marks) > 1 or None in self.results else marks
+        return [*marks, _DIFFERENT] if self.differs else marks
 
 
 def as_html(report: Report, rule_pages: str, comparison: str = "") -> str:
@@ -126,7 +127,15 @@ def side_by_side(reports: Mapping[str, Report], registry: RuleCatalogue, rule_pa
         rule_pages: the relative URL of docs/rules.
     """
     columns = [{each.rule.id: each for each in report.run.rules} for report in reports.values()]
-    rows = [_Row(rule, [column.get(rule.id) for column in columns]) for rule in registry]
+    rows = []
+    for rule in registry:
+        results = [column.get(rule.id) for column in columns]
+        marks = {
+            result and _mark(result.verdict)
+            for result, report in zip(results, reports.values(), strict=True)
+            if report.levels[level_of(rule.id)].word != "not claimed"
+        }
+        rows.append(_Row(rule, results, differs=len(marks) > 1 or None in marks))
     return _render("comparison.html.j2", rows, reports=reports, rule_pages=rule_pages)
 
 

@@ -102,12 +102,14 @@ def _rule(rule: Rule, badges: Iterable[str], links: Iterable[str]) -> str:
 def _badges(
     rule: Rule, verdicts: Mapping[str, str], reports: Sequence[submitted.SubmittedReport]
 ) -> Iterator[str]:
-    """Yield a rule's verdict on each target. Those of stored reports link to the evidence."""
+    """Yield a rule's verdict on each target that claims it, linked to any stored report."""
     verdict = verdicts.get(rule.id, "untested")
     yield f'<span class="{verdict}">in-process: **{verdict}**</span>'
     for report in reports:
         target = report.document["target"]
         name = target["kind"] if target["name"] == _OURS else report.name
+        if report.document.get("levels", {}).get(level_of(rule.id)) == "not claimed":
+            continue
         for found in report.document["rules"]:
             if found["id"] == rule.id:
                 verdict = Verdict(found["verdict"])

@@ -132,6 +132,16 @@ def test_the_comparison_marks_the_rules_on_which_reports_differ():
     assert (page.count("not in this report"), page.count("wording has changed")) == (1, 1)
 
 
+def test_a_level_that_is_not_claimed_makes_no_difference():
+    """Otherwise the reports of a plugin alone and a worker alone would differ on every rule."""
+    reports = {
+        "all.html": document({}),
+        "core.html": document(OTHER_LEVELS | {"NS-AUT-05": FAILED}),
+    }
+    page = side_by_side({name: report(data) for name, data in reports.items()}, REGISTRY, ".")
+    assert tagged(page, "reports-differ") == {"NS-AUT-05"}
+
+
 def test_a_report_of_the_first_release_is_still_shown(tmp_path):
     """It has no `run`, no commit, no fingerprint of the tests and no checksum."""
     data = document({})
