@@ -251,11 +251,7 @@ class Chooser:
         self, stats: SourceStats, available: Availability, entry: ManifestEntry, *, leading: bool
     ) -> int:
         """Return a request length that suits the source's speed and the node's limits."""
-        # While the source's speed is unknown, a large file starts with one piece to measure it.
-        length = (1 if self._is_large(entry.size_bytes) else AHEAD_PIECES) * self._piece
-        if stats.bytes_per_second:
-            seconds = max(REQUEST_SECONDS, REQUEST_LATENCIES * stats.latency_seconds)
-            length = int(stats.bytes_per_second * seconds)
+        length = self._length_for_speed(stats, entry)
         streams = min(available.budget.streams, sum(other.source.streams for other in self.in_use))
         if available.bytes_per_second:
             length = min(length, int(available.bytes_per_second / streams * REQUEST_SECONDS))
@@ -268,7 +264,24 @@ class Chooser:
         )
         if (ahead := max(streams - max(large, 1), 0 if leading else 1)) > 0:
             length = min(length, available.memory().left_bytes // (ahead + 1))
+        if not self.backlog.offsets:
+            # The streams share the last bytes equally, so that they all finish at the same time.
+            missing = sum(plan.missing_bytes() for plan in self.plans.values())
+            length = min(length, missing // streams + self._piece)
         return min(length, LONGEST_REQUEST_PIECES * self._piece)
+
+    def _length_for_speed(self, stats: SourceStats, entry: ManifestEntry) -> int:
+        """Return the request length that suits a source if the node sets no limit."""
+        seconds = REQUEST_LATENCIES * stats.latency_seconds
+        if stats.bytes_per_second:
+            return int(stats.bytes_per_second * max(REQUEST_SECONDS, seconds))
+        if not self._is_large(entry.size_bytes):
+            return AHEAD_PIECES * self._piece
+        # A large file starts with one piece, to measure the source. At a distant source, each
+        # further request is one piece longer. The requests then end one after another, whereas
+        # requests that end together would all wait until the hash has freed their memory.
+        pieces = 1 + stats.requests if seconds > REQUEST_SECONDS else 1
+        return min(pieces, AHEAD_PIECES) * self._piece
 
     def _is_large(self, size_bytes: int) -> bool:
         return size_bytes > AHEAD_PIECES * self._piece

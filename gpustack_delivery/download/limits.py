@@ -15,8 +15,12 @@ from typing import Final, Self
 
 from gpustack_delivery.ports import Clock
 
-AHEAD_PIECES: Final = 8
-"""The read-ahead memory per stream, for bytes that arrive before the hash has reached them."""
+AHEAD_PIECES: Final = 11
+"""The read-ahead memory per stream, for bytes that arrive before the hash has reached them.
+
+It limits the length of a single file's requests, and so its speed from a distant source. With more,
+a download at the default concurrency would take the plugin above 256 MiB.
+"""
 LEADING_PIECES: Final = 4
 """The memory that the store needs for a stream whose bytes are hashed as they arrive."""
 _SPARED_PART: Final = AHEAD_PIECES

@@ -181,6 +181,11 @@ class FilePlan:
         """Return whether every byte before a gap's or a request's position has arrived."""
         return position <= self._first_missing()
 
+    def missing_bytes(self) -> int:
+        """Return how many bytes have not arrived yet, whether or not they have been requested."""
+        requested = sum(request.end - request.position for request in self.requests)
+        return requested + sum(gap.end - gap.start for gap in self.gaps)
+
     def _first_missing(self) -> int:
         positions = [one.position for one in self.requests if one.position < one.end]
         return min([*positions, self.gaps[0].start if self.gaps else self.entry.size_bytes])

@@ -108,12 +108,12 @@ def test_a_large_node_hashes_sixteen_files_at_once(
 def test_a_stream_with_a_file_of_its_own_makes_long_requests(engine: EngineHarness) -> None:
     """One request shows the speed, and the next takes the rest."""
     engine.scheduler.change(concurrency=2, bytes_per_second=0)
-    files = dict.fromkeys("abcd", pattern(SEGMENT * 12))
+    files = dict.fromkeys("abcd", pattern(PIECE * 100))
     hub = hub_of(engine, files)
     engine.fetch(*entries(files))
     assert [(w.start, w.end) for w in hub.asked if w.entry.path == "a"] == [
         (0, PIECE),
-        (PIECE, SEGMENT * 12),
+        (PIECE, PIECE * 100),
     ]
 
 
@@ -153,6 +153,28 @@ def test_one_file_keeps_every_stream_busy(engine: EngineHarness) -> None:
     assert open_requests == [8] * 20
 
 
+@pytest.mark.parametrize(
+    ("answer_seconds", "pieces"), [(0.01, [1] * 8), (0.25, [1, 2, 3, 4, 5, 6, 7, 8])]
+)
+def test_the_first_requests_are_staggered_only_at_a_distant_source(engine, answer_seconds, pieces):
+    """Short first requests keep peers close behind, which matters more if they cost little."""
+    hub = hub_of(engine, ONE, speed=PIECE)
+    hub.answer_seconds = answer_seconds
+    engine.fetch(*entries(ONE))
+    first = sorted(hub.asked, key=lambda wanted: wanted.start)[:8]
+    assert [(wanted.end - wanted.start) // PIECE for wanted in first] == pieces
+
+
+def test_the_streams_share_the_end_of_a_file(engine):
+    """A file of three full requests takes half the time if all eight streams fetch it."""
+    files = {"f": pattern(SEGMENT * 3 + PIECE * 8)}
+    hub = hub_of(engine, files, speed=SEGMENT)
+    hub.answer_seconds = 0.01
+    engine.fetch(*entries(files))
+    assert max(wanted.end - wanted.start for wanted in hub.asked) <= SEGMENT * 0.6
+    assert sum(wanted.end - wanted.start for wanted in hub.asked) == len(files["f"])
+
+
 def test_crumbs_ahead_of_the_hash_count_as_the_buffers_that_they_take(engine):
     """A source holds the first range up, and ends every other after one byte."""
     hub = hub_of(engine, ONE)
@@ -181,8 +203,8 @@ def test_crumbs_ahead_of_the_hash_count_as_the_buffers_that_they_take(engine):
 @pytest.mark.parametrize(
     ("concurrency", "limit_mib", "streams", "ahead_mib"),
     [
-        (8, None, 8, 128),
-        (64, None, 64, 1024),
+        (8, None, 8, 176),
+        (64, None, 64, 1408),
         (64, 2048, 64, 512),
         (64, 512, 16, 128),
         (8, 1, 1, 0),

@@ -238,7 +238,7 @@ def test_long_turns_get_no_more_time_than_short_ones(node: Node) -> None:
     dead = node.source({"f": LARGE})
     dead.answer_seconds, dead.retries = 1e9, 5
     node.start(dead)
-    assert node.ends_within(node.start(node.source({"g": LARGE}, 4 * PIECE)), 3 * 40)
+    assert node.ends_within(node.start(node.source({"g": LARGE}, len(LARGE) / 40)), 3 * 40)
 
 
 def test_a_dead_source_is_given_up_although_it_takes_turns(node: Node) -> None:
