@@ -47,6 +47,9 @@ shorter request the wait for the first byte would dominate. A longer one would d
 cannot read bytes that have been read ahead until the hash reaches them.
 """
 
+_SMALL_FILE_PIECES: Final = 8
+"""A file of up to this many pieces is requested whole while its source's speed is unknown."""
+
 LATE_SECONDS: Final = 2.0
 LATE_LATENCIES: Final = 4
 """A request can be late only after two seconds, and after four times the other source's latency."""
@@ -251,7 +254,7 @@ class Chooser:
         self, stats: SourceStats, available: Availability, entry: ManifestEntry, *, leading: bool
     ) -> int:
         """Return a request length that suits the source's speed and the node's limits."""
-        length = self._length_for_speed(stats, entry)
+        length = self._length_for_speed(stats, entry, available.budget)
         streams = min(available.budget.streams, sum(other.source.streams for other in self.in_use))
         if available.bytes_per_second:
             length = min(length, int(available.bytes_per_second / streams * REQUEST_SECONDS))
@@ -265,26 +268,32 @@ class Chooser:
         if (ahead := max(streams - max(large, 1), 0 if leading else 1)) > 0:
             length = min(length, available.memory().left_bytes // (ahead + 1))
         if not self.backlog.offsets:
-            # The streams share the last bytes equally, so that they all finish at the same time.
+            # The streams that other transfers leave to this one share its last bytes equally, so
+            # that they all finish at the same time.
+            others = sum(available.open_at.values()) - sum(one.requests for one in self.in_use)
+            sharing = max(1, min(streams, available.budget.streams - others))
             missing = sum(plan.missing_bytes() for plan in self.plans.values())
-            length = min(length, missing // streams + self._piece)
+            length = min(length, missing // sharing + self._piece)
         return min(length, LONGEST_REQUEST_PIECES * self._piece)
 
-    def _length_for_speed(self, stats: SourceStats, entry: ManifestEntry) -> int:
-        """Return the request length that suits a source if the node sets no limit."""
+    def _length_for_speed(self, stats: SourceStats, entry: ManifestEntry, budget: Budget) -> int:
+        """Return the request length that suits a source's speed and latency."""
         seconds = REQUEST_LATENCIES * stats.latency_seconds
         if stats.bytes_per_second:
             return int(stats.bytes_per_second * max(REQUEST_SECONDS, seconds))
         if not self._is_large(entry.size_bytes):
-            return AHEAD_PIECES * self._piece
+            return _SMALL_FILE_PIECES * self._piece
         # A large file starts with one piece, to measure the source. At a distant source, each
         # further request is one piece longer. The requests then end one after another, whereas
-        # requests that end together would all wait until the hash has freed their memory.
-        pieces = 1 + stats.requests if seconds > REQUEST_SECONDS else 1
+        # requests that end together would all wait until the hash has freed their memory. If a
+        # memory limit has cut the budget, this is left out: the source may turn out to be slow,
+        # and would then keep most of the memory from other tenants.
+        ample = budget.ahead_bytes >= budget.streams * AHEAD_PIECES * self._piece
+        pieces = 1 + stats.requests if ample and seconds > REQUEST_SECONDS else 1
         return min(pieces, AHEAD_PIECES) * self._piece
 
     def _is_large(self, size_bytes: int) -> bool:
-        return size_bytes > AHEAD_PIECES * self._piece
+        return size_bytes > _SMALL_FILE_PIECES * self._piece
 
 
 def _preference(stats: SourceStats) -> tuple[bool, float, int]:

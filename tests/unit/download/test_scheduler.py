@@ -154,20 +154,23 @@ def test_one_file_keeps_every_stream_busy(engine: EngineHarness) -> None:
 
 
 @pytest.mark.parametrize(
-    ("answer_seconds", "pieces"), [(0.01, [1] * 8), (0.25, [1, 2, 3, 4, 5, 6, 7, 8])]
+    ("latency", "memory", "pieces"),
+    [(0.25, 8, [1, 2, 3, 4, 5, 6, 7, 8]), (0.01, 8, [1] * 8), (0.25, 4, [1] * 8)],
 )
-def test_the_first_requests_are_staggered_only_at_a_distant_source(engine, answer_seconds, pieces):
-    """Short first requests keep peers close behind, which matters more if they cost little."""
+def test_the_first_requests_are_staggered(engine, latency, memory, pieces):
+    """Not at a near source, where short ones cost little, and not if memory is scarce."""
+    engine.scheduler.budget = Budget(8, memory * SEGMENT)
     hub = hub_of(engine, ONE, speed=PIECE)
-    hub.answer_seconds = answer_seconds
+    hub.answer_seconds = latency
     engine.fetch(*entries(ONE))
     first = sorted(hub.asked, key=lambda wanted: wanted.start)[:8]
     assert [(wanted.end - wanted.start) // PIECE for wanted in first] == pieces
 
 
-def test_the_streams_share_the_end_of_a_file(engine):
-    """A file of three full requests takes half the time if all eight streams fetch it."""
-    files = {"f": pattern(SEGMENT * 3 + PIECE * 8)}
+@pytest.mark.parametrize("size", [PIECE * 9, SEGMENT * 3 + PIECE * 8])
+def test_the_streams_share_the_end_of_a_file(engine, size):
+    """A file of a few full requests takes half the time if all eight streams fetch it."""
+    files = {"f": pattern(size)}
     hub = hub_of(engine, files, speed=SEGMENT)
     hub.answer_seconds = 0.01
     engine.fetch(*entries(files))

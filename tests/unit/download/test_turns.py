@@ -232,6 +232,15 @@ def test_sources_that_never_answer_leave_a_stream_for_short_turns(node: Node) ->
         assert node.serves_a_newcomer()
 
 
+def test_a_download_with_one_stream_does_not_split_its_end(node: Node) -> None:
+    """Each further request to a source that is slow to answer would cost its whole latency."""
+    node.crowd(8, 7, None)
+    slow = node.source({"f": pattern(PIECE * 32)}, 15 * PIECE)
+    slow.answer_seconds = 20
+    assert node.ends_within(node.start(slow), 130)
+    assert len(slow.asked) <= 5
+
+
 def test_long_turns_get_no_more_time_than_short_ones(node: Node) -> None:
     """A download shares the only stream with a source that never answers."""
     node.engine.scheduler.change(concurrency=1, bytes_per_second=0)
