@@ -145,7 +145,11 @@ def validate_targets(
     if spec.min_ready > len(targets):
         message = f"{TOO_MANY} there are targets: {spec.min_ready} of {len(targets)}"
         if not targets:
-            message += "; check spec.placement, or the instanceType of the artifact's consumers"
+            message += (
+                "; for a pool that can have zero nodes, leave minReady out, and nodes are warmed "
+                "as they join. Otherwise check spec.placement, or the instanceType of the "
+                "artifact's consumers"
+            )
         return (Denial("spec.minReady", message),)
     return ()
 

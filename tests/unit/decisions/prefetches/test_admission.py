@@ -110,6 +110,12 @@ def test_min_ready_is_at_most_the_target_count() -> None:
     assert validate_targets(SPEC, [], NODES, []) == ()
 
 
+def test_an_empty_pool_is_told_what_works() -> None:
+    """An autoscaler's pool has no node yet, although the placement is right."""
+    (denial,) = validate_targets(PrefetchSpec("m", "g", min_ready=1), [], NODES, [GPU])
+    assert "zero nodes, leave minReady out" in denial.message
+
+
 def test_the_budget_holds_to_the_byte() -> None:
     """What the namespace would reach may be the quota and not more."""
     others = [PrefetchDemand(DIGEST, 10, 3), PrefetchDemand("", 0, 9)]
