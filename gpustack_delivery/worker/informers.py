@@ -2,8 +2,9 @@
 
 To limit memory and keep credentials out of it, the caches hold only what the controllers need. For
 a Secret that is its version, the names of its credential keys and its role request; for a claim,
-its UID. Only our own Pods are cached, and pending Pods that ask for a pull Pod. The CRDs of
-ModelDeployment, Instance and InstanceType need not be installed.
+its UID. Only our own Pods are cached, pending Pods that ask for a pull Pod, and Pods that the
+webhooks have labelled. The CRDs of ModelDeployment, Instance and InstanceType need not be
+installed.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
+from gpustack_delivery.decisions.pods.client_home import AT_HOME_LABEL, SuspectPod
 from gpustack_delivery.decisions.pods.consuming import CONSUMER_LABEL
 from gpustack_delivery.decisions.pods.pulling import (
     PULL_EARLY_LABEL,
@@ -200,6 +202,7 @@ class Informers:
         self.warm_ups = add(PODS, WarmUpPod.from_wire, labels=LABEL_PREFETCH)
         self.consumer_pods = add(PODS, ConsumerPod.from_wire, labels=CONSUMER_LABEL)
         self.pull_pods = add(PODS, PullPod.from_wire, labels=PULL_POD_LABEL)
+        self.suspect_pods = add(PODS, SuspectPod.from_wire, labels=AT_HOME_LABEL)
         self.starting_pods = add(
             PODS,
             StartingPod.from_wire,

@@ -26,6 +26,7 @@ from gpustack_delivery.worker.controllers.pull_pods import PullPods
 from gpustack_delivery.worker.controllers.role_keys import RoleKeys
 from gpustack_delivery.worker.controllers.startup_taint import StartupTaint
 from gpustack_delivery.worker.controllers.stores import Stores
+from gpustack_delivery.worker.controllers.suspect_pods import SuspectPods
 from gpustack_delivery.worker.health import Health, TermObserver
 from gpustack_delivery.worker.hubs import Hubs, OpenHub
 from gpustack_delivery.worker.informers import Informers
@@ -103,6 +104,7 @@ class LeaderTerm:
             PodsWithoutPlugin(kube, clock, observer, self._informers, events),
             Health(clock, observer, self._informers, self._settings),
             PullPods(kube, clock, observer, self._informers, events),
+            SuspectPods(clock, observer, self._informers, events),
         ]
         self._controllers += self._optional(kube, clock, options, observer, ca_pem)
         self._informers.prefetches.subscribe(lambda _key, _old, _new: on_prefetch_change())

@@ -15,6 +15,7 @@ from typing import Any, Final
 from gpustack_delivery.decisions.addresses import object_name_fault
 from gpustack_delivery.decisions.admission import Denial
 from gpustack_delivery.decisions.pods.claims import claim_name, claimed, inline_source
+from gpustack_delivery.decisions.pods.client_home import AT_HOME_LABEL, suspects
 from gpustack_delivery.decisions.pods.preference import (
     HOSTNAME,
     asks_for_preference,
@@ -70,6 +71,19 @@ def replace_claims(review: Review, lookups: LookupGroup) -> list[Json]:
     if denials:
         raise Denied(*denials)
     return patch
+
+
+def label_suspect(review: Review, patch: list[Json]) -> tuple[list[Json], list[str]]:
+    """Extend a patch to label a Pod with a model at the client's home; return it and warnings."""
+    labels = (review.new.get("metadata") or {}).get("labels") or {}
+    paths = {step["path"] for step in patch}
+    volumes = range(len(review.new_spec.get("volumes") or ()))
+    replaced = [index for index in volumes if f"/spec/volumes/{index}/csi" in paths]
+    warnings = [advice for _, advice in suspects(review.new_spec, replaced)]
+    if not warnings or AT_HOME_LABEL in labels:
+        return patch, []
+    step = {"op": "add", "path": "/metadata/labels", "value": {**labels, AT_HOME_LABEL: "true"}}
+    return [*patch, step], warnings
 
 
 def _source_of(

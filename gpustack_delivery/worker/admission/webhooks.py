@@ -46,7 +46,7 @@ from gpustack_delivery.vocabulary.metadata import Metadata
 from gpustack_delivery.vocabulary.resources import MODEL_ARTIFACTS, PODS, Json
 from gpustack_delivery.worker.admission.deletions import deletion_warnings
 from gpustack_delivery.worker.admission.lookups import LookupGroup, Lookups, PendingResult
-from gpustack_delivery.worker.admission.pods import WarmNodes, replace_claims
+from gpustack_delivery.worker.admission.pods import WarmNodes, label_suspect, replace_claims
 from gpustack_delivery.worker.admission.prefetches import PrefetchAdmission
 from gpustack_delivery.worker.admission.reviews import (
     REVIEW_VERSION,
@@ -135,13 +135,14 @@ class Webhooks:
     def _mutate(self, route: str, review: Review, lookups: LookupGroup) -> Json:
         target = review.target or "other"
         patch: list[Json] = []
+        warnings: list[str] = []
         try:
             if target == "modelartifacts" and review.old.get("spec") != review.new.get("spec"):
                 patch = default_revision(review.new.get("spec"))
             elif (target, route) == ("pods", "claims"):
-                patch = replace_claims(review, lookups)
+                patch, warnings = label_suspect(review, replace_claims(review, lookups))
             elif (target, route) == ("pods", "placement"):
-                patch = self._warm_nodes.prefer(review, lookups)
+                patch, warnings = label_suspect(review, self._warm_nodes.prefer(review, lookups))
             elif target == "pods" and self._completes_volumes:
                 patch = self._complete_volumes(review, lookups)
         except Denied as denied:
@@ -156,7 +157,8 @@ class Webhooks:
         if not patch:
             return {"allowed": True}
         encoded = base64.b64encode(json.dumps(patch).encode()).decode()
-        return {"allowed": True, "patchType": "JSONPatch", "patch": encoded}
+        verdict: Json = {"allowed": True, "patchType": "JSONPatch", "patch": encoded}
+        return verdict | ({"warnings": warnings} if warnings else {})
 
     def _validate(self, review: Review, lookups: LookupGroup) -> Json:
         target = review.target or "other"

@@ -1,0 +1,82 @@
+"""Which containers are suspected of hiding the Hugging Face client's home, and when they fail."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from gpustack_delivery.decisions.pods.client_home import SuspectPod, suspects
+from gpustack_delivery.vocabulary.resources import DRIVER_NAME, Json
+
+HOME = "/root/.cache/huggingface"
+
+
+def spec(path: str = HOME, kind: str = "containers", **fields: Any) -> Json:
+    """Return a Pod's spec; the fields in capitals are the container's variables."""
+    variables = [{"name": key, "value": fields.pop(key)} for key in [*fields] if key.isupper()]
+    mounts = [{"name": "model", "mountPath": path}, *fields.pop("mounts", ())]
+    container = {"name": "engine", "env": variables, "volumeMounts": mounts, **fields}
+    return {kind: [container], "volumes": [{"name": "model", "csi": {"driver": DRIVER_NAME}}]}
+
+
+@pytest.mark.parametrize(
+    "pod",
+    [
+        spec(command=["sh", "-c"], args=["vllm serve acme/tiny"], HF_TOKEN=None),
+        spec("/home/app/.cache/huggingface/"),
+        spec(kind="initContainers"),
+        spec("/data", HF_HOME="/data/", HOME="/data"),
+        spec("/cache/huggingface", XDG_CACHE_HOME="/cache"),
+        spec(HOME="/root"),
+    ],
+)
+def test_a_model_at_the_home_is_suspected(pod: Json) -> None:
+    """The advice fits into an admission warning."""
+    ((name, advice),) = suspects(pod)
+    assert name == "engine"
+    assert len(advice) <= 256
+
+
+@pytest.mark.parametrize(
+    "pod",
+    [
+        spec("/model"),
+        spec(f"{HOME}/hub"),
+        spec(HF_HUB_CACHE=HOME),
+        spec(HUGGINGFACE_HUB_CACHE="/elsewhere"),
+        spec(HF_HOME="/elsewhere"),
+        spec(HOME="/elsewhere"),
+        spec(HF_HOME=None),
+        spec(envFrom=[{"configMapRef": {"name": "variables"}}]),
+        spec(args=[f"--download-dir={HOME}"]),
+        spec("/data", HF_HOME="/data", args=["$(HF_HOME)"]),
+        spec("/data", HF_HOME="/data", MODEL_ID="/data"),
+        spec(mounts=[{"name": "scratch", "mountPath": f"{HOME}/hub"}]),
+        spec() | {"volumes": [{"name": "model", "csi": {"driver": "other.example"}}]},
+        {"containers": [{"volumeMounts": [{}], "env": [{}]}], "volumes": [{}]},
+        {},
+    ],
+)
+def test_a_container_that_may_work_is_not(pod: Json) -> None:
+    """Neither is one of an invalid Pod, which is the API server's to refuse."""
+    assert list(suspects(pod, replaced=())) == []
+
+
+@pytest.mark.parametrize(
+    ("status", "told"),
+    [
+        ({"state": {"terminated": {"exitCode": 1}}}, True),
+        ({"state": {"waiting": {}}, "lastState": {"terminated": {"exitCode": 1}}}, True),
+        ({"state": {"running": {}}, "lastState": {"terminated": {"exitCode": 1}}}, False),
+        ({"state": {"waiting": {}}}, False),
+        ({"state": {"terminated": {"exitCode": 0}}}, False),
+        ({"state": {"terminated": {"exitCode": 137}}}, False),
+        ({"state": {"terminated": {"exitCode": 1}}, "name": "sidecar"}, False),
+    ],
+)
+def test_the_advice_waits_for_an_error_of_that_container(status: Json, *, told: bool) -> None:
+    """A container that runs, has finished or was killed says nothing about its mount."""
+    statuses = {"containerStatuses": [{"name": "engine"} | status]}
+    pod = SuspectPod.from_wire({"metadata": {"name": "p"}, "spec": spec(), "status": statuses})
+    assert bool(pod.advice) is told
