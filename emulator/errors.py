@@ -54,8 +54,12 @@ class ApiError(Exception):
 
     @property
     def is_gap(self) -> bool:
-        """Return whether the emulator lacks a feature, where a real server might have agreed."""
-        return self.code == 501 or "not emulated" in self.message
+        """Return whether the emulator lacks a feature, where a real server might have agreed.
+
+        It compiles only a part of CEL and of Go's patterns, and cannot tell the rest from mistakes.
+        """
+        signs = ("not emulated", "compilation failed: ", "must be a valid regular expression: ")
+        return self.code == 501 or any(sign in self.message for sign in signs)
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,6 +2,9 @@
 
 Go lets a flag such as `(?i)` stand anywhere, and applies it up to the end of the enclosing group.
 Python accepts that form only at the very beginning, so it is rewritten as `(?i:...)`.
+
+In Go, `$` does not match before a final newline, classes such as `\\w` hold only ASCII, and there
+are named classes such as `[[:space:]]`. Unicode classes such as `\\pL` do not compile here.
 """
 
 from __future__ import annotations
@@ -12,13 +15,34 @@ from typing import Final
 
 _TOKEN: Final = re.compile(
     r"""
-    \\.                                # an escaped character
-    | \[ \^? \]? (?:\\.|[^\]\\])* \]   # a class, in which brackets and bars are plain characters
+    \\.                                               # an escaped character
+    | \[ \^? \]? (?:\[:\^?[a-z]+:\]|\\.|[^\]\\])* \]  # a class, in which bars are plain characters
     | \(\? (?P<flags>[ims-]+) \)
     | .
     """,
     re.DOTALL | re.VERBOSE,
 )
+_ANCHORS: Final = {
+    "$": r"(?=\Z|\n^)",  # `^` matches after a newline only under the flag m
+    r"\z": r"\Z",
+}
+_NAMED: Final = re.compile(r"(?<=.)\[:(\^?[a-z]+):\]")
+_CLASSES: Final = {
+    "alnum": "0-9A-Za-z",
+    "alpha": "A-Za-z",
+    "ascii": r"\x00-\x7f",
+    "blank": r"\t ",
+    "cntrl": r"\x00-\x1f\x7f",
+    "digit": r"\d",
+    "graph": "!-~",
+    "lower": "a-z",
+    "print": " -~",
+    "punct": r"!-/:-@\[-`{-~",
+    "space": r"\s",
+    "upper": "A-Z",
+    "word": r"\w",
+    "xdigit": "0-9A-Fa-f",
+}
 
 
 @functools.lru_cache(maxsize=512)
@@ -40,5 +64,11 @@ def compile_go(pattern: str) -> re.Pattern[str]:
                 raise re.error("unbalanced parenthesis", pattern, token.start())
             scopes.pop()
             text = f"{ends})"
-        parts.append(text)
-    return re.compile("".join(parts) + ")" * len(scopes[-1]))
+        parts.append(_ANCHORS.get(text) or _NAMED.sub(_members, text))
+    return re.compile("".join(parts) + ")" * len(scopes[-1]), re.ASCII)
+
+
+def _members(named: re.Match[str]) -> str:
+    if named[1] not in _CLASSES:
+        raise re.error(f"the class {named[0]} is not emulated")
+    return _CLASSES[named[1]]

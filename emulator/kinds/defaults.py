@@ -176,7 +176,7 @@ def _service(spec: Json) -> None:
 
 
 def _service_port(port: Json) -> None:
-    port.setdefault("targetPort", port.get("port"))
+    port["targetPort"] = port.get("targetPort") or port.get("port")
 
 
 def _subject(subject: Json) -> None:
@@ -200,7 +200,7 @@ COMPUTED: Mapping[str, Callable[[Json], None]] = {
 def apply(class_name: str, value: Json) -> None:
     """Fill in the defaults of a class and of everything in it, in place."""
     for field, default in CONSTANTS.get(class_name, {}).items():
-        if field not in value:
+        if value.get(field, "") in ("", {}):  # Go sends some fields even when they are empty.
             value[field] = copied(default)
     for field, element in _relevant(class_name):
         held = value.get(field)

@@ -14,6 +14,7 @@ import pytest
 from emulator.api import Api
 from emulator.api_server import ApiServer
 from emulator.clock import SystemClock
+from emulator.contracts import Json
 from emulator.http_server import Server
 from emulator.state import State
 from tests.emulator.servers import MAPS
@@ -131,3 +132,35 @@ def test_only_the_emulators_own_gaps_are_reported(api: Api, server: Server) -> N
     quotas, conversion = gaps
     assert quotas == "GET /api/v1/resourcequotas: the emulator does not implement resourcequotas"
     assert "conversion is not emulated" in conversion
+
+
+@pytest.mark.parametrize(
+    "valid",
+    [
+        {"pattern": r"^\pL+$"},
+        {"x-kubernetes-validations": [{"rule": "[self][?0].orValue('') != 'a'"}]},
+        {
+            "x-kubernetes-validations": [
+                {"rule": "!format.dns1123Label().validate(self).hasValue()"}
+            ]
+        },
+    ],
+)
+def test_what_the_emulator_cannot_compile_is_a_gap(api: Api, server: Server, valid: Json) -> None:
+    """A real server accepts these schemas, so their refusal is not the client's fault."""
+    gaps: list[str] = []
+    api.gap_listeners.append(gaps.append)
+    schema = {
+        "openAPIV3Schema": {"type": "object", "properties": {"a": {"type": "string", **valid}}}
+    }
+    spec = {
+        "group": "b.io",
+        "scope": "Cluster",
+        "names": {"plural": "as", "kind": "A"},
+        "versions": [{"name": "v1", "served": True, "storage": True, "schema": schema}],
+    }
+    definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
+    assert (
+        send(server, "POST", definitions, {"metadata": {"name": "as.b.io"}, "spec": spec})[0] == 422
+    )
+    assert len(gaps) == 1

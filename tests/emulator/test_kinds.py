@@ -37,6 +37,24 @@ def causes(error: ApiError) -> dict[str, str]:
     return {one["field"]: one["message"] for one in error.status["details"]["causes"]}
 
 
+def test_the_zero_values_that_go_sends_get_their_defaults(client: Client) -> None:
+    """Go cannot leave out a struct or a required string, so an empty one stands for none."""
+
+    def created(api_version: str, kind: str, **content: Any) -> Json:
+        metadata = {"name": "zeros", "namespace": "default"}
+        return client.create(
+            {"apiVersion": api_version, "kind": kind, "metadata": metadata, **content}
+        )
+
+    service = created("v1", "Service", spec={"ports": [{"port": 443, "targetPort": 0}]})
+    assert service["spec"]["ports"][0]["targetPort"] == 443
+    stateful = created("apps/v1", "StatefulSet", spec={"updateStrategy": {}})
+    assert stateful["spec"]["updateStrategy"]["type"] == "RollingUpdate"
+    role = {"apiGroup": "", "kind": "Role", "name": "a"}
+    binding = created("rbac.authorization.k8s.io/v1", "RoleBinding", roleRef=role)
+    assert binding["roleRef"]["apiGroup"] == "rbac.authorization.k8s.io"
+
+
 def test_a_pod_inherits_from_its_service_account(client: Client) -> None:
     """Pull secrets come from the ServiceAccount; a token it does not want mounted is not."""
     account = {
@@ -160,12 +178,17 @@ def test_invalid_crd_schemas(client: Client, schema: Json, message: str) -> None
         ("^(a(?i)b|c)d$", "Cd", "CD"),
         ("^(?i)a(?-i)b$", "Ab", "AB"),
         (r"^(?i)[(|]\)a$", "|)A", "A"),
+        ("^[a-z$]+$", "a$", "a\n"),
+        ("(?m)^a$", "a\nb", "ab\n"),
+        (r"^a\z", "a", "a\n"),
+        (r"^[\w.-]+$", "a-1", "é"),
+        ("^[^[:space:][:cntrl:]]+$", "a:[", "a\x7f"),
     ],
 )
-def test_a_flag_may_stand_inside_a_pattern(
+def test_a_pattern_means_what_it_does_in_go(
     client: Client, pattern: str, accepted: str, refused: str
 ) -> None:
-    """As in Go, it applies up to the end of its group, in a schema and in a CEL rule."""
+    """Flags, anchors and classes work as in Go, in a schema and in a CEL rule."""
     rule = {"rule": f"self.matches({json.dumps(pattern)})"}
     properties = {
         "a": {"type": "string", "pattern": pattern},
