@@ -112,11 +112,16 @@ class World(AccessWorld):
             "spec": {"source": {"persistentVolumeClaim": {"claimName": "absent"}}},
         }
         name = self.api.create(probe)["metadata"]["name"]
+
+        def acted() -> bool:
+            found = self.api.get(contract.API, "ModelArtifact", name, namespace=space)
+            # A CRD may give the status a default, which has at most Unknown conditions.
+            conditions = found.get("status", {}).get("conditions") or ()
+            return any(each.get("status") in {"True", "False"} for each in conditions)
+
         self.advance(0)
         self.until(
-            lambda: self.api.get(contract.API, "ModelArtifact", name, namespace=space).get(
-                "status"
-            ),
+            acted,
             "the restarted worker writes the status of a new artifact",
             within_seconds=_ELECTION_SECONDS,
         )
