@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
+from functools import cache
 from pathlib import Path
 from typing import Any, Final, Protocol
 
+from emulator.certificates import Authority
 from spec_tests.contract import ExpectedFile, ExpectedTree, pseudo_random
 from spec_tests.targets import RunningPlugin
 
@@ -25,6 +27,12 @@ OTHER_HOST: Final = "127.0.0.3"
 
 HEARTBEAT_SECONDS: Final = 900.0
 """Kubelets' Lease interval on a manual clock: long, so that advancing a day is cheap."""
+
+
+@cache
+def system_authority() -> Authority:
+    """Return the authority that the programs of a manifest trust in place of the public ones."""
+    return Authority("a public authority")
 
 
 @dataclass(frozen=True, slots=True)

@@ -15,7 +15,7 @@ from typing import Any, Final
 
 import requests
 
-from conformance.minimal import delivery, plugin
+from conformance.minimal import cluster, delivery, plugin
 from conformance.minimal.delivery import Cache, Source
 
 _download, _publish, _rmtree = delivery.download, plugin.publish, shutil.rmtree
@@ -143,6 +143,12 @@ def slow_start() -> None:
     plugin.METHODS["/csi.v1.Node/NodePublishVolume"] = publish
 
 
+def reports_only_models() -> None:
+    """Leave out of the status all that belongs to the level `reporting`."""
+    whole = cluster.current_status
+    cluster.current_status = lambda *given: {"models": whole(*given)["models"]}
+
+
 VARIANTS: Final[dict[str, Callable[[], None]]] = {
     variant.__name__: variant
     for variant in (
@@ -155,6 +161,7 @@ VARIANTS: Final[dict[str, Callable[[], None]]] = {
         invalid_argument,
         authorizes_again,
         slow_start,
+        reports_only_models,
     )
 }
 

@@ -7,7 +7,6 @@ from typing import Any, Final
 
 import pytest
 
-from emulator.certificates import Authority
 from emulator.hubs.broken_bodies import Stall
 from emulator.hubs.huggingface import HuggingFaceHub
 from emulator.hubs.wrong_answers import HubDelay, Redirect, Status
@@ -17,8 +16,8 @@ from spec_tests.contract import one_file
 from spec_tests.judging import judging
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World
-from spec_tests.targets import Inapplicable, Unsupported
-from spec_tests.worlds import OTHER_HOST, TINY, HubRepository
+from spec_tests.targets import Unsupported
+from spec_tests.worlds import OTHER_HOST, TINY, HubRepository, system_authority
 
 HEADER: Final = re.compile(r"authorization\W{1,4}(bearer|basic) +\w", re.IGNORECASE)
 MODEL: Final = "model.safetensors"
@@ -171,9 +170,12 @@ def redirected(
 
 
 @pytest.mark.rule("NS-DL-23")
-def test_a_redirect_to_http_drops_the_credential(world: World, target: Any) -> None:
-    """A redirect from https to http on the same host loses the credential on its way."""
-    authority = Authority("a private authority")
+def test_a_redirect_to_http_drops_the_credential(world: World) -> None:
+    """A redirect from https to http on the same host loses the credential on its way.
+
+    The hub's authority is both the system's and the CA bundle's, and a plugin may trust either.
+    """
+    authority = system_authority()
     with world.another_hub(authority=authority) as hub:
         found = hub.add_repository("acme/private", TINY.contents(), private=True, readers=["me"])
         hub.add_token("hf_private_token", user="me")
@@ -183,23 +185,23 @@ def test_a_redirect_to_http_drops_the_credential(world: World, target: Any) -> N
                 hub={"huggingFaceEndpoint": hub.url, "caBundleConfigMap": bundle}
             ),
         )
-        world.until(world.node.observed, "the spec is applied", within_seconds=10)
         commit = found.resolve("main")
         assert commit is not None
         repository = HubRepository("acme/private", commit.id, TINY, found, "hf_private_token")
         artifact = world.artifact(repository=repository)
         world.hub.add_repository("acme/copy", TINY.contents())
         plain = f"{world.hub.url}/acme/copy/resolve/main/config.json"
-        hub.faults.add(Redirect(plain), path="config.json")
+        redirect = hub.faults.add(Redirect(plain), path="config.json")
         world.node.publish(world.node.call(artifact))
         world.until(
             lambda: {"Ready", "Failed"} & {world.node.entry(artifact.digest).get("state")},
             "the attempt has ended",
             within_seconds=30,
         )
-        if not hub.requests.entries():
-            # Only the level `downloads` promises a CA bundle (NS-DL-11).
-            left_out = Unsupported if "downloads" in target.levels else Inapplicable
-            raise left_out("it reaches no https hub of a private authority")
-    logged = world.hub_requests("/acme/copy/*")
-    assert not [entry for entry in logged if entry.authorized]
+        if not redirect.hits:
+            raise Unsupported(
+                "the plugin asked the https hub for no file: it has to trust the authority in "
+                "SSL_CERT_FILE or in spec.hub.caBundleConfigMap"
+            )
+    sent = [entry for entry in world.hub_requests("/acme/copy/*") if entry.authorized]
+    assert not sent, "the token was sent over http after a redirect from https"

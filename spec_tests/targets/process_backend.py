@@ -33,7 +33,7 @@ from spec_tests.targets.programs import Program, ProgramError, ProgramLogs
 from spec_tests.targets.real_time import RealTime
 from spec_tests.targets.registration import PluginRegistration, RunningProgram, driver_name
 from spec_tests.waiting import Found, eventually, pause
-from spec_tests.worlds import Log, WorldOptions
+from spec_tests.worlds import Log, WorldOptions, system_authority
 
 _IDLE_POLLS: Final = 100
 _IDLE_SECONDS: Final = 0.02
@@ -75,6 +75,8 @@ class ProcessBackend:
         self.temporary_folders: tuple[Path, ...] = (self._tmpdir,)
         self.log: Log = ProgramLogs(self._folder)
         self._certificates = self._folder / "certificates"
+        self._system_bundle = self._folder / "ca-certificates.crt"
+        self._system_bundle.write_text(system_authority().certificate_pem, encoding="ascii")
         numbers = (port for port in manifest.services.values() if isinstance(port, int))
         self._webhook_port = next(numbers, 0) or free_port()
         told = (*manifest.commands.get(WORKER, ()), *manifest.environment.values())
@@ -288,6 +290,8 @@ class ProcessBackend:
             "TMPDIR": str(self._tmpdir),  # A killed program leaves its temporary files behind.
             "KUBERNETES_SERVICE_HOST": HOST,
             "KUBERNETES_SERVICE_PORT": str(urlsplit(self.cluster.url).port),
+            "SSL_CERT_FILE": str(self._system_bundle),
+            "REQUESTS_CA_BUNDLE": str(self._system_bundle),
             **self._manifest.variables(values),
             **more,
         }

@@ -11,6 +11,7 @@ from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
+import requests.certs
 
 from emulator.client import Client
 from emulator.clock import ManualClock
@@ -181,9 +182,24 @@ def test_the_privileged_pod_cleans_up_when_the_suite_is_gone(tmp_path: Path) -> 
 
 
 @pytest.mark.needs("kernel-mounts")
-def test_core_needs_no_ca_bundle(tmp_path):
-    """The example plugin has none, since only the level `downloads` promises them."""
-    manifest = pytest_arguments("processes", ROOT / "conformance/minimal/clocked.toml")
+@pytest.mark.parametrize(
+    ("flags", "variables", "outcome", "core"),
+    [
+        ("", "", "passed", "incomplete"),
+        ('"--break=redirect",', "", "failed", "not met"),
+        ("", f'REQUESTS_CA_BUNDLE = "{requests.certs.where()}"', "unsupported", "incomplete"),
+    ],
+    ids=["correct", "keeps the token", "trusts other authorities"],
+)
+def test_https_is_judged_without_a_ca_bundle(tmp_path, flags, variables, outcome, core):
+    """The example plugin reads no CA bundle, since only the level `downloads` promises that."""
+    folder = ROOT / "conformance/minimal"
+    text = (folder / "clocked.toml").read_text("utf-8").replace('"../.."', f'"{ROOT}"')
+    text = text.replace('"objects.yaml"', f'"{folder}/objects.yaml"')
+    (tmp_path / "plugin.toml").write_text(
+        text.replace('"--clock"', f'{flags}"--clock"') + variables
+    )
+    manifest = pytest_arguments("processes", tmp_path / "plugin.toml")
     selection = ["-k", "redirect_to_http_drops", "--no-trial", f"--spec-report={tmp_path}"]
     done = subprocess.run(  # noqa: S603 - our own suite
         [sys.executable, "-m", "pytest", *manifest, *selection],
@@ -192,9 +208,11 @@ def test_core_needs_no_ca_bundle(tmp_path):
         text=True,
         check=False,
     )
-    assert "does not apply: it reaches no https hub" in done.stdout, done.stderr
-    levels = json.loads((tmp_path / "report.json").read_text("utf-8"))["levels"]
-    assert (levels["core"], levels["prefetch"]) == ("incomplete", "not claimed")
+    report = json.loads((tmp_path / "report.json").read_text("utf-8"))
+    test = next(rule for rule in report["rules"] if rule["id"] == "NS-DL-23")["tests"][0]
+    assert test["outcome"] == outcome, done.stdout
+    assert "does not apply" not in test.get("reason", "")
+    assert (report["levels"]["core"], report["levels"]["prefetch"]) == (core, "not claimed")
 
 
 def test_only_a_second_signal_ends_the_cleaning_up(monkeypatch):
