@@ -1,4 +1,4 @@
-"""Runs targets of the Makefile one after another, goes on after a failure, and ends with a table.
+"""Runs targets of the Makefile, goes on after a failure, and ends with a table.
 
     python -m tests.gate test [PART ...]   `make test`, and then the named parts of the gate
     python -m tests.gate gate              every part that has not yet passed on this commit
@@ -14,12 +14,14 @@ import signal
 import subprocess
 import sys
 import tempfile
+import threading
 import time
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor, wait
 from dataclasses import replace
 from pathlib import Path
-from typing import Final
+from typing import IO, Final
 
 from gpustack_delivery.terminal import Parser
 from spec_tests.needs import missing
@@ -41,35 +43,47 @@ With CLUSTER_NAME, the tests would use a running cluster, of any version and wit
 
 
 class Runner:
-    """Runs parts until Ctrl-C or SIGTERM, and lets the running part clean up after itself."""
+    """Runs parts until Ctrl-C or SIGTERM, and lets the running parts clean up after themselves."""
 
     def __init__(self, hidden_variables: Collection[str] = ()) -> None:
         self.interrupted = False
         self._environment = {k: v for k, v in os.environ.items() if k not in hidden_variables}
-        self._make: subprocess.Popen[bytes] | None = None
+        self._running: set[int] = set()
         for number in (signal.SIGINT, signal.SIGTERM):
             signal.signal(number, self._interrupt)
 
     def _interrupt(self, number: int, _frame: object) -> None:
         self.interrupted = True
-        if number == signal.SIGTERM and self._make:  # the terminal sends Ctrl-C to make itself
-            interrupt_tree(self._make.pid)
+        if number == signal.SIGTERM:  # the terminal sends Ctrl-C to make itself
+            for pid in self._running.copy():
+                interrupt_tree(pid)
 
-    def run(self, part: Part) -> Result:
-        """Run one part, with its output on ours."""
+    def run_in_background(self, part: Part) -> Result:
+        """Run one part, and print its output only at its end so that it mixes with no other."""
+        _say(f"\n==== make {part.target}, in the background")
+        with tempfile.TemporaryFile("w+", errors="replace") as output:
+            result = self.run(part, output)
+            output.seek(0)
+            _say(f"{output.read()}==== end of make {part.target}")
+        return result
+
+    def run(self, part: Part, output: IO[str] | None = None) -> Result:
+        """Run one part, with its output on ours or in a file."""
         if self.interrupted:
             return Result(Outcome.NOT_RUN, note="interrupted")
         if absent := missing(part.needs):
             return Result(Outcome.NOT_RUN, note=f"needs {', '.join(absent)}")
-        _say(f"\n==== make {part.target}")
+        print(f"\n==== make {part.target}", file=output, flush=True)
         began = time.monotonic()
         with tempfile.NamedTemporaryFile(prefix="gate-") as file:
             command = ["make", "--no-print-directory", part.target]
             environment = self._environment | {omissions.VARIABLE: file.name}
-            self._make = subprocess.Popen(command, env=environment)  # noqa: S603 - our own targets
+            make = subprocess.Popen(command, env=environment, stdout=output, stderr=output)  # noqa: S603 - our own targets
+            self._running.add(make.pid)
             if self.interrupted:  # the signal came before make existed
-                interrupt_tree(self._make.pid)
-            status, self._make = self._make.wait(), None
+                interrupt_tree(make.pid)
+            status = make.wait()
+            self._running.remove(make.pid)
             ran, reasons = omissions.read(Path(file.name))
         seconds = time.monotonic() - began
         if self.interrupted:
@@ -101,21 +115,39 @@ def run_gate() -> int:
     results = load(commit) if commit else {}
     if not commit:
         _say("These files are not those of a commit, so no result is stored.")
-    for part in GATE:
-        before = results.get(part.target, Result(Outcome.NOT_RUN))
-        if runner.interrupted or (before.passed and all(map(omissions.persists, before.reasons))):
-            continue
-        result = runner.run(part)
-        failures = before.failures + (result.outcome == Outcome.FAILED)
-        results[part.target] = replace(result, failures=failures)
-        # Ctrl-C may also end git, which would look like a change of the files.
-        if commit and not runner.interrupted:
-            if clean_commit() == commit:
-                store(commit, results)
+    began, storing = time.monotonic(), threading.Lock()
+
+    def run(part: Part, failures: int) -> None:
+        nonlocal commit
+        result = runner.run_in_background(part) if part.background else runner.run(part)
+        with storing:
+            failures += result.outcome == Outcome.FAILED
+            results[part.target] = replace(result, failures=failures)
+            # Ctrl-C may also end git, which would look like a change of the files.
+            if commit and not runner.interrupted:
+                if clean_commit() == commit:
+                    store(commit, results)
+                else:
+                    _say("The files have changed, so no further result is stored.")
+                    commit = ""
+
+    with ThreadPoolExecutor(len(GATE)) as pool:
+        background: list[Future[None]] = []
+        for part in GATE:
+            before = results.get(part.target, Result(Outcome.NOT_RUN))
+            if part.alone:
+                wait(background)
+            done = before.passed and all(map(omissions.persists, before.reasons))
+            if runner.interrupted or done:
+                continue
+            if part.background:
+                background.append(pool.submit(run, part, before.failures))
             else:
-                _say("The files have changed, so no further result is stored.")
-                commit = ""
+                run(part, before.failures)
+    for future in background:
+        future.result()
     _print_table(GATE, results)
+    _say(f"Some parts run at the same time. This run took {_minutes(time.monotonic() - began)}.")
     status = _print_verdict(commit, results)
     return _INTERRUPTED if runner.interrupted else status
 

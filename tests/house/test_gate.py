@@ -149,7 +149,29 @@ def test_an_interrupted_gate_resumes_with_the_interrupted_part(
     assert "\nquick passed\nspec not run interrupted\nuser not run\n" in output
     checkout.script("spec", "true")
     assert checkout.run("gate")[0] == 0
-    assert checkout.ran == [part.target for part in GATE[2:]]
+    assert sorted(checkout.ran) == sorted(part.target for part in GATE[2:])
+
+
+def test_the_gate_goes_on_beside_a_part_that_waits(checkout: Checkout) -> None:
+    """The benchmark starts only after it, and its output and failure are not lost."""
+    script = "until grep -q promises work/ran; do sleep 0.05; done; echo ends | tee -a work/ran"
+    checkout.script("cluster-life", f"{script}; false")
+    status, output = checkout.run("gate")
+    assert (status, checkout.ran[-2:]) == (1, ["ends", "bench-far"])
+    assert "\n==== make cluster-life\nends\n" in output
+    assert "\ncluster-life FAILED\n" in output
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+def test_an_interruption_reaches_the_background(checkout: Checkout, number) -> None:
+    checkout.script("cluster-life", _CLEANS_UP.format(python=sys.executable))
+    process = checkout.start("gate")
+    eventually((checkout.work / "began").exists, "the part begins")
+    (os.killpg if number == signal.SIGINT else os.kill)(process.pid, number)
+    status, output = finished(process)
+    eventually((checkout.work / "cleaned").exists, "the part cleans up")
+    assert (status, "bench-far" in checkout.ran) == (130, False)
+    assert "\ncluster-life not run interrupted\n" in output
 
 
 def test_what_could_not_run_is_never_shown_as_passed(checkout: Checkout) -> None:
