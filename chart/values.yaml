@@ -124,7 +124,7 @@ modelManager:
   maxUnavailable: 10%
   # Covers the default download concurrency of 8; add 30Mi for each further request. A CPU limit slows downloads.
   resources:
-    requests: {cpu: 100m, memory: 352Mi}
+    requests: {cpu: 100m, memory: 320Mi}
   # Critical, because Pods with models need the plugin to start and to terminate.
   priorityClassName: system-node-critical
   # Nodes that run the plugin.
