@@ -15,7 +15,7 @@ from typing import Final, Self
 
 from gpustack_delivery.ports import Clock
 
-AHEAD_PIECES: Final = 11
+AHEAD_PIECES: Final = 10
 """The read-ahead memory per stream, for bytes that arrive before the hash has reached them.
 
 It limits the length of a single file's requests, and so its speed from a distant source. With more,

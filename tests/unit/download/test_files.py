@@ -19,7 +19,7 @@ from tests.unit.origin import ReceivedRequest, ResponseWriter
 
 @pytest.mark.parametrize("algorithm", ["sha256", "gitsha1"])
 @pytest.mark.parametrize(
-    "size", [0, 1, PIECE - 1, PIECE, PIECE + 1, SEGMENT, SEGMENT + 1, SEGMENT * 12 + 17]
+    "size", [0, 1, PIECE - 1, PIECE, PIECE + 1, PIECE * 8, PIECE * 8 + 1, SEGMENT * 12 + 17]
 )
 def test_file_of_any_size_arrives(serve: Serve, algorithm: str, size: int) -> None:
     """Both digests; an empty file makes no request, and a small one only one."""
@@ -29,7 +29,7 @@ def test_file_of_any_size_arrives(serve: Serve, algorithm: str, size: int) -> No
     engine.fetch(entry("a/b c.bin", content, algorithm))
     assert engine.content("a/b c.bin") == content
     assert engine.received_bytes == size
-    assert min(len(origin.seen), 2) == min(-(-size // SEGMENT), 2)
+    assert min(len(origin.seen), 2) == min(-(-size // (PIECE * 8)), 2)
 
 
 def test_first_segment_is_requested_alone(serve: Serve) -> None:

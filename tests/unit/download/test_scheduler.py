@@ -206,8 +206,8 @@ def test_crumbs_ahead_of_the_hash_count_as_the_buffers_that_they_take(engine):
 @pytest.mark.parametrize(
     ("concurrency", "limit_mib", "streams", "ahead_mib"),
     [
-        (8, None, 8, 176),
-        (64, None, 64, 1408),
+        (8, None, 8, 160),
+        (64, None, 64, 1280),
         (64, 2048, 64, 512),
         (64, 512, 16, 128),
         (8, 1, 1, 0),
