@@ -26,7 +26,7 @@ def test_rounds_with_a_disturbed_peer_are_replaced_on_both_sides() -> None:
 
 
 def test_a_slow_round_of_ours_stays() -> None:
-    assert compare([8, 40, 8], [9, 10, 20]) == {OURS: [8, 40, 8], "peer": [9, 10, 20]}
+    assert compare([8, 40, 8], [9, 10, 17]) == {OURS: [8, 40, 8], "peer": [9, 10, 17]}
 
 
 def test_a_peer_that_stays_far_below_its_links_gives_no_figure() -> None:

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 OURS: Final = "ours"
-OUTLIER_FACTOR: Final = 3
+OUTLIER_FACTOR: Final = 2
 """A peer that takes this many times its usual time was disturbed, which would flatter us."""
 _NOISE_SECONDS: Final = 1.0  # the shortest runs vary by that factor on a quiet machine too
 
@@ -73,7 +73,7 @@ class Bench:
     ) -> dict[str, list[Run]]:
         """Run all sides in each round, in random order, and return each side's runs.
 
-        A round in which a peer took several times its usual time is replaced by a new one. Its
+        A round in which a peer took over twice its usual time is replaced by a new one. Its
         usual time is that of its fastest round, or what the links allow. The side `OURS` is never
         a reason to repeat.
 
