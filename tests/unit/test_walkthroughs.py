@@ -82,6 +82,7 @@ def kubeconfig(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
         env.hub.add_repository("Qwen/Qwen2.5-0.5B-Instruct", {"config.json": b"{}"})
         env.embedded.start_plugin(env.cluster.add_node("gpu-1"))
         env.cluster.apply(yaml.safe_load(_manifests()[0]))
+        env.cluster.apply({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "velero"}})
         env.resolved("qwen", "team-a")
         eventually(lambda: env.cluster.client.list(API, "NodeModelStore"))
         kubeconfig = env.cluster.kubeconfig()
