@@ -25,7 +25,7 @@ from tests.performance.testbed import MIB, start_testbed
 _FLOORS = "floors"
 _QUARTER = 256 * MIB
 _SHAPES = (2000, 1 << 10), (400, MIB), (160, 6 * MIB), (30, 32 * MIB), (1, 1024 * MIB)
-_STATED_MIB = 320  # what the chart requests
+_STATED_MIB = 302  # leaves a margin below the 320Mi that the chart requests
 
 
 def delivery(scenario: Scenario, bench: Bench) -> list[MeasuredRow]:
