@@ -85,7 +85,7 @@ def _time(parts: Json, fraction: str = "") -> str | None:
     if not parts:
         return None
     moment = datetime.fromtimestamp(parts.get("seconds", 0), UTC)
-    return f"{moment:%Y-%m-%dT%H:%M:%S}{fraction}Z"
+    return f"{moment.year:04}-{moment:%m-%dT%H:%M:%S}{fraction}Z"
 
 
 def _document(parts: Json) -> Any:

@@ -2,8 +2,8 @@
 
 Unknown fields are dropped and complained about, values of a wrong type refuse the whole body,
 times, bytes and quantities are checked and brought to their canonical form, null and empty lists
-vanish. The table of classes, `types.json`, holds the field names and types of the official
-client's models; `tests/emulator` compares the two.
+vanish. The table of classes, `types.json`, holds the names and types of all fields;
+`tests/emulator/type_table.py` generates it.
 """
 
 from __future__ import annotations
@@ -26,6 +26,16 @@ _SIMPLE = {
     "int": (int, "int32"),
     "float": (float, "float64"),
 }
+_ZEROS: Mapping[str, Any] = {
+    "str": "",
+    "bytes": "",
+    "bool": False,
+    "int": 0,
+    "float": 0,
+    "quantity": "0",
+    **dict.fromkeys(("any", "list", "map", "micro", "time")),
+}
+"""What a null in a list or a map becomes: Go's zero value, as JSON. That of a class is `{}`."""
 _QUANTITY = re.compile(r"^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$")
 _BASE64 = frozenset(b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/")
 _LAYOUT = "2006-01-02T15:04:05"
@@ -99,6 +109,10 @@ def _is_omitted(class_name: str, type_: str, value: Any) -> bool:
 def _value(type_: str, value: Any, at: tuple[str, str], field_errors: list[str]) -> Any:
     """Return a checked value; `at` is the class that holds the field, and its path."""
     family, _, element = type_.partition(":")
+    if value is None:
+        value = _ZEROS.get(family, {})
+    if value is None or family == "any":
+        return value
     match family:
         case "list":
             if not isinstance(value, list):
@@ -119,8 +133,6 @@ def _value(type_: str, value: Any, at: tuple[str, str], field_errors: list[str])
                 )
                 for key, one in value.items()
             }
-        case "any":
-            return value
         case "time" | "micro" | "bytes" | "quantity":
             return _special(family, value, at)
         case "str" | "bool" | "int" | "float":
@@ -135,8 +147,6 @@ def _scalar(family: str, value: Any, at: tuple[str, str]) -> Any:
     python, go = _SIMPLE[family]
     if family == "float" and isinstance(value, int) and not isinstance(value, bool):
         return value
-    if value is None and family == "str":
-        return ""
     if isinstance(value, python) and (python is bool or not isinstance(value, bool)):
         return value
     raise _mismatch(value, at, go)
@@ -186,7 +196,7 @@ def normalize_time(value: str, *, micro: bool = False) -> str:
         parsed = datetime.fromisoformat(value.upper()).astimezone(UTC)
     except ValueError:
         raise _bad_time(value, layout, value, "2006") from None
-    return parsed.strftime("%Y-%m-%dT%H:%M:%S.%fZ" if micro else "%Y-%m-%dT%H:%M:%SZ")
+    return parsed.isoformat(timespec="microseconds" if micro else "seconds").replace("+00:00", "Z")
 
 
 def _bad_time(value: str, layout: str, rest: str, piece: str) -> UndecodableError:

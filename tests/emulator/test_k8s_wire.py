@@ -14,7 +14,9 @@ import pytest
 
 from emulator.errors import ApiError
 from emulator.k8s_wire import decode, encode, encode_event, openapi_v2_document, schema
+from emulator.kinds import typed
 from emulator.kinds.catalogue import builtin_kinds
+from emulator.kinds.kind import Kind
 
 TOKEN_REQUEST = (
     b"k8s\x00\n(\n\x18authentication.k8s.io/v1\x12\x0cTokenRequest\x12\x1a\n\x10\n\x00\x12\x00\x1a"
@@ -59,6 +61,23 @@ def test_protobuf_is_read_as_the_json_that_go_writes(name: str) -> None:
     """Every field has the same name and value, and zeros are left out in the same places."""
     found = decode(base64.b64decode(SAMPLES[name]["protobuf"]))
     assert without_nulls(found) == without_nulls(SAMPLES[name]["json"])
+
+
+@pytest.mark.parametrize("kind", builtin_kinds(), ids=lambda kind: kind.resource.kind)
+def test_a_served_kind_keeps_all_that_go_sends(kind: Kind) -> None:
+    """The step after protobuf knows every field too, and takes every zero value."""
+    name = f"{kind.resource.api_version}/{kind.resource.kind}"
+    for variant in ("values", "zeros"):
+        sample = SAMPLES[f"{name} {variant}"]
+        for body in (decode(base64.b64decode(sample["protobuf"])), sample["json"]):
+            assert kind.decode(body)[1] == []
+
+
+def test_a_time_of_an_early_year_keeps_four_digits() -> None:
+    """Go gets one by adding to the zero time, and could not read a list with a shorter year."""
+    metadata = {"creationTimestamp": "0001-01-01T01:00:00Z"}
+    body = decode(encode({"apiVersion": "v1", "kind": "Pod", "metadata": metadata}))
+    assert typed.decode("V1Pod", body)[0]["metadata"] == metadata
 
 
 def test_every_served_kind_has_a_sample() -> None:

@@ -55,6 +55,17 @@ def test_the_zero_values_that_go_sends_get_their_defaults(client: Client) -> Non
     assert binding["roleRef"]["apiGroup"] == "rbac.authorization.k8s.io"
 
 
+def test_a_null_in_a_map_is_a_zero_value(client: Client) -> None:
+    """That is how Go writes nil bytes and the zero time in JSON."""
+    metadata = {"name": "nulls", "namespace": "default"}
+    secret = {"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": {"a": None}}
+    assert client.create(secret)["data"] == {"a": ""}
+    budget = {"apiVersion": "policy/v1", "kind": "PodDisruptionBudget", "metadata": metadata}
+    status = {"disruptedPods": {"a": None}}
+    changed = client.create(budget) | {"status": status}
+    assert client.update(changed, subresource="status")["status"] == status
+
+
 def test_a_pod_inherits_from_its_service_account(client: Client) -> None:
     """Pull secrets come from the ServiceAccount; a token it does not want mounted is not."""
     account = {
@@ -232,7 +243,7 @@ def test_versions_of_a_crd_are_views_of_one_object(client: Client) -> None:
 
 
 def test_type_table_is_up_to_date() -> None:
-    """`types.json` is what the official client's models give; `type_table` writes it again."""
+    """`types.json` is what the schema and the models give; `type_table` writes it again."""
     assert TABLE.read_text("utf-8") == rendered()
 
 

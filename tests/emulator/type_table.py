@@ -1,4 +1,7 @@
-"""Generates `emulator/kinds/types.json` from the official client's models.
+"""Generates `emulator/kinds/types.json` from Kubernetes' schema and the official client's models.
+
+Every field of the schema is in the table. The models add the names of the classes, which fields
+are required, and the fields of a newer version.
 
 Run `python -m tests.emulator.type_table` to update it.
 """
@@ -10,6 +13,8 @@ import re
 from pathlib import Path
 
 from kubernetes.client import models
+
+from emulator.k8s_wire import schema
 
 TABLE = Path(__file__).parents[2] / "emulator" / "kinds" / "types.json"
 
@@ -45,33 +50,18 @@ ROOTS = {
     ),
 }
 
-# What the client's models say less precisely than the server: (class, field) to type.
-TYPE_OVERRIDES = {
-    ("V1CustomResourceValidation", "openAPIV3Schema"): "any",
-    ("V1LeaseSpec", "acquireTime"): "micro",
-    ("V1LeaseSpec", "renewTime"): "micro",
-    ("CoreV1Event", "eventTime"): "micro",
-    ("EventsV1Event", "eventTime"): "micro",
-    ("CoreV1EventSeries", "lastObservedTime"): "micro",
-    ("EventsV1EventSeries", "lastObservedTime"): "micro",
-    **dict.fromkeys(
-        (
-            ("V1ResourceRequirements", "limits"),
-            ("V1ResourceRequirements", "requests"),
-            ("V1VolumeResourceRequirements", "limits"),
-            ("V1VolumeResourceRequirements", "requests"),
-            ("V1NodeStatus", "capacity"),
-            ("V1NodeStatus", "allocatable"),
-            ("V1PodSpec", "overhead"),
-            ("V1Overhead", "podFixed"),
-            ("V1PersistentVolumeSpec", "capacity"),
-            ("V1ContainerStatus", "allocatedResources"),
-        ),
-        "map:quantity",
-    ),
-    ("V1EmptyDirVolumeSource", "sizeLimit"): "quantity",
-    ("V1ResourceFieldSelector", "divisor"): "quantity",
+GO_TYPES = {
+    "apiextensions.v1.JSONSchemaProps": "any",  # `definitions` checks a CRD's schema.
+    "bool": "bool",
+    "bytes": "bytes",
+    "int32": "int",
+    "int64": "int",
+    "meta.v1.MicroTime": "micro",
+    "meta.v1.Time": "time",
+    "resource.Quantity": "quantity",
+    "string": "str",
 }
+"""The types of Kubernetes' schema that are no class, with their names in the table."""
 
 SIMPLE = {
     "str": "str",
@@ -94,30 +84,51 @@ def type_name(text: str) -> str:
     return SIMPLE.get(text, text)
 
 
+def go_fields(message: str | None) -> dict[str, str]:
+    """Return the types of a message's fields by their names in JSON; none without a message."""
+    found: dict[str, str] = {}
+    for field in schema.fields(message).values() if message else ():
+        found |= go_fields(field.type) if field.form == "inline" else {field.name: field.type}
+    return found
+
+
+def class_fields(name: str, in_go: dict[str, str]) -> dict[str, str]:
+    """Return the fields of a class. Go's types are more precise than the model's, and win."""
+    model = getattr(models, name)
+    names = model.attribute_map
+    fields = {names[attribute]: type_name(text) for attribute, text in model.openapi_types.items()}
+    for field, go_type in in_go.items():
+        family, colon, element = go_type.rpartition(":")
+        if element in GO_TYPES:
+            fields[field] = family + colon + GO_TYPES[element]
+        elif field not in fields:
+            raise LookupError(f"{name} has no {field}: use a client of the schema's version")
+    for attribute, declared in model.model_fields.items():
+        if declared.is_required():
+            fields[names[attribute]] += "!"
+    return dict(sorted(fields.items()))
+
+
 def build() -> dict[str, dict[str, object]]:
     """Return the table; a type that ends in "!" is required."""
     kinds: dict[str, object] = {}
+    waiting: list[tuple[str, str | None]] = []
     for api_version, names in ROOTS.items():
         for entry in names.split():
             kind, _, class_ = entry.partition("=")
-            kinds[f"{api_version}/{kind}"] = class_ or f"V1{kind}"
+            kinds[f"{api_version}/{kind}"] = name = class_ or f"V1{kind}"
+            waiting.append((name, schema.message_of(api_version, kind)))
     types: dict[str, object] = {}
-    waiting = [str(name) for name in kinds.values()]
     while waiting:
-        name = waiting.pop()
-        if name in types:
+        name, message = waiting.pop()
+        if name in types and not message:  # A newer field can lead to a class that Go has too.
             continue
-        model = getattr(models, name)
-        fields = {}
-        for attribute, text in model.openapi_types.items():
-            field = model.attribute_map[attribute]
-            type_ = TYPE_OVERRIDES.get((name, field)) or type_name(text)
-            declared = model.model_fields.get(attribute)
-            fields[field] = type_ + ("!" if declared is not None and declared.is_required() else "")
-            element = type_.rpartition(":")[2]
+        in_go = go_fields(message)
+        types[name] = fields = class_fields(name, in_go)
+        for field, type_ in fields.items():
+            element = type_.rstrip("!").rpartition(":")[2]
             if element[0].isupper():
-                waiting.append(element)
-        types[name] = dict(sorted(fields.items()))
+                waiting.append((element, in_go.get(field, "").rpartition(":")[2]))
     return {"kinds": kinds, "types": dict(sorted(types.items()))}
 
 
