@@ -111,13 +111,14 @@ class World(AccessWorld):
             "metadata": {"generateName": "probe-", "namespace": space},
             "spec": {"source": {"persistentVolumeClaim": {"claimName": "absent"}}},
         }
-        name = self.api.create(probe)["metadata"]["name"]
+        created = self.api.create(probe)["metadata"]
+        name = created["name"]
 
         def acted() -> bool:
             found = self.api.get(contract.API, "ModelArtifact", name, namespace=space)
-            # A CRD may give the status a default, which has at most Unknown conditions.
-            conditions = found.get("status", {}).get("conditions") or ()
-            return any(each.get("status") in {"True", "False"} for each in conditions)
+            # A status alone proves nothing, because a CRD may give it any default.
+            written = found["metadata"]["resourceVersion"] != created["resourceVersion"]
+            return written and bool(found.get("status"))
 
         self.advance(0)
         self.until(
