@@ -1,9 +1,8 @@
 """`python -m conformance.go.prove`: check the suite's verdicts on the Go plugin and worker.
 
-Each program as it is meets every level that it claims, and no rule fails for an edit of
-variants.toml. For an edit of faults.toml, the rule that the edit names has to fail. An edit reaches
-the compiler as an overlay, so the sources stay as they are. The reports of the unedited programs
-are kept in build/spec-report.
+Each program as it is meets every level that it claims. The rule that an edit names has to pass for
+variants.toml, and to fail for faults.toml. An edit reaches the compiler as an overlay, so the
+sources stay as they are. The reports of the unedited programs are kept in build/spec-report.
 """
 
 from __future__ import annotations
