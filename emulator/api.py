@@ -33,6 +33,8 @@ from emulator.controllers.garbage import GarbageCollector
 from emulator.controllers.loop import Loop
 from emulator.controllers.namespaces import NamespaceController
 from emulator.deletion import Deletion
+from emulator.errors import not_emulated
+from emulator.kinds import unserved
 from emulator.kinds.kind import Kind
 from emulator.objects import ObjectStore
 from emulator.reads import Reads
@@ -145,9 +147,11 @@ class Api:
         return self._state.registry.find(group, version, plural).resource
 
     def resource_of(self, api_version: str, kind: str) -> Resource:
-        """Return the resource whose objects carry this apiVersion and kind. Raises ApiError 404."""
+        """Return the resource of an apiVersion and a kind. Raises ApiError 404, or 501."""
         found = self._state.registry.find_kind(api_version, kind)
         if found is None:
+            if (api_version, kind) in unserved.KINDS:
+                raise not_emulated(f"{kind} of {api_version}")
             group, _, version = api_version.rpartition("/")
             raise self._state.registry.missing(group, version)
         return found.resource

@@ -16,6 +16,8 @@ INCOMPLETE = (
     "some validation rules were not checked because the object was invalid; "
     "correct the existing errors to complete validation"
 )
+MISTAKE_OR_GAP = "this is either a mistake or not emulated, so try it on a real API server"
+"""Ends the refusal of an expression or a pattern that may be valid, and makes it count as a gap."""
 
 
 class ApiError(Exception):
@@ -54,12 +56,8 @@ class ApiError(Exception):
 
     @property
     def is_gap(self) -> bool:
-        """Return whether the emulator lacks a feature, where a real server might have agreed.
-
-        It compiles only a part of CEL and of Go's patterns, and cannot tell the rest from mistakes.
-        """
-        signs = ("not emulated", "compilation failed: ", "must be a valid regular expression: ")
-        return self.code == 501 or any(sign in self.message for sign in signs)
+        """Return whether the emulator lacks a feature, where a real server might have agreed."""
+        return self.code == 501 or "not emulated" in self.message
 
 
 @dataclass(frozen=True, slots=True)

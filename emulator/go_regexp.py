@@ -13,6 +13,8 @@ import functools
 import re
 from typing import Final
 
+from emulator.errors import MISTAKE_OR_GAP
+
 _TOKEN: Final = re.compile(
     r"""
     \\.                                               # an escaped character
@@ -26,6 +28,11 @@ _ANCHORS: Final = {
     "$": r"(?=\Z|\n^)",  # `^` matches after a newline only under the flag m
     r"\z": r"\Z",
 }
+_MISTAKES: Final = re.compile(
+    r"missing \)|unbalanced parenthesis|unterminated character set|bad escape \(end of pattern\)"
+    r"|min repeat greater|bad character range \w-\w|nothing to repeat at position 0"
+)
+"""Python's errors for patterns that Go refuses too, unless `\\Q` makes the place plain text."""
 _NAMED: Final = re.compile(r"(?<=.)\[:(\^?[a-z]+):\]")
 _CLASSES: Final = {
     "alnum": "0-9A-Za-z",
@@ -47,7 +54,16 @@ _CLASSES: Final = {
 
 @functools.lru_cache(maxsize=512)
 def compile_go(pattern: str) -> re.Pattern[str]:
-    """Return the Python form of a pattern. Raises re.error."""
+    """Return the Python form of a pattern. Raises re.error, which says if Go might accept it."""
+    try:
+        return re.compile(_translated(pattern), re.ASCII)
+    except re.error as error:
+        # The error's position is left out, because it is one in the translation.
+        certain = _MISTAKES.match(str(error)) and r"\Q" not in pattern
+        raise re.error(error.msg if certain else f"{error.msg}; {MISTAKE_OR_GAP}") from None
+
+
+def _translated(pattern: str) -> str:
     parts: list[str] = []
     scopes: list[list[str]] = [[]]  # for each open group, the flags that were set in it
     for token in _TOKEN.finditer(pattern):
@@ -65,10 +81,10 @@ def compile_go(pattern: str) -> re.Pattern[str]:
             scopes.pop()
             text = f"{ends})"
         parts.append(_ANCHORS.get(text) or _NAMED.sub(_members, text))
-    return re.compile("".join(parts) + ")" * len(scopes[-1]), re.ASCII)
+    return "".join(parts) + ")" * len(scopes[-1])
 
 
 def _members(named: re.Match[str]) -> str:
     if named[1] not in _CLASSES:
-        raise re.error(f"the class {named[0]} is not emulated")
+        raise re.error(f"unknown class {named[0]}")
     return _CLASSES[named[1]]

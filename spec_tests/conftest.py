@@ -27,6 +27,7 @@ from spec_tests.targets import Implementation, Missing, Unsupported
 from spec_tests.targets.cluster.description import description
 from spec_tests.targets.cluster.plan import PLANNED
 from spec_tests.targets.cluster.target import RealCluster
+from spec_tests.targets.gaps import Gaps
 from spec_tests.targets.in_process import InProcess
 from spec_tests.targets.manifest import ProgramManifest
 from spec_tests.targets.processes import Processes
@@ -176,8 +177,7 @@ def worlds(request: pytest.FixtureRequest, target: Target) -> Iterator[WorldFact
     """Give a factory of worlds, which are searched for leaked secrets at teardown."""
     if isinstance(target, Processes):
         target.rules = _rules(request.node)
-        target.gaps.clear()
-        request.node.stash[GAPS] = target.gaps
+        request.node.stash[GAPS] = target.gaps = Gaps()
     with ExitStack() as stack:
         builder = WorldFactory(target, stack)
         yield builder

@@ -378,7 +378,7 @@ def _outcome(item: pytest.Item, error: BaseException) -> tuple[str, str]:
     seen = describe(item, error)
     if isinstance(error, Unsupported):
         return _LEFT_OUT, seen
-    if gaps := item.stash.get(GAPS, None):
+    if gaps := list(item.stash.get(GAPS, ())):
         cause = f"the emulator could not serve a request, so this is not judged ({gaps[0]})"
         return TestOutcome.SUITE_ERROR.value, f"{cause}; then: {seen}"
     kind = TestOutcome.FAILED if _is_implementation_error(error) else TestOutcome.SUITE_ERROR

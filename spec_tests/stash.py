@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
 
 import pytest
@@ -20,5 +21,5 @@ RIGHTS: Final = pytest.StashKey[Rights]()
 WORKER_RIGHTS: Final = "rights"
 """The key of the recorded permissions in a pytest-xdist worker's output."""
 
-GAPS: Final = pytest.StashKey[list[str]]()
+GAPS: Final = pytest.StashKey[Iterable[str]]()
 """In a test's own stash: the requests of its programs that failed because of the emulator."""

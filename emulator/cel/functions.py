@@ -6,6 +6,7 @@ import re
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from emulator.errors import MISTAKE_OR_GAP
 from emulator.go_regexp import compile_go
 
 Scope = Mapping[str, Any]
@@ -119,7 +120,11 @@ def call(name: str, function: Callable[..., Any], arguments: list[Eval]) -> Eval
     def evaluate(scope: Scope) -> Any:
         try:
             return function(*(one(scope) for one in arguments))
-        except (TypeError, ValueError, AttributeError, re.error):
+        except re.error as error:
+            raise EvaluationError(f"error parsing regexp: {error}") from None
+        except (TypeError, AttributeError):  # Only a function's most common form is implemented.
+            raise EvaluationError(f"no such overload: {name}; {MISTAKE_OR_GAP}") from None
+        except ValueError:
             raise EvaluationError(f"no such overload: {name}") from None
 
     return evaluate

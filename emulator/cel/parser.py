@@ -3,7 +3,7 @@
 Literals, all operators, field and index access, `has`, the comprehension macros and the common
 functions over strings, lists and maps. An expression that uses more is refused when it is
 compiled, so a rule is never silently skipped. Field names are checked against the schema as far
-as it is known, as the real server does.
+as it is known, as the real server does. An error says if the expression may be valid CEL.
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ from emulator.cel.functions import (
     indexed,
 )
 from emulator.contracts import Json
+from emulator.errors import MISTAKE_OR_GAP
 
 _TOKEN = re.compile(
     r"\s*(?:(?P<float>\d+\.\d+(?:[eE][+-]?\d+)?)|(?P<int>0x[0-9a-fA-F]+|\d+)(?P<unsigned>[uU])?"
@@ -34,7 +35,22 @@ _TOKEN = re.compile(
 )
 _ESCAPES = {"n": "\n", "t": "\t", "r": "\r", "\\": "\\", "'": "'", '"': '"', "`": "`", "?": "?"}
 _UNESCAPED = {"__dot__": ".", "__dash__": "-", "__slash__": "/", "__underscores__": "__"}
-
+_ESCAPED_KEYWORD = re.compile(r"^__([a-z]+)__$")
+_OTHER_SYNTAX = re.compile(
+    r"""
+    [.\[{,] \s* \?                                # optional fields and elements
+    | // | ` | '{3} | "{3} | \b[bBrR]{1,2}['"]    # comments, quoted fields, other strings
+    | \d[eE] | (?:^|[^\w\s)\]}'"]|\bin) \s* \.    # 1e3, .5 and .name
+    | \w \s* \{ | [\[{] \s* ,                     # messages, and a comma without an element
+    """,
+    re.VERBOSE,
+)
+"""Finds at least all of CEL's grammar that the parser lacks."""
+_OTHER_NAMES = re.compile(
+    "authorizer|params|base64|cel|format|google|ip|jsonpatch|kubernetes|lists|math|net|optional|sets"
+    "|strings|bool|bytes|double|dyn|int|list|map|null_type|optional_type|string|type|uint"
+)
+"""The variables, namespaces of functions, and types that only a real server may know."""
 
 _ABSENT: Any = object()
 _WORDS = {"true": True, "false": False, "null": None}
@@ -92,8 +108,10 @@ class _CelParser:
         self.kind = self.text = ""
         self.advance()
 
-    def fail(self, message: str, at: int | None = None) -> NoReturn:
-        """Raise a CompileError that points at a column."""
+    def fail(self, message: str, at: int | None = None, *, certain: bool = True) -> NoReturn:
+        """Raise a CompileError that points at a column; `certain` if a real server would too."""
+        if not certain or _OTHER_SYNTAX.search(self.source):
+            message = f"{message}; {MISTAKE_OR_GAP}"
         column = self.start if at is None else at
         dots = "." * column
         raise CompileError(
@@ -191,6 +209,8 @@ class _CelParser:
     def select(self, operand: CompiledNode, name: str, at: int) -> CompiledNode:
         """operand.name, checked against the schema."""
         field = re.sub(r"__(dot|dash|slash|underscores)__", lambda one: _UNESCAPED[one[0]], name)
+        if field == name:
+            field = _ESCAPED_KEYWORD.sub(r"\1", name)
         below: Json | None = None
         schema = operand.schema
         if schema is not None:
@@ -209,8 +229,6 @@ class _CelParser:
     def arguments(self) -> list[CompiledNode]:
         """The rest of an argument list."""
         found: list[CompiledNode] = []
-        if self.kind == "end":
-            self.fail(f"Syntax error: mismatched input '<EOF>' expecting {_STARTS_OR_END}")
         while not self.take(")"):
             found.append(self.ternary())
             if not self.take(","):
@@ -220,12 +238,15 @@ class _CelParser:
 
     def method(self, operand: CompiledNode, name: str) -> CompiledNode:
         """operand.name(...): a macro or a function on a receiver."""
+        if self.kind == "end":
+            self.fail(f"Syntax error: mismatched input '<EOF>' expecting {_STARTS_OR_END}")
         if name in MACROS:
             return self.macro(operand, name)
-        function, at = METHODS.get(name), self.start
-        arguments = [one.eval for one in self.arguments()]
+        function = METHODS.get(name)
+        # This comes before the arguments, in which an unknown macro may declare variables.
         if function is None:
-            self.fail(f"undeclared reference to '{name}', or not emulated", at)
+            self.fail(f"undeclared reference to '{name}'", certain=False)
+        arguments = [one.eval for one in self.arguments()]
         receiver = operand.eval
         return CompiledNode(call(name, function, [receiver, *arguments]))
 
@@ -237,7 +258,11 @@ class _CelParser:
         before = self.schemas.get(variable, _ABSENT)
         items = (operand.schema or {}).get("items")
         self.schemas[variable] = items if isinstance(items, dict) else None
+        if self.kind == "name" and self.source[self.position :].lstrip().startswith(","):
+            self.fail(f"{name}() with two variables", certain=False)
         body = self.ternary().eval
+        if self.take(","):
+            self.fail(f"{name}() with three arguments", certain=False)
         self.expect(")")
         if before is _ABSENT:
             del self.schemas[variable]
@@ -273,10 +298,11 @@ class _CelParser:
                 return self.has()
             function = FUNCTIONS.get(name)
             if function is None:
-                self.fail(f"undeclared reference to '{name}', or not emulated", at)
+                self.fail(f"undeclared reference to '{name}'", at, certain=False)
             return CompiledNode(call(name, function, [one.eval for one in self.arguments()]))
         if name not in self.schemas:
-            self.fail(f"undeclared reference to '{name}' (in container '')", at)
+            certain = not _OTHER_NAMES.fullmatch(name)
+            self.fail(f"undeclared reference to '{name}' (in container '')", at, certain=certain)
         self.used.add(name)
         return CompiledNode(lambda scope: scope[name], self.schemas[name])
 

@@ -15,7 +15,7 @@ from emulator.go_regexp import compile_go
 from emulator.kinds import structural, validation
 from emulator.kinds.builtin import Builtin
 from emulator.kinds.jsonpath import JsonPath, UnsupportedPathError
-from emulator.kinds.rules import compile_errors
+from emulator.kinds.rules import as_rules_see, compile_errors
 
 CLEANUP = "customresourcecleanup.apiextensions.k8s.io"
 _APPROVAL = "api-approved.kubernetes.io"
@@ -127,7 +127,7 @@ def _version_errors(version: Json, field: str, *, single: bool) -> Iterator[Caus
     yield from errors
     if not errors:
         yield from _default_errors(schema, root)
-        yield from compile_errors(schema, root)
+        yield from compile_errors(as_rules_see(schema), root)
     paths = [
         *(("additionalPrinterColumns", one) for one in version.get("additionalPrinterColumns", ())),
         *(("selectableFields", one) for one in version.get("selectableFields", ())),

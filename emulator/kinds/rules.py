@@ -17,6 +17,12 @@ _PREFIXES = {
     "FieldValueRequired": "Required value",
     "FieldValueDuplicate": "Duplicate value",
 }
+_STRING = {"type": "string"}
+_OF_EVERY_OBJECT: Json = {
+    "apiVersion": _STRING,
+    "kind": _STRING,
+    "metadata": {"type": "object", "properties": {"name": _STRING, "generateName": _STRING}},
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,7 +50,7 @@ class CelRules:
     """All rules of a schema; false when there are none. Raises CompileError."""
 
     def __init__(self, schema: Json) -> None:
-        self._root = _level(schema)
+        self._root = _level(as_rules_see(schema))
 
     def __bool__(self) -> bool:
         return self._root is not None
@@ -53,6 +59,23 @@ class CelRules:
         """Yield a cause for every rule that an object breaks."""
         if self._root is not None:
             yield from _evaluate(self._root, object_, old, "")
+
+
+def as_rules_see(schema: Json, *, root: bool = True) -> Json:
+    """Return a schema with the fields that rules may read of any object, embedded ones included."""
+    own = {
+        name: as_rules_see(one, root=False) for name, one in schema.get("properties", {}).items()
+    }
+    if root or schema.get("x-kubernetes-embedded-resource"):
+        own = _OF_EVERY_OBJECT | own
+        names = _OF_EVERY_OBJECT["metadata"]["properties"] | own["metadata"]["properties"]
+        own["metadata"] = own["metadata"] | {"properties": names}
+    elements = {
+        part: as_rules_see(below, root=False)
+        for part in ("items", "additionalProperties")
+        if isinstance(below := schema.get(part), dict)
+    }
+    return schema | elements | {"properties": own}
 
 
 def compile_errors(schema: Json, field: str) -> Iterator[Cause]:

@@ -19,22 +19,42 @@ SUBRESOURCES = frozenset(
 ) | {("services", "proxy"), ("nodes", "proxy")}
 """Plural and subresource, unless a connector serves it."""
 
-RESOURCES = frozenset(
+KINDS = {
+    ("v1", "Binding"): "bindings",
+    ("v1", "ComponentStatus"): "componentstatuses",
+    ("v1", "LimitRange"): "limitranges",
+    ("v1", "PodTemplate"): "podtemplates",
+    ("v1", "ReplicationController"): "replicationcontrollers",
+    ("v1", "ResourceQuota"): "resourcequotas",
+    ("autoscaling/v1", "HorizontalPodAutoscaler"): "horizontalpodautoscalers",
+    ("autoscaling/v2", "HorizontalPodAutoscaler"): "horizontalpodautoscalers",
+    ("certificates.k8s.io/v1", "CertificateSigningRequest"): "certificatesigningrequests",
+    ("flowcontrol.apiserver.k8s.io/v1", "FlowSchema"): "flowschemas",
     (
-        ("", "v1", "bindings"),
-        ("", "v1", "componentstatuses"),
-        ("", "v1", "limitranges"),
-        ("", "v1", "podtemplates"),
-        ("", "v1", "replicationcontrollers"),
-        ("", "v1", "resourcequotas"),
-        ("autoscaling", "v1", "horizontalpodautoscalers"),
-        ("autoscaling", "v2", "horizontalpodautoscalers"),
-        ("certificates.k8s.io", "v1", "certificatesigningrequests"),
-        ("flowcontrol.apiserver.k8s.io", "v1", "flowschemas"),
-        ("flowcontrol.apiserver.k8s.io", "v1", "prioritylevelconfigurations"),
-        ("networking.k8s.io", "v1", "ingressclasses"),
-        ("networking.k8s.io", "v1", "ingresses"),
-        ("storage.k8s.io", "v1", "csistoragecapacities"),
-    )
+        "flowcontrol.apiserver.k8s.io/v1",
+        "PriorityLevelConfiguration",
+    ): "prioritylevelconfigurations",
+    ("networking.k8s.io/v1", "IngressClass"): "ingressclasses",
+    ("networking.k8s.io/v1", "Ingress"): "ingresses",
+    ("storage.k8s.io/v1", "CSIStorageCapacity"): "csistoragecapacities",
+}
+"""The plural of each apiVersion and kind."""
+
+RESOURCES = frozenset(
+    (api_version.rpartition("/")[0], api_version.rpartition("/")[2], plural)
+    for (api_version, _), plural in KINDS.items()
 )
 """Group, version and plural."""
+
+
+def missed_in(log: str) -> list[str]:
+    """Return the kinds of `KINDS` that a Go program says it has not found in discovery.
+
+    The server cannot see this, because the program then sends no request for the kind.
+    """
+    text = log.replace("\\", "")  # Structured logs escape the quotes.
+    return [
+        f"{kind} of {api_version}"
+        for api_version, kind in KINDS
+        if f'no matches for kind "{kind}" in version "{api_version}"' in text
+    ]

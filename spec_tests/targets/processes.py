@@ -19,6 +19,7 @@ from spec_tests.limits import ImpatientClock
 from spec_tests.scenario import World
 from spec_tests.targets import Inapplicable, Missing
 from spec_tests.targets.fixed_paths import SERVICE_ACCOUNT, FixedPaths
+from spec_tests.targets.gaps import Gaps
 from spec_tests.targets.go_clock.advancing import GoClock
 from spec_tests.targets.go_clock.applicability import distortion, obstacle
 from spec_tests.targets.loopback import enter_private_network
@@ -48,8 +49,8 @@ class Processes:
             watch: is given each cluster before anything runs on it.
         """
         self._watch = watch
-        self.gaps: list[str] = []
-        """The requests that failed because of the emulator, since the list was last cleared."""
+        self.gaps = Gaps()
+        """Where the next worlds record what fails because of the emulator."""
         self.rules: Collection[str] = ()
         """The rules of the test that builds the next worlds."""
         self._obstacle = obstacle(manifest)
@@ -94,7 +95,6 @@ class Processes:
         ):
             if isinstance(clock, ManualClock | GoClock):
                 cluster.api.heartbeat_seconds = HEARTBEAT_SECONDS
-            cluster.api.gap_listeners.append(self.gaps.append)
             self._watch(cluster)
             backend = ProcessBackend(
                 self.manifest,
@@ -105,7 +105,7 @@ class Processes:
                 fixed_paths=self._fixed_paths,
                 why_real_time=why_real_time,
             )
-            with ExitStack() as stack:
+            with self.gaps.watching(cluster, backend.log), ExitStack() as stack:
                 stack.callback(backend.close)
                 if isinstance(clock, ManualClock):
                     service = ClockService(clock, backend.clock_socket).start()

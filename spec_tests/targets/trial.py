@@ -17,6 +17,7 @@ from emulator.contracts import Access
 from emulator.errors import ApiError
 from spec_tests import contract
 from spec_tests.scenario import World
+from spec_tests.targets.gaps import Gaps
 from spec_tests.targets.manifest import MODEL_MANAGER, WORKER, ProgramManifest, load
 from spec_tests.targets.preflight import TRIAL_FAILED
 from spec_tests.targets.processes import Processes
@@ -31,26 +32,26 @@ class Trial:
     def __init__(self, manifest: ProgramManifest) -> None:
         self._manifest = manifest
         self._requests: list[Access] = []
-        self._gaps: list[str] = []
         self._api: Any = None
 
     def run(self) -> str:
         """Return the problem that would fail every test, or "" if there is none."""
         commands = self._manifest.commands
         options = WorldOptions(worker=WORKER in commands, plugins=MODEL_MANAGER in commands)
+        gaps = Gaps()
         try:
             processes = Processes(self._manifest, real_seconds=10, watch=self._watch)
+            processes.gaps = gaps
             with closing(processes) as target, target.world(options) as world:
                 works = self._mounts(world) if options.plugins else self._resolves(world)
                 refused = self._refused()
         except (AssertionError, ApiError) as error:
-            gaps = [f"the emulator could not serve {gap}" for gap in dict.fromkeys(self._gaps)]
-            return "\n".join([*gaps, str(error), *self._refused()])
+            causes = [f"the emulator could not serve {gap}" for gap in gaps]
+            return "\n".join([*causes, str(error), *self._refused()])
         return "" if works else "\n".join(refused)
 
     def _watch(self, cluster: Any) -> None:
         self._api = cluster.api
-        cluster.api.gap_listeners.append(self._gaps.append)
         accounts = {
             contract.service_account_user(account) for account in self._manifest.accounts.values()
         }

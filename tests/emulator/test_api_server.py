@@ -134,33 +134,76 @@ def test_only_the_emulators_own_gaps_are_reported(api: Api, server: Server) -> N
     assert "conversion is not emulated" in conversion
 
 
-@pytest.mark.parametrize(
-    "valid",
-    [
-        {"pattern": r"^\pL+$"},
-        {"x-kubernetes-validations": [{"rule": "[self][?0].orValue('') != 'a'"}]},
-        {
-            "x-kubernetes-validations": [
-                {"rule": "!format.dns1123Label().validate(self).hasValue()"}
-            ]
-        },
-    ],
-)
-def test_what_the_emulator_cannot_compile_is_a_gap(api: Api, server: Server, valid: Json) -> None:
-    """A real server accepts these schemas, so their refusal is not the client's fault."""
+def rule(text: str) -> Json:
+    """Return the part of a schema that has one rule of CEL."""
+    return {"x-kubernetes-validations": [{"rule": text}]}
+
+
+def pattern(text: str) -> Json:
+    """Return the part of a schema that has one string with a pattern."""
+    return {"properties": {"a": {"type": "string", "pattern": text}}}
+
+
+def define(api: Api, server: Server, part: Json) -> tuple[int, list[str]]:
+    """Create a CRD whose schema has a part; return the status and the gaps that were reported."""
     gaps: list[str] = []
     api.gap_listeners.append(gaps.append)
-    schema = {
-        "openAPIV3Schema": {"type": "object", "properties": {"a": {"type": "string", **valid}}}
+    properties = {
+        "metadata": {"type": "object"},
+        "namespace": {"type": "string"},
+        "a": {"type": "string"},
+        "inner": {"type": "object", "x-kubernetes-embedded-resource": True},
     }
+    schema = {"openAPIV3Schema": {"type": "object", "properties": properties, **part}}
     spec = {
         "group": "b.io",
         "scope": "Cluster",
         "names": {"plural": "as", "kind": "A"},
         "versions": [{"name": "v1", "served": True, "storage": True, "schema": schema}],
     }
-    definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
-    assert (
-        send(server, "POST", definitions, {"metadata": {"name": "as.b.io"}, "spec": spec})[0] == 422
-    )
-    assert len(gaps) == 1
+    path = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
+    return send(server, "POST", path, {"metadata": {"name": "as.b.io"}, "spec": spec})[0], gaps
+
+
+@pytest.mark.parametrize(
+    "valid",
+    [
+        *map(pattern, (r"^\pL+$", r"\Q)\E", r"[\w-.]", "(?U)a+", "[[:^alpha:]]", "^*")),
+        rule("[self.a][?0].orValue('') != 'a'"),
+        rule("self.?a.hasValue()"),
+        rule("!format.dns1123Label().validate(self.a).hasValue()"),
+        rule("[1].all(i, v, i < v)"),
+        rule("[1].map(v, v > 0, v) == [1]"),
+        rule("[1].sortBy(v, v) == [1]"),
+        rule("1e3 > 1.0"),
+        rule("1.0 > .5"),
+        rule("size(b'a') == 1"),
+        rule("true // always"),
+    ],
+    ids=str,
+)
+def test_what_the_emulator_cannot_compile_is_a_gap(api: Api, server: Server, valid: Json) -> None:
+    """A real server accepts these schemas, so their refusal is not the client's fault."""
+    status, (gap,) = define(api, server, valid)
+    assert status == 422
+    assert "either a mistake or not emulated" in gap
+
+
+@pytest.mark.parametrize(
+    "wrong",
+    [
+        *map(pattern, ("^(a$", "a)", "[a-z", "[z-a]", "*.json", "a{3,2}", "a\\")),
+        *map(rule, ("self.b == ''", "slef.a == ''", "self.a = ''", "self.a == 'a", "size(self.a")),
+        *map(rule, ("true and true", "has(self)", "has(self.metadata.labels)")),
+    ],
+    ids=str,
+)
+def test_a_certain_mistake_is_no_gap(api: Api, server: Server, wrong: Json) -> None:
+    """A real server refuses these schemas too."""
+    assert define(api, server, wrong) == (422, [])
+
+
+@pytest.mark.parametrize("field", ["metadata.name", "kind", "inner.metadata.name", "__namespace__"])
+def test_fields_that_a_schema_does_not_spell_out(api: Api, server: Server, field: str) -> None:
+    """A rule may read every object's name and kind, and a field that is named like a keyword."""
+    assert define(api, server, rule(f"self.{field} != ''")) == (201, [])

@@ -96,8 +96,8 @@ def test_evaluation_errors(text: str) -> None:
     [
         ("self.nope == 1", "undefined field 'nope'"),
         ("other == 1", "undeclared reference to 'other'"),
-        ("self.name.reverse()", "undeclared reference to 'reverse', or not emulated"),
-        ("duration('1s') == 1", "undeclared reference to 'duration', or not emulated"),
+        ("self.name.reverse()", "undeclared reference to 'reverse'; this is either a mistake"),
+        ("duration('1s') == 1", "undeclared reference to 'duration'; this is either a mistake"),
         ("self.size ==", "Syntax error: mismatched input '<EOF>'"),
         ("self.size == 7)", "Syntax error: mismatched input ')'"),
         ("self.size # 7", "token recognition error at: '#'"),
@@ -109,3 +109,10 @@ def test_compile_errors(text: str, message: str) -> None:
     with pytest.raises(CompileError, match=r"<input>:1:\d+") as refused:
         compile_expression(text, {"self": SCHEMA})
     assert message in str(refused.value)
+
+
+@pytest.mark.parametrize("text", [r"self.name.matches(r'\pL')", "self.name.split('b', 1)"])
+def test_a_gap_that_shows_only_on_evaluation_is_named(text: str) -> None:
+    """Otherwise the author of a valid object would be blamed for its refusal."""
+    with pytest.raises(EvaluationError, match="not emulated"):
+        evaluate(text)

@@ -121,6 +121,28 @@ def test_a_start_that_the_emulator_prevents_is_explained(tmp_path: Path) -> None
     assert message.startswith("the emulator could not serve GET /api/v1/resourcequotas")
 
 
+@pytest.mark.parametrize(("kind", "is_gap"), [("ResourceQuota", True), ("Widget", False)])
+def test_a_kind_that_discovery_lacks_is_explained(
+    tmp_path: Path, kind: str, *, is_gap: bool
+) -> None:
+    """controller-runtime only logs it. A kind that no cluster has is the program's own problem."""
+    line = json.dumps({"error": f'no matches for kind "{kind}" in version "v1"'})
+    (tmp_path / "worker.py").write_text(f"raise SystemExit({line!r})")
+    file = manifest(tmp_path, "")
+    file.write_text(file.read_text().replace(str(WORKER), str(tmp_path / "worker.py")))
+    message = run_trial(file)
+    assert line in message
+    assert (f"the emulator does not implement {kind} of v1" in message) == is_gap
+
+
+def test_an_object_of_a_kind_that_is_not_emulated_is_explained(tmp_path: Path) -> None:
+    """Charts often have a quota, an Ingress or an autoscaler."""
+    file = manifest(tmp_path, "")
+    quota = "---\n{apiVersion: v1, kind: ResourceQuota, metadata: {name: own}}"
+    (tmp_path / "objects.yaml").write_text(OBJECTS + quota)
+    assert "the emulator does not implement ResourceQuota of v1" in run_trial(file)
+
+
 def test_programs_have_their_own_files_and_the_machine_keeps_its_own(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -1,0 +1,40 @@
+"""Collects what the programs under test have asked of the emulator, and it lacks."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from emulator.cluster import Cluster
+from emulator.kinds.unserved import missed_in
+from spec_tests.worlds import Log
+
+
+class Gaps:
+    """The gaps that were met in some worlds. Iterating gives a description of each."""
+
+    def __init__(self) -> None:
+        self._found: list[str] = []
+        self._logs: list[Log] = []
+
+    def __iter__(self) -> Iterator[str]:
+        self._read_logs()
+        return iter(dict.fromkeys(self._found))
+
+    @contextmanager
+    def watching(self, cluster: Cluster, log: Log) -> Iterator[None]:
+        """Follow a world's API server and its programs' log, which may be gone after the block."""
+        cluster.api.gap_listeners.append(self._found.append)
+        self._logs.append(log)
+        try:
+            yield
+        finally:
+            self._read_logs()
+            self._logs.remove(log)
+
+    def _read_logs(self) -> None:
+        self._found += [
+            f"a look-up in discovery: the emulator does not implement {kind}"
+            for log in self._logs
+            for kind in missed_in(log.text)
+        ]
