@@ -10,7 +10,7 @@ from gpustack_delivery.decisions.health import ClusterHealth, NodeState, is_stra
 from gpustack_delivery.ports import Clock
 from gpustack_delivery.vocabulary.artifact import CREDENTIAL_EXPIRING
 from gpustack_delivery.vocabulary.conditions import holds
-from gpustack_delivery.worker.controllers.artifacts import HubObserver
+from gpustack_delivery.worker.controllers import HubObserver
 from gpustack_delivery.worker.informers import Informers
 from gpustack_delivery.worker.settings import Settings
 

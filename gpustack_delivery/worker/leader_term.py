@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Final, Protocol
 
 from gpustack_delivery.kube.events import EventRecorder
 from gpustack_delivery.ports import Clock, Kube
+from gpustack_delivery.worker.controllers import ControllerContext
 from gpustack_delivery.worker.controllers.artifact_sources import ArtifactSources
 from gpustack_delivery.worker.controllers.artifacts import Artifacts
 from gpustack_delivery.worker.controllers.bindings import Bindings
@@ -74,60 +75,33 @@ class LeaderTerm:
         self._informers = Informers(kube, clock, secrets_in, options.namespace)
         self._settings = _new_settings(kube, clock, options, events)
         hubs = Hubs(kube, options.namespace, self._settings.values, open_hub)
-        keys = RoleKeys(kube, clock, observer, self._informers, hubs, events, username=username)
+        context = ControllerContext(kube, clock, observer, self._informers, self._settings, events)
+        keys = RoleKeys(context, hubs, username=username)
         sources = ArtifactSources(kube, self._informers, hubs, events, clock, keys)
         digest_index = DigestIndex(self._informers)
         self._controllers: list[LeaderComponent] = [
-            NodeStores(kube, clock, observer, self._informers, self._settings),
+            NodeStores(context),
             keys,
-            Artifacts(
-                kube=kube,
-                clock=clock,
-                observer=observer,
-                informers=self._informers,
-                digest_index=digest_index,
-                sources=sources,
-                settings=self._settings,
-            ),
-            Stores(kube, clock, observer, self._informers),
-            Bindings(kube, clock, observer, self._informers, digest_index),
-            Prefetches(
-                kube=kube,
-                clock=clock,
-                observer=observer,
-                informers=self._informers,
-                digest_index=digest_index,
-                settings=self._settings,
-                events=events,
-                additions=options.warm_ups,
-            ),
-            PodsWithoutPlugin(kube, clock, observer, self._informers, events),
+            Artifacts(context, digest_index, sources),
+            Stores(context),
+            Bindings(context, digest_index),
+            Prefetches(context, digest_index, options.warm_ups),
+            PodsWithoutPlugin(context),
             Health(clock, observer, self._informers, self._settings),
-            PullPods(kube, clock, observer, self._informers, events),
-            SuspectPods(clock, observer, self._informers, events),
+            PullPods(context),
+            SuspectPods(context),
         ]
-        self._controllers += self._optional(kube, clock, options, observer, ca_pem)
+        if taint := options.startup_taint:
+            self._controllers.append(StartupTaint(context, taint))
+        if options.runs_consumers:
+            self._controllers.append(Consumers(context))
+        if name := options.webhook_configuration:
+            of_pods = options.pod_webhook_configuration
+            self._controllers.append(CaBundleWriter(context, name, ca_pem, of_pods))
         self._informers.prefetches.subscribe(lambda _key, _old, _new: on_prefetch_change())
         self._started: list[LeaderComponent] = []
         self._stopping = self._complete = False
         self._thread = threading.Thread(target=self._run, name="term", daemon=True)
-
-    def _optional(
-        self,
-        kube: Kube,
-        clock: Clock,
-        options: WorkerOptions,
-        observer: TermObserver,
-        ca_pem: Callable[[], str],
-    ) -> Iterator[LeaderComponent]:
-        if taint := options.startup_taint:
-            yield StartupTaint(kube, clock, observer, self._informers, taint)
-        if options.runs_consumers:
-            yield Consumers(kube, clock, observer, self._informers, self._settings)
-        if name := options.webhook_configuration:
-            yield CaBundleWriter(
-                kube, clock, observer, name, ca_pem, options.pod_webhook_configuration
-            )
 
     def start(self) -> None:
         """Start the informers, and the controllers once those have synced."""

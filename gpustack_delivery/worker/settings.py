@@ -33,10 +33,15 @@ from gpustack_delivery.kube.objects import get_or_none, list_all
 from gpustack_delivery.ports import Clock, Kube, ListSelection
 from gpustack_delivery.signatures.policy import parse_policy
 from gpustack_delivery.vocabulary.metadata import Metadata
-from gpustack_delivery.vocabulary.resources import NAMESPACES, NODE_MODEL_STORES, SECRETS, Json
+from gpustack_delivery.vocabulary.resources import (
+    NAMESPACES,
+    NODE_MODEL_STORES,
+    SECRETS,
+    VALIDATING_WEBHOOKS,
+    Json,
+)
 from gpustack_delivery.vocabulary.settings import SECRET_NAME, SIGNATURE_POLICY, read_misspelled
 from gpustack_delivery.waiting import BackgroundThread, wait_until
-from gpustack_delivery.worker.controllers.ca_bundles import VALIDATING_WEBHOOKS
 
 _RESYNC_SECONDS: Final = 300.0
 _RETRY_SECONDS: Final = 10.0

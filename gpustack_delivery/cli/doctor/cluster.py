@@ -50,8 +50,12 @@ from gpustack_delivery.kube.client import KubeClient
 from gpustack_delivery.kube.objects import get_or_none
 from gpustack_delivery.kube.responses import decode, fault_of
 from gpustack_delivery.ports import Clock, ForwardedRequest
-from gpustack_delivery.vocabulary.resources import MODEL_ARTIFACTS, Json
-from gpustack_delivery.worker.controllers.ca_bundles import MUTATING_WEBHOOKS, VALIDATING_WEBHOOKS
+from gpustack_delivery.vocabulary.resources import (
+    MODEL_ARTIFACTS,
+    MUTATING_WEBHOOKS,
+    VALIDATING_WEBHOOKS,
+    Json,
+)
 from gpustack_delivery.worker.public_api.registration import API_SERVICES
 
 _TIMEOUT_SECONDS: Final = 15.0

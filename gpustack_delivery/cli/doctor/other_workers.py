@@ -13,7 +13,7 @@ from gpustack_delivery.cli.doctor.workloads import WORKER, labels_of
 from gpustack_delivery.errors import ApiFault
 from gpustack_delivery.kube.objects import get_or_none
 from gpustack_delivery.ports import Kube, ListSelection
-from gpustack_delivery.worker.controllers.ca_bundles import VALIDATING_WEBHOOKS
+from gpustack_delivery.vocabulary.resources import VALIDATING_WEBHOOKS
 
 _OPERATOR_LABELS: Final = (
     "app.kubernetes.io/part-of=gpustack-operator,app.kubernetes.io/component=operator"

@@ -28,7 +28,7 @@ from gpustack_delivery.errors import ResolutionReason
 from gpustack_delivery.kube.objects import get_or_none
 from gpustack_delivery.ports import Kube, ListSelection
 from gpustack_delivery.vocabulary.node_store import ca_bundle_fault
-from gpustack_delivery.vocabulary.resources import CONFIG_MAPS, SECRETS, Json
+from gpustack_delivery.vocabulary.resources import CONFIG_MAPS, SECRETS, VALIDATING_WEBHOOKS, Json
 from gpustack_delivery.vocabulary.settings import (
     CA_BUNDLE,
     HTTPS_PROXY,
@@ -36,7 +36,6 @@ from gpustack_delivery.vocabulary.settings import (
     SIGNATURE_POLICY,
 )
 from gpustack_delivery.vocabulary.sources import HubKind, HubSource
-from gpustack_delivery.worker.controllers.ca_bundles import VALIDATING_WEBHOOKS
 from gpustack_delivery.worker.settings import missing_namespaces
 
 _REACHING: Final = {

@@ -8,9 +8,9 @@ request. A terminating artifact can still be mounted, so it is revalidated like 
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
-from typing import Final, Protocol
+from typing import Final
 
 from gpustack_delivery.decisions.artifacts import expiring, fallback, resolution, signing
 from gpustack_delivery.decisions.artifacts.node_counts import count, progress_step
@@ -19,11 +19,9 @@ from gpustack_delivery.decisions.artifacts.resolution import ResolutionAction, S
 from gpustack_delivery.decisions.node.configuration import hub_access
 from gpustack_delivery.decisions.settings import keeps_refused, revalidate_seconds
 from gpustack_delivery.errors import ConfigurationFault, FailureReason
-from gpustack_delivery.kube.controller import Controller, Observer
 from gpustack_delivery.kube.events import NORMAL, WARNING
 from gpustack_delivery.kube.informer import Key
 from gpustack_delivery.kube.key_index import KeyIndex
-from gpustack_delivery.ports import Clock, Kube
 from gpustack_delivery.signatures.policy import SignatureRequirement, requirement_of
 from gpustack_delivery.vocabulary.artifact import (
     CREDENTIAL_EXPIRING,
@@ -40,10 +38,9 @@ from gpustack_delivery.vocabulary.resources import MODEL_ARTIFACTS, Json
 from gpustack_delivery.vocabulary.settings import SIGNATURE_POLICY
 from gpustack_delivery.vocabulary.sources import HubSource
 from gpustack_delivery.worker.admission.deletions import consumers_of
+from gpustack_delivery.worker.controllers import ControllerContext, Reconciler
 from gpustack_delivery.worker.controllers.artifact_sources import ArtifactSources
 from gpustack_delivery.worker.controllers.digest_index import DigestIndex
-from gpustack_delivery.worker.informers import Informers
-from gpustack_delivery.worker.settings import Settings
 from gpustack_delivery.worker.signatures import SignatureCheck
 
 COUNTS_SECONDS: Final = 30.0
@@ -74,46 +71,19 @@ class ReconcileResult:
     schedule: Schedule | None
 
 
-class HubObserver(Observer, Protocol):
-    """An observer that also counts hub queries."""
-
-    def hub_queried(self, result: str) -> None:
-        """Count a hub query: `Answered`, or the reason why it failed."""
-
-
-class Artifacts:
+class Artifacts(Reconciler):
     """The controller of ModelArtifacts; keys are namespace and name."""
 
     def __init__(
-        self,
-        *,
-        kube: Kube,
-        clock: Clock,
-        observer: HubObserver,
-        informers: Informers,
-        digest_index: DigestIndex,
-        sources: ArtifactSources,
-        settings: Settings,
+        self, context: ControllerContext, digest_index: DigestIndex, sources: ArtifactSources
     ) -> None:
-        self._kube = kube
-        self._clock = clock
-        self._observer = observer
-        self._informers = informers
+        super().__init__(context, "artifacts", threads=_THREADS, spare_threads=_SPARE_THREADS)
+        informers = context.informers
         self._sources = sources
-        self._settings = settings
-        self._events = sources.events
         self._digest_index = digest_index
         self._by_digest = KeyIndex(_digests)
         self._records: dict[str, ArtifactRecord] = {}
         self._doubted_at: dict[str, float] = {}  # the last `casts_doubt` failure, by digest
-        self._controller = Controller(
-            "artifacts",
-            self._reconcile_and_poll,
-            clock,
-            observer,
-            threads=_THREADS,
-            spare_threads=_SPARE_THREADS,
-        )
         informers.artifacts.subscribe(self._artifact_changed)
         digest_index.subscribe(self._entry_changed)
         informers.secrets.subscribe(self._secret_changed)
@@ -124,16 +94,15 @@ class Artifacts:
         informers.deployments.subscribe(lambda *event: enqueue(self._deployments.changed(*event)))
         informers.instances.subscribe(lambda *event: enqueue(self._instances.changed(*event)))
         self._access = self._hub_access()
-        settings.subscribe(self._settings_changed)
+        self._settings.subscribe(self._settings_changed)
 
-    def start(self) -> None:
-        """Start reconciling; the informers must be synced."""
-        self._controller.start(self._informers.artifacts.items())
+    def _initial_keys(self) -> Iterable[Key]:
+        return self._informers.artifacts.items()
 
     def stop(self) -> None:
         """Cancel hub requests and wait for running reconciles."""
         self._sources.end()
-        self._controller.stop()
+        super().stop()
 
     def _artifact_changed(
         self, key: Key, old: ModelArtifact | None, new: ModelArtifact | None
@@ -185,16 +154,16 @@ class Artifacts:
             if referrer[0] == namespace and reference(artifact) == name:
                 self._controller.enqueue(referrer)
 
-    def _reconcile_and_poll(self, key: Key) -> float | None:
+    def _reconcile(self, key: Key) -> float | None:
         """Reconcile, and requeue within a minute if the worker cannot watch the Secret."""
-        requeue, (namespace, name) = self._reconcile(key), key
+        requeue, (namespace, name) = self._reconcile_artifact(key), key
         artifact = self._informers.artifacts.get(name, namespace)
         watched = self._informers.secrets_in in {"", namespace}
         if watched or artifact is None or not self._sources.secret_of(artifact):
             return requeue
         return SECRET_POLL_SECONDS if requeue is None else min(requeue, SECRET_POLL_SECONDS)
 
-    def _reconcile(self, key: Key) -> float | None:
+    def _reconcile_artifact(self, key: Key) -> float | None:
         namespace, name = key
         cached = self._informers.artifacts.get(name, namespace)
         if cached is None or self._sync_finalizer(cached):

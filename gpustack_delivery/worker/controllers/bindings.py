@@ -2,58 +2,40 @@
 
 from __future__ import annotations
 
-from collections.abc import Container
+from collections.abc import Container, Iterable
 from typing import Final
 
 from gpustack_delivery.decisions.prefetches.budget import account, measure
-from gpustack_delivery.kube.controller import Controller, Observer
 from gpustack_delivery.kube.informer import Key
 from gpustack_delivery.kube.objects import apply_status
-from gpustack_delivery.ports import Clock, Kube
 from gpustack_delivery.vocabulary.artifact import ModelArtifact
 from gpustack_delivery.vocabulary.node_store import ModelEntry
 from gpustack_delivery.vocabulary.prefetch import ModelPrefetch
 from gpustack_delivery.vocabulary.resources import MODEL_STORE_BINDINGS
 from gpustack_delivery.vocabulary.stores import ModelStore, ModelStoreBinding
+from gpustack_delivery.worker.controllers import ControllerContext, Reconciler
 from gpustack_delivery.worker.controllers.digest_index import DigestIndex
-from gpustack_delivery.worker.informers import Informers
 
 FIELD_MANAGER: Final = "gpustack-delivery-bindings"
 REPORT_SECONDS: Final = 1.0
 _THREADS: Final = 2
 
 
-class Bindings:
+class Bindings(Reconciler):
     """The controller of ModelStoreBindings; keys are namespace and name."""
 
-    def __init__(
-        self,
-        kube: Kube,
-        clock: Clock,
-        observer: Observer,
-        informers: Informers,
-        digest_index: DigestIndex,
-    ) -> None:
-        self._kube = kube
-        self._clock = clock
-        self._informers = informers
+    def __init__(self, context: ControllerContext, digest_index: DigestIndex) -> None:
+        super().__init__(context, "bindings", threads=_THREADS)
+        informers = context.informers
         self._digest_index = digest_index
-        self._controller = Controller(
-            "bindings", self._reconcile, clock, observer, threads=_THREADS
-        )
         informers.bindings.subscribe(self._binding_changed)
         informers.prefetches.subscribe(self._prefetch_changed)
         informers.artifacts.subscribe(self._artifact_changed)
         informers.stores.subscribe(self._store_changed)
         digest_index.subscribe(self._entry_changed)
 
-    def start(self) -> None:
-        """Start reconciling; the informers must be synced."""
-        self._controller.start(self._informers.bindings.items())
-
-    def stop(self) -> None:
-        """Stop, and wait for running reconciles."""
-        self._controller.stop()
+    def _initial_keys(self) -> Iterable[Key]:
+        return self._informers.bindings.items()
 
     def _enqueue_in(self, namespaces: Container[str], delay_seconds: float = 0.0) -> None:
         for key in self._informers.bindings.items():

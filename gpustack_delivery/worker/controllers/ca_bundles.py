@@ -8,29 +8,23 @@ configuration is ignored.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 from gpustack_delivery.errors import Conflict, NotFound
-from gpustack_delivery.kube.controller import Controller, Observer
 from gpustack_delivery.kube.informer import Key
-from gpustack_delivery.ports import Clock, Kube
-from gpustack_delivery.vocabulary.resources import Json, Resource
+from gpustack_delivery.ports import Kube
+from gpustack_delivery.vocabulary.resources import (
+    MUTATING_WEBHOOKS,
+    VALIDATING_WEBHOOKS,
+    Json,
+    Resource,
+)
 from gpustack_delivery.worker.certificates import bundle_with
+from gpustack_delivery.worker.controllers import ControllerContext, Reconciler
 
 RESYNC_SECONDS: Final = 60.0
 _ATTEMPTS: Final = 5
-_GROUP: Final = "admissionregistration.k8s.io"
-MUTATING_WEBHOOKS: Final = Resource(
-    _GROUP, "v1", "mutatingwebhookconfigurations", "MutatingWebhookConfiguration", namespaced=False
-)
-VALIDATING_WEBHOOKS: Final = Resource(
-    _GROUP,
-    "v1",
-    "validatingwebhookconfigurations",
-    "ValidatingWebhookConfiguration",
-    namespaced=False,
-)
 _CONFIGURATIONS: Final = {kind.plural: kind for kind in (MUTATING_WEBHOOKS, VALIDATING_WEBHOOKS)}
 
 _log = logging.getLogger(__name__)
@@ -80,30 +74,18 @@ def _with_ca(client: Json, ca_pem: str) -> Json:
     return client | {"caBundle": bundle_with(client.get("caBundle") or "", ca_pem)}
 
 
-class CaBundleWriter:
+class CaBundleWriter(Reconciler):
     """Writes the CA bundle into the same configurations as `inject_ca_into_webhooks`."""
 
     def __init__(
-        self,
-        kube: Kube,
-        clock: Clock,
-        observer: Observer,
-        name: str,
-        ca_pem: Callable[[], str],
-        of_pods: str = "",
+        self, context: ControllerContext, name: str, ca_pem: Callable[[], str], of_pods: str = ""
     ) -> None:
-        self._kube = kube
+        super().__init__(context, "trust", threads=1)
         self._keys = _keys(name, of_pods)
         self._ca_pem = ca_pem
-        self._controller = Controller("trust", self._reconcile, clock, observer, threads=1)
 
-    def start(self) -> None:
-        """Start reconciling."""
-        self._controller.start(self._keys)
-
-    def stop(self) -> None:
-        """Stop, and wait for a running reconcile."""
-        self._controller.stop()
+    def _initial_keys(self) -> Iterable[Key]:
+        return self._keys
 
     def _reconcile(self, key: Key) -> float | None:
         inject_ca(self._kube, _CONFIGURATIONS[key[0]], key[1], self._ca_pem())

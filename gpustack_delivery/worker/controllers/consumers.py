@@ -23,10 +23,9 @@ from gpustack_delivery.decisions.pods.consuming import (
 from gpustack_delivery.decisions.pods.preference import HOSTNAME, holders, usable_copies
 from gpustack_delivery.decisions.settings import NODE_DELIVERY
 from gpustack_delivery.errors import AlreadyExists, Conflict, Forbidden, Invalid, NotFound
-from gpustack_delivery.kube.controller import Controller, Observer
+from gpustack_delivery.kube.controller import Controller
 from gpustack_delivery.kube.events import WARNING, EventRecorder
 from gpustack_delivery.kube.informer import Key
-from gpustack_delivery.ports import Clock, Kube
 from gpustack_delivery.vocabulary.artifact import RESOLVED, ModelArtifact
 from gpustack_delivery.vocabulary.conditions import FALSE, find
 from gpustack_delivery.vocabulary.consumers import (
@@ -38,8 +37,8 @@ from gpustack_delivery.vocabulary.metadata import Metadata
 from gpustack_delivery.vocabulary.resources import PODS, Json
 from gpustack_delivery.vocabulary.settings import DELIVERY_MODE
 from gpustack_delivery.vocabulary.sources import HubSource
-from gpustack_delivery.worker.informers import ConsumerPod, Informers
-from gpustack_delivery.worker.settings import Settings
+from gpustack_delivery.worker.controllers import ControllerContext
+from gpustack_delivery.worker.informers import ConsumerPod
 
 _THREADS: Final = 2
 _VOLUME: Final = "model"
@@ -59,14 +58,12 @@ class _Plan:
 class Consumers:
     """The controllers of ModelDeployments and Instances."""
 
-    def __init__(
-        self, kube: Kube, clock: Clock, observer: Observer, informers: Informers, settings: Settings
-    ) -> None:
-        self._kube = kube
-        self._events = EventRecorder(kube, clock)
-        self._informers = informers
-        self._settings = settings
-        make = partial(Controller, clock=clock, observer=observer, threads=_THREADS)
+    def __init__(self, context: ControllerContext) -> None:
+        self._kube = context.kube
+        self._events = EventRecorder(context.kube, context.clock)
+        self._informers = informers = context.informers
+        self._settings = context.settings
+        make = partial(Controller, clock=context.clock, observer=context.observer, threads=_THREADS)
         self._deployments = make("deployments", self._reconcile_deployment)
         self._instances = make("instances", self._reconcile_instance)
         informers.deployments.subscribe(lambda key, _old, _new: self._deployments.enqueue(key))

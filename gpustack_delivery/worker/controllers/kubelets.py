@@ -22,10 +22,9 @@ from urllib.parse import quote
 from gpustack_delivery.decisions.node.capacity import earliest
 from gpustack_delivery.decisions.node.configuration import read_thresholds
 from gpustack_delivery.errors import ApiFault
-from gpustack_delivery.kube.controller import Controller, Observer
 from gpustack_delivery.kube.informer import Key
-from gpustack_delivery.ports import Clock, Kube
 from gpustack_delivery.vocabulary.node_store import KubeletThresholds
+from gpustack_delivery.worker.controllers import ControllerContext, Reconciler
 
 # How often each kubelet's configuration is read (NS-OWN-06).
 READ_SECONDS: Final = 1800.0
@@ -51,7 +50,7 @@ class ThresholdReading:
         return earliest(self.hard, self.soft, total_bytes) if self.hard else None
 
 
-class Kubelets:
+class Kubelets(Reconciler):
     """Reads kubelets from `start` to `stop`.
 
     Args:
@@ -62,28 +61,17 @@ class Kubelets:
 
     def __init__(
         self,
-        kube: Kube,
-        clock: Clock,
-        observer: Observer,
+        context: ControllerContext,
         *,
         on_change: Callable[[str], None],
         should_read: Callable[[str], bool],
         address: Callable[[str], str],
     ) -> None:
-        self._kube = kube
+        super().__init__(context, "kubelets", threads=_THREADS)
         self._on_change = on_change
         self._should_read = should_read
         self._address = address
         self._readings: dict[str, ThresholdReading] = {}
-        self._controller = Controller("kubelets", self._read, clock, observer, threads=_THREADS)
-
-    def start(self) -> None:
-        """Begin to read."""
-        self._controller.start()
-
-    def stop(self) -> None:
-        """Stop, and wait for running reads."""
-        self._controller.stop()
 
     def reading(self, node: str) -> ThresholdReading | None:
         """Return a node's reading; None until the first attempt has ended."""
@@ -93,7 +81,7 @@ class Kubelets:
         """Read a node's kubelet soon, and from then on regularly."""
         self._controller.enqueue(("", node))
 
-    def _read(self, key: Key) -> float | None:
+    def _reconcile(self, key: Key) -> float | None:
         _, node = key
         if not self._should_read(node):
             self._readings.pop(node, None)

@@ -14,16 +14,14 @@ from typing import Final
 
 from gpustack_delivery.decisions.node.configuration import Merged, merge
 from gpustack_delivery.errors import NotFound
-from gpustack_delivery.kube.controller import Controller, Observer
 from gpustack_delivery.kube.informer import Key
-from gpustack_delivery.ports import Clock, Kube
 from gpustack_delivery.vocabulary.metadata import OwnerReference
 from gpustack_delivery.vocabulary.node_store import KubeletThresholds, NodeModelStore, NodeStoreSpec
 from gpustack_delivery.vocabulary.resources import DRIVER_NAME, NODE_MODEL_STORES, NODES, Json
 from gpustack_delivery.vocabulary.stores import ModelStore
+from gpustack_delivery.worker.controllers import ControllerContext, Reconciler
 from gpustack_delivery.worker.controllers.kubelets import Kubelets
-from gpustack_delivery.worker.informers import Informers, NodeFacts
-from gpustack_delivery.worker.settings import Settings
+from gpustack_delivery.worker.informers import NodeFacts
 
 FIELD_MANAGER: Final = "gpustack-delivery-configuration"
 RETRY_SECONDS: Final = 60.0
@@ -32,26 +30,15 @@ _THREADS: Final = 4
 _log = logging.getLogger(__name__)
 
 
-class NodeStores:
+class NodeStores(Reconciler):
     """The controller of NodeModelStores; keys are node names."""
 
-    def __init__(
-        self, kube: Kube, clock: Clock, observer: Observer, informers: Informers, settings: Settings
-    ) -> None:
-        self._kube = kube
-        self._informers = informers
-        self._settings = settings
+    def __init__(self, context: ControllerContext) -> None:
+        super().__init__(context, "node-stores", threads=_THREADS)
+        informers = context.informers
         self._faults: dict[str, tuple[str, ...]] = {}
-        self._controller = Controller(
-            "node-stores", self._reconcile, clock, observer, threads=_THREADS
-        )
         self._kubelets = Kubelets(
-            kube,
-            clock,
-            observer,
-            on_change=self._enqueue,
-            should_read=self._has_store,
-            address=self._kubelet,
+            context, on_change=self._enqueue, should_read=self._has_store, address=self._kubelet
         )
         informers.node_stores.subscribe(self._store_changed)
         informers.csi_nodes.subscribe(lambda key, _old, _new: self._controller.enqueue(key))
@@ -63,12 +50,12 @@ class NodeStores:
     def start(self) -> None:
         """Start reconciling; the informers must be synced."""
         self._kubelets.start()
-        self._controller.start()
+        super().start()
         self._enqueue_all()
 
     def stop(self) -> None:
         """Stop, and wait for running reconciles."""
-        self._controller.stop()
+        super().stop()
         self._kubelets.stop()
 
     def _store_changed(

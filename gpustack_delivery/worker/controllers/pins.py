@@ -10,39 +10,31 @@ from __future__ import annotations
 import threading
 from typing import Final
 
-from gpustack_delivery.kube.controller import Controller, Observer
 from gpustack_delivery.kube.informer import Key
-from gpustack_delivery.ports import Clock, Kube
 from gpustack_delivery.vocabulary.node_store import NodeModelStore
 from gpustack_delivery.vocabulary.resources import NODE_MODEL_STORES, Json
-from gpustack_delivery.worker.informers import Informers
+from gpustack_delivery.worker.controllers import ControllerContext, Reconciler
 
 FIELD_MANAGER: Final = "gpustack-delivery-prefetch"
 _THREADS: Final = 2
 
 
-class Pins:
+class Pins(Reconciler):
     """The controller of pins; keys are node names.
 
     `_lock` guards `_by_prefetch` and `_by_node`, which are two indexes of the same pins.
     """
 
-    def __init__(self, kube: Kube, clock: Clock, observer: Observer, informers: Informers) -> None:
-        self._kube = kube
-        self._informers = informers
+    def __init__(self, context: ControllerContext) -> None:
+        super().__init__(context, "pins", threads=_THREADS)
         self._lock = threading.Lock()
         self._by_prefetch: dict[Key, tuple[str, frozenset[str]]] = {}
         self._by_node: dict[str, dict[Key, str]] = {}
-        self._controller = Controller("pins", self._reconcile, clock, observer, threads=_THREADS)
-        informers.node_stores.subscribe(self._store_changed)
+        self._informers.node_stores.subscribe(self._store_changed)
 
     def start(self) -> None:
         """Start reconciling; the pins of every prefetch must be registered first."""
         self._controller.start(self._informers.node_stores.items())
-
-    def stop(self) -> None:
-        """Stop, and wait for running reconciles."""
-        self._controller.stop()
 
     def set_pins(self, prefetch: Key, digest: str, nodes: frozenset[str]) -> None:
         """Replace a prefetch's pins."""

@@ -8,51 +8,33 @@ from __future__ import annotations
 
 from typing import Final
 
-from gpustack_delivery.kube.controller import Controller, Observer
-from gpustack_delivery.kube.events import WARNING, EventRecorder
+from gpustack_delivery.kube.events import WARNING
 from gpustack_delivery.kube.informer import Key
 from gpustack_delivery.kube.objects import list_all
-from gpustack_delivery.ports import Clock, Kube
 from gpustack_delivery.vocabulary.metadata import Metadata
 from gpustack_delivery.vocabulary.resources import PODS
 from gpustack_delivery.vocabulary.wire import optional_time
-from gpustack_delivery.worker.informers import Informers, mounts_model
+from gpustack_delivery.worker.controllers import ControllerContext, Reconciler
+from gpustack_delivery.worker.informers import mounts_model
 
 ABSENT_SECONDS: Final = 60.0
 RECHECK_SECONDS: Final = 300.0
 _OVERDUE_SECONDS: Final = 30.0
 
 
-class PodsWithoutPlugin:
+class PodsWithoutPlugin(Reconciler):
     """The controller of nodes that had the plugin; its keys are nodes."""
 
-    def __init__(
-        self,
-        kube: Kube,
-        clock: Clock,
-        observer: Observer,
-        informers: Informers,
-        events: EventRecorder,
-    ) -> None:
-        self._kube = kube
-        self._clock = clock
-        self._informers = informers
-        self._events = events
-        self._controller = Controller(
-            "pods-without-plugin", self._reconcile, clock, observer, threads=1
-        )
-        informers.csi_nodes.subscribe(self._csi_node_changed)
+    def __init__(self, context: ControllerContext) -> None:
+        super().__init__(context, "pods-without-plugin", threads=1)
+        self._informers.csi_nodes.subscribe(self._csi_node_changed)
 
     def start(self) -> None:
         """Start reconciling; the informers must be synced."""
-        self._controller.start()
+        super().start()
         for key in self._informers.node_stores.items():
             if not self._informers.csi_nodes.get(key[1]):
                 self._controller.enqueue(key, ABSENT_SECONDS)
-
-    def stop(self) -> None:
-        """Stop, and wait for running reconciles."""
-        self._controller.stop()
 
     def _csi_node_changed(self, key: Key, old: bool | None, new: bool | None) -> None:  # noqa: FBT001 - a Listener
         if old and new is False:

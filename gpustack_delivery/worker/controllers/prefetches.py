@@ -31,11 +31,9 @@ from gpustack_delivery.decisions.prefetches.planning import (
     plan,
 )
 from gpustack_delivery.errors import AlreadyExists, ApiFault, NotFound
-from gpustack_delivery.kube.controller import Controller, Observer
-from gpustack_delivery.kube.events import WARNING, EventRecorder
+from gpustack_delivery.kube.events import WARNING
 from gpustack_delivery.kube.informer import Key
 from gpustack_delivery.kube.objects import apply_status
-from gpustack_delivery.ports import Clock, Kube
 from gpustack_delivery.redaction import redact
 from gpustack_delivery.vocabulary.artifact import ModelArtifact
 from gpustack_delivery.vocabulary.node_store import ModelEntry, ModelState
@@ -43,11 +41,11 @@ from gpustack_delivery.vocabulary.prefetch import ModelPrefetch
 from gpustack_delivery.vocabulary.resources import MODEL_PREFETCHES, PODS
 from gpustack_delivery.vocabulary.settings import WARMUP_IMAGE
 from gpustack_delivery.vocabulary.stores import ModelStoreBinding
+from gpustack_delivery.worker.controllers import ControllerContext, Reconciler
 from gpustack_delivery.worker.controllers.digest_index import DigestIndex
 from gpustack_delivery.worker.controllers.pins import FIELD_MANAGER, Pins
 from gpustack_delivery.worker.controllers.targets import Targets
-from gpustack_delivery.worker.informers import Informers, NodeFacts
-from gpustack_delivery.worker.settings import Settings
+from gpustack_delivery.worker.informers import NodeFacts
 
 REPORT_SECONDS: Final = 1.0
 _REFUSED_SECONDS: Final = 30.0
@@ -57,34 +55,22 @@ _THREADS: Final = 4
 _log = logging.getLogger(__name__)
 
 
-class Prefetches:
+class Prefetches(Reconciler):
     """The controller of ModelPrefetches; keys are namespace and name."""
 
     def __init__(
         self,
-        *,
-        kube: Kube,
-        clock: Clock,
-        observer: Observer,
-        informers: Informers,
+        context: ControllerContext,
         digest_index: DigestIndex,
-        settings: Settings,
-        events: EventRecorder,
         additions: PodAdditions = NO_ADDITIONS,
     ) -> None:
-        self._kube = kube
-        self._clock = clock
-        self._informers = informers
+        super().__init__(context, "prefetches", threads=_THREADS)
+        informers = context.informers
         self._digest_index = digest_index
-        self._settings = settings
-        self._events = events
         self._additions = additions
         self._targets = Targets(informers)
-        self._pins = Pins(kube, clock, observer, informers)
+        self._pins = Pins(context)
         self._last_plans: dict[Key, PrefetchPlan] = {}
-        self._controller = Controller(
-            "prefetches", self._reconcile, clock, observer, threads=_THREADS
-        )
         informers.prefetches.subscribe(self._prefetch_changed)
         informers.artifacts.subscribe(self._artifact_changed)
         informers.bindings.subscribe(self._binding_changed)
@@ -102,12 +88,12 @@ class Prefetches:
                 facts = self._gather(prefetch)
                 self._pins.set_pins(key, facts.digest, pins(facts, self._clock.now()))
         self._pins.start()
-        self._controller.start()
+        super().start()
         self._enqueue_all()
 
     def stop(self) -> None:
         """Stop, and wait for running reconciles."""
-        self._controller.stop()
+        super().stop()
         self._pins.stop()
 
     def _enqueue_all(self) -> None:

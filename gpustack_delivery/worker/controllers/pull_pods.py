@@ -12,41 +12,23 @@ from contextlib import suppress
 from gpustack_delivery.decisions.pods.pulling import PullPod, StartingPod
 from gpustack_delivery.decisions.pods.volumes import VolumeAttributes
 from gpustack_delivery.errors import AlreadyExists, Forbidden, Invalid, NotFound
-from gpustack_delivery.kube.controller import Controller, Observer
-from gpustack_delivery.kube.events import NORMAL, WARNING, EventRecorder
+from gpustack_delivery.kube.events import NORMAL, WARNING
 from gpustack_delivery.kube.informer import Key
-from gpustack_delivery.ports import Clock, Kube
 from gpustack_delivery.vocabulary.node_store import ModelState
 from gpustack_delivery.vocabulary.resources import PODS
-from gpustack_delivery.worker.informers import Informers
+from gpustack_delivery.worker.controllers import ControllerContext, Reconciler
 
 
-class PullPods:
+class PullPods(Reconciler):
     """The controller of pull Pods; its keys are the Pods that they pull for."""
 
-    def __init__(
-        self,
-        kube: Kube,
-        clock: Clock,
-        observer: Observer,
-        informers: Informers,
-        events: EventRecorder,
-    ) -> None:
-        self._kube = kube
-        self._informers = informers
-        self._events = events
+    def __init__(self, context: ControllerContext) -> None:
+        super().__init__(context, "pull-pods", threads=4)
         self._served: dict[Key, str] = {}  # the UID of each pending Pod that has had a pull Pod
-        self._controller = Controller("pull-pods", self._reconcile, clock, observer, threads=4)
-        informers.starting_pods.subscribe(lambda key, _old, _new: self._controller.enqueue(key))
-        informers.pull_pods.subscribe(self._pull_pod_changed)
-
-    def start(self) -> None:
-        """Start reconciling; the informers must be synced."""
-        self._controller.start()
-
-    def stop(self) -> None:
-        """Stop, and wait for running reconciles."""
-        self._controller.stop()
+        self._informers.starting_pods.subscribe(
+            lambda key, _old, _new: self._controller.enqueue(key)
+        )
+        self._informers.pull_pods.subscribe(self._pull_pod_changed)
 
     def _pull_pod_changed(self, key: Key, _old: PullPod | None, new: PullPod | None) -> None:
         if new is not None and new.owner is not None:

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import hashlib
 import re
+from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final
 
@@ -31,11 +32,9 @@ from gpustack_delivery.errors import (
     NotFound,
     ResolutionReason,
 )
-from gpustack_delivery.kube.controller import Controller, Observer
-from gpustack_delivery.kube.events import WARNING, EventRecorder
+from gpustack_delivery.kube.events import WARNING
 from gpustack_delivery.kube.informer import Key
 from gpustack_delivery.kube.objects import get_or_none, list_all
-from gpustack_delivery.ports import Clock, Kube
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.sources.hub_timeouts import HubTimeouts
 from gpustack_delivery.vocabulary.metadata import Metadata
@@ -48,8 +47,9 @@ from gpustack_delivery.vocabulary.resources import (
 )
 from gpustack_delivery.vocabulary.sources import roles
 from gpustack_delivery.vocabulary.sources.roles import RoleRequest, RoleSecret
+from gpustack_delivery.worker.controllers import ControllerContext, Reconciler
 from gpustack_delivery.worker.hubs import Hubs
-from gpustack_delivery.worker.informers import Informers, SecretFacts
+from gpustack_delivery.worker.informers import SecretFacts
 from gpustack_delivery.worker.sts import LIFETIME_SECONDS
 
 _TOKEN_SECONDS: Final = 600  # the least that the API server grants
@@ -69,45 +69,30 @@ class Renewal:
     failure: StepFailure | None
 
 
-class RoleKeys:
+class RoleKeys(Reconciler):
     """The controller of role Secrets; it renews keys at its start and at half their lifetime.
 
     Args:
         username: the worker's own username, to which tenants bind their Roles.
     """
 
-    def __init__(
-        self,
-        kube: Kube,
-        clock: Clock,
-        observer: Observer,
-        informers: Informers,
-        hubs: Hubs,
-        events: EventRecorder,
-        *,
-        username: str,
-    ) -> None:
+    def __init__(self, context: ControllerContext, hubs: Hubs, *, username: str) -> None:
+        super().__init__(context, "role-keys", threads=4)
         self._username = username
-        self._kube = kube
-        self._clock = clock
-        self._informers = informers
         self._hubs = hubs
-        self._events = events
-        self._timeouts = HubTimeouts(clock)
+        self._timeouts = HubTimeouts(self._clock)
         self._renewals: dict[Key, Renewal] = {}
         self._issued: dict[Key, tuple[bytes, RoleRequest]] = {}  # with a hash of the last keys
-        self._controller = Controller("role-keys", self._reconcile, clock, observer, threads=4)
-        informers.secrets.subscribe(self._secret_changed)
+        self._informers.secrets.subscribe(self._secret_changed)
 
-    def start(self) -> None:
-        """Start reconciling; the informer must be synced."""
+    def _initial_keys(self) -> Iterable[Key]:
         secrets = self._informers.secrets.items()
-        self._controller.start(key for key, one in secrets.items() if one.role)
+        return (key for key, one in secrets.items() if one.role)
 
     def stop(self) -> None:
         """Cancel requests to token services and wait for running reconciles."""
         self._timeouts.end()
-        self._controller.stop()
+        super().stop()
 
     def ask_for(self, key: Key) -> None:
         """Queue a Secret for renewal; this also works for a Secret that the worker cannot watch."""

@@ -7,38 +7,29 @@ otherwise kubelet's mount backoff would delay the Pod.
 from __future__ import annotations
 
 import logging
+from collections.abc import Iterable
 
-from gpustack_delivery.kube.controller import Controller, Observer
 from gpustack_delivery.kube.informer import Key
-from gpustack_delivery.ports import Clock, Kube
 from gpustack_delivery.vocabulary.conditions import holds
 from gpustack_delivery.vocabulary.node_store import READY
 from gpustack_delivery.vocabulary.resources import NODES
-from gpustack_delivery.worker.informers import Informers
+from gpustack_delivery.worker.controllers import ControllerContext, Reconciler
 
 _log = logging.getLogger(__name__)
 
 
-class StartupTaint:
+class StartupTaint(Reconciler):
     """The controller that removes the taint with one given key; its keys are node names."""
 
-    def __init__(
-        self, kube: Kube, clock: Clock, observer: Observer, informers: Informers, taint: str
-    ) -> None:
-        self._kube = kube
-        self._informers = informers
+    def __init__(self, context: ControllerContext, taint: str) -> None:
+        super().__init__(context, "startup-taint", threads=1)
+        informers = context.informers
         self._taint = taint
-        self._controller = Controller("startup-taint", self._reconcile, clock, observer, threads=1)
         for informer in (informers.nodes, informers.csi_nodes, informers.node_stores):
             informer.subscribe(lambda key, _old, _new: self._controller.enqueue(key))
 
-    def start(self) -> None:
-        """Start reconciling; the informers must be synced."""
-        self._controller.start(self._informers.nodes.items())
-
-    def stop(self) -> None:
-        """Stop, and wait for running reconciles."""
-        self._controller.stop()
+    def _initial_keys(self) -> Iterable[Key]:
+        return self._informers.nodes.items()
 
     def _reconcile(self, key: Key) -> None:
         name = key[1]

@@ -10,15 +10,14 @@ from collections.abc import Iterable
 from typing import Final
 
 from gpustack_delivery.decisions.prefetches.pooling import PoolNode, describe, has_overrides
-from gpustack_delivery.kube.controller import Controller, Observer
 from gpustack_delivery.kube.informer import Key
 from gpustack_delivery.kube.objects import apply_status
-from gpustack_delivery.ports import Clock, Kube
 from gpustack_delivery.vocabulary.node_store import NodeModelStore, NodeStoreSpec
 from gpustack_delivery.vocabulary.resources import MODEL_STORES
 from gpustack_delivery.vocabulary.stores import ModelStore
+from gpustack_delivery.worker.controllers import ControllerContext, Reconciler
 from gpustack_delivery.worker.controllers.pools import Pools, affects_pools
-from gpustack_delivery.worker.informers import Informers, NodeFacts
+from gpustack_delivery.worker.informers import NodeFacts
 
 FIELD_MANAGER: Final = "gpustack-delivery-stores"
 # Capacity changes with every node report, so it is batched.
@@ -30,15 +29,13 @@ BATCH_SECONDS_PER_TEN_NODES: Final = 1.0
 _THREADS: Final = 2
 
 
-class Stores:
+class Stores(Reconciler):
     """The controller of ModelStores; keys are their names."""
 
-    def __init__(self, kube: Kube, clock: Clock, observer: Observer, informers: Informers) -> None:
-        self._kube = kube
-        self._clock = clock
-        self._informers = informers
+    def __init__(self, context: ControllerContext) -> None:
+        super().__init__(context, "stores", threads=_THREADS)
+        informers = context.informers
         self._pools = Pools(informers)
-        self._controller = Controller("stores", self._reconcile, clock, observer, threads=_THREADS)
         informers.stores.subscribe(self._store_changed)
         informers.nodes.subscribe(self._node_changed)
         informers.csi_nodes.subscribe(lambda key, _old, _new: self._enqueue_stores_of(key[1]))
@@ -46,12 +43,8 @@ class Stores:
 
     def start(self) -> None:
         """Start reconciling; the informers must be synced."""
-        self._controller.start()
+        super().start()
         self._enqueue_all()
-
-    def stop(self) -> None:
-        """Stop, and wait for running reconciles."""
-        self._controller.stop()
 
     def _enqueue_all(self) -> None:
         self._controller.enqueue_all(self._informers.stores.items())

@@ -19,11 +19,14 @@ from gpustack_delivery.httpd.certificates import server_context
 from gpustack_delivery.kube.client import KubeClient, connect
 from gpustack_delivery.kube.objects import get_or_none
 from gpustack_delivery.vocabulary.artifact import FINALIZER
-from gpustack_delivery.vocabulary.resources import MODEL_ARTIFACTS, Resource
-from gpustack_delivery.worker.certificates import generate_identity
-from gpustack_delivery.worker.controllers.ca_bundles import (
+from gpustack_delivery.vocabulary.resources import (
+    MODEL_ARTIFACTS,
     MUTATING_WEBHOOKS,
     VALIDATING_WEBHOOKS,
+    Resource,
+)
+from gpustack_delivery.worker.certificates import generate_identity
+from gpustack_delivery.worker.controllers.ca_bundles import (
     inject_ca_into_webhooks,
 )
 from gpustack_delivery.worker.public_api.registration import API_SERVICES, inject_ca

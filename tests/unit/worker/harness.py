@@ -16,6 +16,7 @@ from gpustack_delivery.vocabulary.resources import (
     SECRETS,
 )
 from gpustack_delivery.vocabulary.settings import SECRET_NAME, Setting
+from gpustack_delivery.worker.controllers import ControllerContext
 from gpustack_delivery.worker.informers import Informers
 from gpustack_delivery.worker.leader_term import LeaderComponent
 from gpustack_delivery.worker.settings import Settings
@@ -65,6 +66,9 @@ class ControllerHarness:
         self.informers = Informers(kube, self.clock, secrets_in)
         self.events = EventRecorder(kube, self.clock)
         self.settings = Settings(kube, self.clock, NAMESPACE, {}, self.events)
+        self.context = ControllerContext(
+            kube, self.clock, self, self.informers, self.settings, self.events
+        )
         self.controllers: list[LeaderComponent] = []
         self.reconciles: Counter[str] = Counter()
 

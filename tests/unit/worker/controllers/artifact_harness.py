@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 from gpustack_delivery.errors import HubFault, ResolutionReason
@@ -37,17 +38,10 @@ class ArtifactHarness(ControllerHarness):
         super().__init__(kube, secrets_in)
         self.hub, self.metrics = hub, WorkerMetrics()
         hubs = Hubs(kube, NAMESPACE, self.settings.values, hub.open)
-        keys = RoleKeys(kube, self.clock, self, self.informers, hubs, self.events, username=WORKER)
-        artifacts = Artifacts(
-            kube=kube,
-            clock=self.clock,
-            observer=self.metrics,
-            informers=self.informers,
-            digest_index=DigestIndex(self.informers),
-            sources=ArtifactSources(kube, self.informers, hubs, self.events, self.clock, keys),
-            settings=self.settings,
-        )
-        self.controllers += [keys, artifacts]
+        keys = RoleKeys(self.context, hubs, username=WORKER)
+        sources = ArtifactSources(kube, self.informers, hubs, self.events, self.clock, keys)
+        context = replace(self.context, observer=self.metrics)
+        self.controllers += [keys, Artifacts(context, DigestIndex(self.informers), sources)]
 
     def create(self, source: Json = HUB_SOURCE, **spec: Any) -> None:
         """Create the artifact and let it settle."""

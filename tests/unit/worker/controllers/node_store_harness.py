@@ -13,7 +13,7 @@ PATH = "/api/v1/nodes/node-a/proxy/configz"
 def running(kube: EmulatedKube) -> ControllerHarness:
     """Return the controller on a cluster."""
     run = ControllerHarness(kube)
-    run.controllers.append(NodeStores(kube, run.clock, run, run.informers, run.settings))
+    run.controllers.append(NodeStores(run.context))
     return run
 
 

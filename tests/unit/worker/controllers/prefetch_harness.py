@@ -35,17 +35,9 @@ def running(kube: EmulatedKube) -> ControllerHarness:
     run = ControllerHarness(kube)
     digest_index = DigestIndex(run.informers)
     run.controllers += [
-        Stores(kube, run.clock, run, run.informers),
-        Bindings(kube, run.clock, run, run.informers, digest_index),
-        Prefetches(
-            kube=kube,
-            clock=run.clock,
-            observer=run,
-            informers=run.informers,
-            digest_index=digest_index,
-            settings=run.settings,
-            events=run.events,
-        ),
+        Stores(run.context),
+        Bindings(run.context, digest_index),
+        Prefetches(run.context, digest_index),
     ]
     return run
 

@@ -7,10 +7,13 @@ import base64
 import pytest
 
 from gpustack_delivery.errors import Conflict
-from gpustack_delivery.vocabulary.resources import Json, Resource
-from gpustack_delivery.worker.controllers.ca_bundles import (
+from gpustack_delivery.vocabulary.resources import (
     MUTATING_WEBHOOKS,
     VALIDATING_WEBHOOKS,
+    Json,
+    Resource,
+)
+from gpustack_delivery.worker.controllers.ca_bundles import (
     CaBundleWriter,
     inject_ca_into_webhooks,
 )
@@ -47,7 +50,7 @@ def test_bundles_follow_the_certificate() -> None:
     kube, ca = EmulatedKube(), [FIRST]
     kube.put(VALIDATING_WEBHOOKS, configuration())
     run = ControllerHarness(kube)
-    run.controllers.append(CaBundleWriter(kube, run.clock, run, "gpustack", lambda: ca[0]))
+    run.controllers.append(CaBundleWriter(run.context, "gpustack", lambda: ca[0]))
     with run:
         assert bundles(kube, VALIDATING_WEBHOOKS) == [FIRST, FIRST]
         kube.put(MUTATING_WEBHOOKS, configuration())

@@ -47,7 +47,7 @@ def test_a_deployment_that_makes_no_pods_says_why(
     kube.put(MODEL_DEPLOYMENTS, {"metadata": {"name": "d", "namespace": "team"}, "spec": spec})
     kube.put(MODEL_ARTIFACTS, REFUSED)
     run = ControllerHarness(kube)
-    run.controllers.append(Consumers(kube, run.clock, run, run.informers, run.settings))
+    run.controllers.append(Consumers(run.context))
     with run:
         (event,) = kube.all(EVENTS)
     assert event["reason"] == reason

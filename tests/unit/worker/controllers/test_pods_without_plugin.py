@@ -27,7 +27,7 @@ def test_a_stuck_pod_gets_an_event() -> None:
     pod("stuck", DRIVER_NAME, run.clock.now())
     pod("running", DRIVER_NAME, None)
     pod("of-another-driver", "secrets.example", run.clock.now())
-    run.controllers.append(PodsWithoutPlugin(kube, run.clock, run, run.informers, run.events))
+    run.controllers.append(PodsWithoutPlugin(run.context))
 
     def event_counts(after_seconds: float) -> dict[str, int]:
         run.advance(after_seconds)

@@ -38,7 +38,7 @@ def run() -> Iterator[ControllerHarness]:
     models = [{"digest": DIGEST, "state": "Ready"}]
     kube.put(NODE_MODEL_STORES, {"metadata": {"name": "warm"}, "status": {"models": models}})
     run = ControllerHarness(kube)
-    run.controllers.append(PullPods(kube, run.clock, run, run.informers, run.events))
+    run.controllers.append(PullPods(run.context))
     with run:
         yield run
 

@@ -17,7 +17,7 @@ def test_the_taint_is_removed_once_the_plugin_is_registered_and_ready() -> None:
     taints = [{"key": KEY, "effect": "NoExecute"}, other]
     kube.put(NODES, {"metadata": {"name": "new", "uid": "u"}, "spec": {"taints": taints}})
     run = ControllerHarness(kube)
-    run.controllers.append(StartupTaint(kube, run.clock, run, run.informers, KEY))
+    run.controllers.append(StartupTaint(run.context, KEY))
 
     def left() -> list[object]:
         run.settle()
