@@ -122,7 +122,7 @@ modelManager:
   podAnnotations: {}
   # Number or percentage of nodes upgraded at a time.
   maxUnavailable: 10%
-  # Covers the default download concurrency of 8; add 28Mi for each further request. A CPU limit slows downloads.
+  # Covers the default download concurrency of 8; add 26Mi for each further request. A CPU limit slows downloads.
   resources:
     requests: {cpu: 100m, memory: 320Mi}
   # Critical, because Pods with models need the plugin to start and to terminate.

@@ -21,8 +21,8 @@ AHEAD_PIECES: Final = 10
 It limits the length of a single file's requests, and so its speed from a distant source. With more,
 a download at the default concurrency would take the plugin above 256 MiB.
 """
-LEADING_PIECES: Final = 4
-"""The memory that the store needs for a stream whose bytes are hashed as they arrive."""
+_LIMIT_PIECES: Final = 16
+"""How much of the container's memory limit each stream requires."""
 _SPARED_PART: Final = AHEAD_PIECES
 """A tenant leaves one part in this many of the read-ahead memory free: one piece per stream."""
 
@@ -61,13 +61,13 @@ class Budget:
     def of(cls, concurrency: int, piece_bytes: int, memory_limit_bytes: int | None) -> Self:
         """Return the budget for a concurrency, reduced to fit the container's memory limit.
 
-        Read-ahead may use a quarter of the limit, and the streams' own pieces another quarter.
+        Read-ahead may use a quarter of the limit, and the streams' own pieces use less than that.
         """
         streams = max(1, concurrency)
         pieces = streams * AHEAD_PIECES
         if memory_limit_bytes is not None:
-            quarter = memory_limit_bytes // 4 // piece_bytes
-            streams, pieces = max(1, min(streams, quarter // LEADING_PIECES)), min(pieces, quarter)
+            limit = memory_limit_bytes // piece_bytes
+            streams, pieces = max(1, min(streams, limit // _LIMIT_PIECES)), min(pieces, limit // 4)
         return cls(streams, pieces * piece_bytes)
 
     def memory(self, own_bytes: int, waiting_bytes: int, others_bytes: int) -> MemoryAhead:

@@ -7,10 +7,11 @@ and the number of buffers in each state is bounded:
     ahead           an earlier piece of the file is missing; the caller limits how far
                     ahead it requests
     queued          arrived in order, and waits to be written or hashed; `take` blocks
-                    while there are too many
+                    while these and the ones being filled are too many
 
-`take` waits only for queued buffers, and these are released by the disk and the hash without any
-further data from a source. So the wait cannot deadlock, and a slow source cannot prolong it.
+The buffers being filled never reach that limit by themselves, and queued ones are released by the
+disk and the hash without any further data from a source. So the wait cannot deadlock, and it never
+depends on a slow source.
 """
 
 from __future__ import annotations
@@ -25,17 +26,19 @@ from typing import Final
 from gpustack_delivery.ports import Clock
 from gpustack_delivery.waiting import wait_until
 
-QUEUED_PIECES: Final = 3
-"""The queued pieces allowed per reader: one being written, one being hashed, and one spare."""
+READER_PIECES: Final = 3
+"""The buffers per reader, not counting those ahead: one each to fill, to write and to hash."""
 SMALLEST_BYTES: Final = 64 << 10
 
 
 class Buffers:
     """A pool of page-aligned buffers for the whole process. Thread-safe.
 
-    `_changed` guards the counters and `_waiting`, the threads that are blocked in `take` in order
-    of arrival. `_spare` has no lock, because it is changed only by single, atomic list and
-    dictionary operations. `clear` needs none either, because it runs when no ingest is open.
+    `_changed` guards the counters, `_filling` and `_waiting`, the threads that are blocked in
+    `take` in order of arrival.
+
+    `_spare` has no lock, because it is changed only by single, atomic list and dictionary
+    operations. `clear` needs none either, because it runs when no ingest is open.
     """
 
     def __init__(self, clock: Clock) -> None:
@@ -43,23 +46,26 @@ class Buffers:
         self._spare: dict[int, list[memoryview]] = defaultdict(list)
         self._changed = threading.Condition()
         self._waiting: deque[object] = deque()
+        self._filling: set[int] = set()  # the threads that are filling a buffer
         self._readers = 0
         self._queued = 0
-        self._most_queued = QUEUED_PIECES
+        self._most_readers = 1
 
     @contextmanager
     def reading(self) -> Iterator[None]:
-        """Register a reader. The limit on queued buffers grows with the peak number of readers."""
+        """Register this thread as a reader. The limit grows with the peak number of readers."""
         with self._changed:
             self._readers += 1
-            if QUEUED_PIECES * self._readers > self._most_queued:
-                self._most_queued = QUEUED_PIECES * self._readers
+            if self._readers > self._most_readers:
+                self._most_readers = self._readers
                 self._changed.notify_all()
         try:
             yield
         finally:
             with self._changed:
                 self._readers -= 1
+                self._filling.discard(threading.get_ident())
+                self._changed.notify_all()
 
     def take(self, size_bytes: int) -> memoryview:
         """Return a buffer of at least this size. Callers wait in order while the queue is full."""
@@ -70,16 +76,18 @@ class Buffers:
                 wait_until(
                     self._clock,
                     self._changed,
-                    lambda: self._waiting[0] is turn and self._queued < self._most_queued,
+                    lambda: self._waiting[0] is turn and self._has_room(),
                 )
+                self._filling.add(threading.get_ident())
             finally:
                 self._waiting.remove(turn)
                 self._changed.notify_all()
         return self._take(size_bytes)
 
     def note_queued(self) -> None:
-        """Count a buffer as queued, until it is given back."""
+        """Count the buffer that this thread has filled as queued, until it is given back."""
         with self._changed:
+            self._filling.discard(threading.get_ident())
             self._queued += 1
 
     def give_back(self, buffer: memoryview, *, queued: bool = False) -> None:
@@ -101,8 +109,11 @@ class Buffers:
 
     def clear(self) -> None:
         """Free the spare buffers and reset the queue's limit. No reader may be active."""
-        self._most_queued = QUEUED_PIECES
+        self._most_readers = 1
         self._spare.clear()
+
+    def _has_room(self) -> bool:
+        return len(self._filling) + self._queued < READER_PIECES * self._most_readers
 
     def _take(self, size_bytes: int) -> memoryview:
         size_bytes = max(1 << (size_bytes - 1).bit_length(), SMALLEST_BYTES)

@@ -25,7 +25,7 @@ from typing import Final
 
 from gpustack_delivery.errors import HostFault
 from gpustack_delivery.host.hashing import Hasher
-from gpustack_delivery.store.incoming.buffers import QUEUED_PIECES
+from gpustack_delivery.store.incoming.buffers import READER_PIECES
 from gpustack_delivery.store.incoming.state import (
     Checkpoint,
     checkpoint_of,
@@ -128,7 +128,7 @@ class IncomingFile:
     def is_ahead_of_hash(self, start: int) -> bool:
         """Return whether the piece at `start` is next, but enough pieces already await hashing."""
         with self._lock:
-            return start == self._received and sum(s < start for s in self._pieces) >= QUEUED_PIECES
+            return start == self._received and sum(s < start for s in self._pieces) >= READER_PIECES
 
     def reserve(self, end: int) -> None:
         """Preallocate up to `end`, so that a full disk is noticed before the bytes are received."""

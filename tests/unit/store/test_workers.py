@@ -6,6 +6,7 @@ import errno
 import threading
 import weakref
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from unittest.mock import Mock
@@ -14,7 +15,7 @@ import pytest
 
 from gpustack_delivery.errors import DiskFault
 from gpustack_delivery.host.linux import SystemClock
-from gpustack_delivery.store.incoming.buffers import QUEUED_PIECES
+from gpustack_delivery.store.incoming.buffers import READER_PIECES, Buffers
 from gpustack_delivery.store.incoming.file import IncomingFile
 from gpustack_delivery.store.incoming.writer import AppendOnlyFile
 from gpustack_delivery.store.workers import HASHERS, PIECE_BYTES, Pool, Workers
@@ -59,10 +60,31 @@ def test_many_small_files_wait_for_a_slow_hash(tmp_path, monkeypatch):
     monkeypatch.setattr(IncomingFile, "hash_next", lambda file: go_on.wait(20) and hash_next(file))
     with ThreadPoolExecutor(1) as reader:
         files = reader.submit(folder.complete)
-        eventually(lambda: buffers._waiting and buffers._queued >= QUEUED_PIECES)
-        assert buffers._queued == QUEUED_PIECES
+        eventually(lambda: buffers._waiting and buffers._queued >= READER_PIECES)
+        assert buffers._queued == READER_PIECES
         go_on.set()
         assert files.result() == folder.files
+
+
+@pytest.mark.parametrize("readers", [1, 8, 64])
+def test_readers_hold_three_buffers_each_while_the_hash_stands_still(readers):
+    """The chart's memory request relies on this. All readers but one are slow to fill theirs."""
+    buffers = Buffers(Mock(monotonic=lambda: 0.0, wait=Mock(side_effect=BlockingIOError)))
+    held, together = [], threading.Barrier(readers, timeout=60)
+
+    def read(number):
+        with buffers.reading():
+            held.append(buffers.take(1))
+            together.wait()
+            with suppress(BlockingIOError):
+                for _ in range(0 if number else 10 * readers):
+                    buffers.note_queued()
+                    held.append(buffers.take(1))
+            together.wait()
+
+    with ThreadPoolExecutor(readers) as pool:
+        list(pool.map(read, range(readers)))
+    assert len(held) == READER_PIECES * readers
 
 
 def test_a_failed_download_leaves_no_memory_queued(tmp_path, monkeypatch):
