@@ -56,10 +56,23 @@ def subdirectories(parent: Path) -> list[Path]:
     Raises:
         HostFault: the directory cannot be read.
     """
+    return _children(parent, lambda entry: entry.is_dir(follow_symlinks=False))
+
+
+def record_paths(parent: Path) -> list[Path]:
+    """Return the records in `parent`, sorted by name; none if `parent` is missing.
+
+    Raises:
+        HostFault: the directory cannot be read. `Path.glob` would treat it as empty.
+    """
+    return _children(parent, lambda entry: entry.name.endswith(".json"))
+
+
+def _children(parent: Path, wanted: Callable[[os.DirEntry[str]], bool]) -> list[Path]:
     with as_host_fault("the cache cannot be read"):
         try:
             with os.scandir(parent) as entries:
-                return sorted(Path(e.path) for e in entries if e.is_dir(follow_symlinks=False))
+                return sorted(Path(entry.path) for entry in entries if wanted(entry))
         except FileNotFoundError:
             return []
 

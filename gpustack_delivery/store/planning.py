@@ -33,6 +33,7 @@ from gpustack_delivery.ports import Disk, FilesystemUsage, Mount, Mounts
 from gpustack_delivery.store.files import (
     log_host_fault,
     read_record,
+    record_paths,
     subdirectories,
     try_delete_tree,
     try_lock,
@@ -239,7 +240,7 @@ def referenced_digests(root: CacheRoot, mounts: Iterable[Mount]) -> frozenset[st
     The records are needed because this process may not see all of the node's mounts.
     """
     mounted = {digest for mount in mounts if (digest := digest_of_mount(mount))}
-    records = (read_record(path) for path in root.references.glob("*.json"))
+    records = map(read_record, record_paths(root.references))
     names = (digest_of(str(record.get("hex", ""))) for record in records if record)
     return frozenset(mounted | {digest for digest in names if digest})
 

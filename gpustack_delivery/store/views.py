@@ -41,6 +41,7 @@ from gpustack_delivery.store.files import (
     delete_tree,
     make_folders,
     set_mode,
+    subdirectories,
     try_delete_tree,
     write_new_file,
 )
@@ -207,9 +208,9 @@ def view_damage(view: Path, manifest: Manifest) -> str:
     """Check a view's `main` ref and its files against a listing; return the damage, or "".
 
     Raises:
-        OSError: the view cannot be read.
+        OSError, HostFault: the view cannot be read.
     """
-    repository = next(view.glob("models--*"), view)
+    repository = next((one for one in subdirectories(view) if one.match("models--*")), view)
     commit = (repository / "refs" / "main").read_text(errors="replace")
     if not _COMMIT.fullmatch(commit):
         return "its ref names no commit"

@@ -21,7 +21,13 @@ from gpustack_delivery.decisions.node.backoff import Backoff
 from gpustack_delivery.decisions.node.collection import GRACE_SECONDS
 from gpustack_delivery.errors import FailureReason, HostFault
 from gpustack_delivery.ports import Disk
-from gpustack_delivery.store.files import log_host_fault, read_record, remove_record, write_record
+from gpustack_delivery.store.files import (
+    log_host_fault,
+    read_record,
+    record_paths,
+    remove_record,
+    write_record,
+)
 from gpustack_delivery.store.layout import CacheRoot, digest_of, hex_of
 from gpustack_delivery.store.upgrades import unrecorded_source
 from gpustack_delivery.vocabulary.resources import Json
@@ -203,9 +209,12 @@ class DigestRecords:
         Args:
             now: is taken as the last use of a digest whose record cannot be read, so that an I/O
                 error does not cause its tree or partial download to be collected.
+
+        Raises:
+            HostFault: the records cannot be listed.
         """
         found = {}
-        for path in sorted(self._root.digests.glob("*.json")):
+        for path in record_paths(self._root.digests):
             if (digest := digest_of(path.stem)) is None:
                 continue
             try:

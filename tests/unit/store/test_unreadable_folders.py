@@ -1,0 +1,63 @@
+"""A folder that cannot be listed is not mistaken for an empty one."""
+
+import errno
+import os
+from contextlib import contextmanager, suppress
+from functools import partial
+from unittest.mock import Mock
+
+import pytest
+
+from gpustack_delivery.errors import HostFault
+from gpustack_delivery.store.checks.judging import State, judge
+from gpustack_delivery.store.planning import remove_tree
+from gpustack_delivery.store.views import view_damage
+
+
+@contextmanager
+def unreadable(folder):
+    """Fail with EACCES, which `Path.glob` hides in every Python. Since 3.12 it hides EIO too."""
+    scandir = os.scandir
+
+    def failing(path):
+        if str(path) == str(folder):
+            raise OSError(errno.EACCES, os.strerror(errno.EACCES))
+        return scandir(path)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(os, "scandir", failing)
+        yield
+
+
+def test_a_start_keeps_partial_downloads_whose_records_cannot_be_listed(node):
+    """A download without a record would be deleted as an orphan."""
+    node.start()
+    cache, digest = node.plugin._cache, f"sha256:{'a' * 64}"
+    cache.digest_records.update(digest, asked_at=node.clock.now(), last_attempt=1)
+    workspace = cache.partials.begin(digest, 0)
+    node.stop()
+    with unreadable(cache.root.digests), suppress(HostFault):
+        cache.open()
+        cache.root.close()
+    node.start()
+    assert workspace.path.exists()
+
+
+def test_a_model_is_not_removed_while_the_references_cannot_be_listed(node):
+    """They are the only sign of a Pod if `gc --remove` does not see the node's mounts."""
+    digest = node.start_with_mount()
+    root, no_mounts = node.plugin._cache.root, Mock(table=list)
+    with unreadable(root.references), pytest.raises(HostFault):
+        remove_tree(root, digest, no_mounts, set())
+    assert node.tree(digest).exists()
+
+
+def test_a_view_that_cannot_be_listed_is_not_damaged(node):
+    """Its Pod would be warned of damage for as long as it runs."""
+    digest = node.start_with_mount()
+    node.mount(digest, "u2", layout="HuggingFaceCache")
+    (view,) = node.cache.glob("published/*/views/*/published/*/tree")
+    check = partial(view_damage, view, node.plugin._cache.trees.manifest(digest))
+    with unreadable(view):
+        assert judge(check).state is State.UNKNOWN
+    assert judge(check).state is State.INTACT
