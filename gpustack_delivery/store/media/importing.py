@@ -130,7 +130,6 @@ class _TreeImport:
             with shared_lock(importer.root.imported):  # waits for `Partials.tidy_imports`
                 make_folders(self._part)
                 self._locked.enter_context(try_lock(self._part))
-            self._locked.callback(self._tidy)
             self._open()
         except BlockingIOError:
             self._problem = "another import of it is running"
@@ -139,6 +138,7 @@ class _TreeImport:
 
     def _open(self) -> None:
         missing = self._opened.enter_context(self._ingest).missing()
+        self._locked.callback(self._tidy)  # only now has the ingest counted the earlier files
         copies, usage = self._importer.copies, self._importer.workers.disk.usage(self._part)
         needed = sum(e.size_bytes - offset for e, offset in missing.items() if not copies.has(e))
         if needed > usage.total_bytes - usage.used_bytes:

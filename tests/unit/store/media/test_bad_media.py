@@ -14,6 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 
@@ -137,6 +138,19 @@ def test_a_killed_import_does_not_block_the_next(
     (part / "file").write_bytes(bytes(SIZE // 2))
     monkeypatch.setattr(KernelDisk, "usage", lambda *_: FilesystemUsage(SIZE + 999, size_of(cache)))
     assert run("import", cache, tmp_path / "m") == 0
+
+
+def test_one_error_at_the_start_of_an_import_keeps_the_earlier_files(
+    node: NodeHarness, digests: list[str], cache: Path, tmp_path: Path
+) -> None:
+    """The import has not counted them yet, which does not mean that there are none."""
+    assert run("export", node.cache, tmp_path / "m", digests[0]) == 0
+    (tmp_path / "m" / hex_of(digests[0]) / "tree/a").unlink()
+    assert run("import", cache, tmp_path / "m") == 1
+    assert size_of(cache) > SIZE
+    with mock.patch("os.pathconf", side_effect=OSError(errno.EIO, "")):
+        assert run("import", cache, tmp_path / "m") == 1
+    assert size_of(cache) > SIZE
 
 
 def test_an_abandoned_import_is_collected(node: NodeHarness) -> None:
