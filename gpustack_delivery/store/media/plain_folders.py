@@ -174,11 +174,11 @@ def _rename(source: Path, target: Path, *, overwrite: bool) -> None:
 
 
 class _PresentFiles:
-    """Finds the files that a folder lacks. A matching file is rehashed only if it changes."""
+    """Finds the files that a folder lacks. A file is hashed again only if it has changed."""
 
     def __init__(self, folder: Path, manifest: Manifest, workers: Workers) -> None:
         self._folder, self._entries, self._hashing = folder, manifest.entries, workers.hashing
-        self._right: dict[str, tuple[int, ...]] = {}
+        self._right: dict[tuple[object, ...], bool] = {}
 
     def missing(self) -> list[ManifestEntry]:
         there = in_parallel(self._is_right, self._entries, threads=_THREADS)
@@ -188,11 +188,10 @@ class _PresentFiles:
         path = self._folder / entry.path
         with suppress(OSError):
             info = path.lstat()
-            version = info.st_ino, info.st_size, info.st_mtime_ns, info.st_ctime_ns
-            unchanged = self._right.get(entry.path) == version
-            if unchanged or not compare(path, entry, self._hashing, bool):
-                self._right[entry.path] = version
-                return True
+            version = entry.path, info.st_ino, info.st_size, info.st_mtime_ns, info.st_ctime_ns
+            if version not in self._right:
+                self._right[version] = not compare(path, entry, self._hashing, bool)
+            return self._right[version]
         return False
 
 

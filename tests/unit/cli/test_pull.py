@@ -238,6 +238,16 @@ def test_overwrite_takes_over_what_another_request_has_begun(hub):
     assert asked(hub, "a.safetensors") == 1
 
 
+def test_a_file_that_differs_is_hashed_once(hub, monkeypatch):
+    """The shards of two revisions have the same sizes, so only their hashes tell them apart."""
+    assert pull() == 0
+    Path("out/a.safetensors").write_bytes(FILES["a.safetensors"][::-1])
+    monkeypatch.setattr(plain_folders, "compare", compare := Mock(wraps=plain_folders.compare))
+    assert pull("--overwrite") == 0
+    assert sorted(call.args[1].path for call in compare.call_args_list) == sorted(FILES)
+    assert files() == FILES
+
+
 def test_a_users_file_stays_where_it_is_when_the_branch_of_a_medium_moves(hub):
     """It lies beside the unfinished tree."""
     interrupted_pull(hub, "--medium")
