@@ -28,6 +28,7 @@ from gpustack_delivery.errors import HostFault, as_host_fault
 from gpustack_delivery.host.threads import lower_priority
 from gpustack_delivery.ports import Clock
 from gpustack_delivery.store.checks.checker import MANY_FILES
+from gpustack_delivery.store.checks.comparing import READ_BYTES
 from gpustack_delivery.store.files import is_absent, log_host_fault, try_read_record, write_unsynced
 from gpustack_delivery.store.markers import SCRUB_RECORD, Marker
 from gpustack_delivery.store.node_cache import NodeCache
@@ -43,7 +44,7 @@ SUSPICION_SECONDS: Final = 3600.0
 RETRY_SECONDS: Final = 60.0
 """The time between two rounds of the checks that the store has postponed."""
 _READ_SECONDS: Final = 0.01
-"""The least pause after a read. The rate alone would let small files take a whole core."""
+"""The least pause after a short read. The rate alone would let small files take a whole core."""
 _log = logging.getLogger(__name__)
 
 
@@ -198,7 +199,8 @@ class Scrubber(BackgroundThread):
                 del self._due[first.folder]
 
     def _pace(self, rank: tuple[bool, float], size_bytes: int) -> None:
-        self._pause(max(size_bytes / self._bytes_per_second, _READ_SECONDS))
+        least = _READ_SECONDS if size_bytes < READ_BYTES else 0
+        self._pause(max(size_bytes / self._bytes_per_second, least))
         # One file may take hours, so interrupt it for new files that rank before it.
         if self._clock.monotonic() >= self._next_look:
             self._check_due(before=rank)

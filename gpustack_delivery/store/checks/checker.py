@@ -109,12 +109,17 @@ class Checker:
     def check_file(
         self, marker: Marker, path: Path, entry: ManifestEntry, hashed: Callable[[int], None]
     ) -> bool:
-        """Hash one file of a tree or of one of its views, and discard the tree if it is damaged."""
+        """Hash one file of a tree or of one of its views, and discard the tree if it is damaged.
 
-        def ended() -> bool:  # an open file would keep a removed tree's space in use
+        Args:
+            hashed: is called with the size of each part. It may wait, and no file is open then.
+        """
+
+        def ended() -> bool:
             return not self._is_current(marker)
 
-        return self._act_on(marker, self._new_check(marker).content(path, entry, ended, hashed))
+        judgement = self._new_check(marker).content(path, entry, ended, hashed, pauses=True)
+        return self._act_on(marker, judgement)
 
     def postpone(self, digest: str) -> None:
         """Mark a tree as due, so that it is checked in the background."""

@@ -108,6 +108,7 @@ def compare(
     hashed: Callable[[int], None] = lambda _: None,
     *,
     uncached: bool = False,
+    pauses: bool = False,
 ) -> str:
     """Compare a file's size and hash with its manifest entry; return the difference, or "".
 
@@ -115,11 +116,14 @@ def compare(
         cancelled: stops the reading early. The file is then reported as different.
         hashed: is called with the size of each part that has been hashed.
         uncached: whether to bypass the page cache, if the filesystem supports that.
+        pauses: whether `hashed` may wait. The file is then closed after each read, because deleting
+            an open file frees no space.
 
     Raises:
         OSError: the file cannot be read.
     """
-    with os.fdopen(open_nofollow(path), "rb", buffering=0) as file:
+    file, offset = _open(path, uncached=uncached), 0
+    try:
         info = os.fstat(file.fileno())
         if not stat.S_ISREG(info.st_mode):
             return "it is not a regular file"
@@ -127,16 +131,31 @@ def compare(
             return f"it has {info.st_size} bytes in place of {entry.size_bytes}"
         hasher = hashing.start(entry.algorithm, entry.size_bytes)
         buffer = memoryview(mmap.mmap(-1, READ_BYTES))  # page-aligned, as O_DIRECT requires
-        if uncached:
-            with suppress(OSError):
-                fcntl.fcntl(file, fcntl.F_SETFL, os.O_DIRECT)
         # Do not read at the end of the file, because O_DIRECT may reject that unaligned offset.
-        while not cancelled() and file.tell() < info.st_size and (count := _read(file, buffer)):
+        while not cancelled() and offset < info.st_size:
+            if file.closed:
+                file = _open(path, uncached=uncached)
+                file.seek(offset)
+            if not (count := _read(file, buffer)):
+                break
+            if pauses:
+                file.close()
+            offset += count
             hasher.update(buffer[:count])
             hashed(count)
+    finally:
+        file.close()
     if hasher.hexdigest() != entry.hex:
         return f"its content does not have its {entry.algorithm} digest"
     return ""
+
+
+def _open(path: Path, *, uncached: bool) -> FileIO:
+    file = os.fdopen(open_nofollow(path), "rb", buffering=0)
+    if uncached:
+        with suppress(OSError):
+            fcntl.fcntl(file, fcntl.F_SETFL, os.O_DIRECT)
+    return file
 
 
 def _read(file: FileIO, buffer: memoryview) -> int | None:

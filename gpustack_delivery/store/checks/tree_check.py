@@ -111,9 +111,15 @@ class TreeCheck:
         entry: ManifestEntry,
         cancelled: Callable[[], bool],
         hashed: Callable[[int], None] = lambda _: None,
+        *,
+        pauses: bool = False,
     ) -> Judgement:
         """Hash one file, bypassing the page cache. Ignore the result if `cancelled` became true."""
-        found = judge(lambda: compare(path, entry, self.hashing, cancelled, hashed, uncached=True))
+        found = judge(
+            lambda: compare(
+                path, entry, self.hashing, cancelled, hashed, uncached=True, pauses=pauses
+            )
+        )
         return replace(found, file=(path, entry))
 
     def everything(

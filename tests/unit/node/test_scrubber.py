@@ -18,7 +18,7 @@ from gpustack_delivery.__main__ import main
 from gpustack_delivery.node import scrubber
 from gpustack_delivery.store import ingest, views
 from gpustack_delivery.store.checks import comparing, tree_check
-from gpustack_delivery.store.planning import CollectionInputs, plan
+from gpustack_delivery.store.planning import CollectionInputs, plan, remove_tree
 from gpustack_delivery.vocabulary.manifest import ManifestEntry
 from gpustack_delivery.vocabulary.node_store import Watermarks
 from spec_tests.waiting import eventually
@@ -52,6 +52,11 @@ def within_an_hour(node: NodeHarness, happened: Callable[[], bool]) -> None:
     end = node.clock.now() + 3600
     node.clock.advance(2 * scrubber.LOOK_SECONDS)
     eventually(lambda: node.clock.advance(min(5, end - node.clock.now())) or happened())
+
+
+def until_its_last_file_is_being_read(node: NodeHarness, digest: str) -> None:
+    due = node.plugin._scrubber._due
+    within_an_hour(node, lambda: bool((check := due.get(node.tree(digest))) and not check.left))
 
 
 def by_scrub(node: NodeHarness, digest: str) -> None:
@@ -168,12 +173,51 @@ def test_a_small_file_does_not_wait_for_a_large_one_of_another_tree(node: NodeHa
     digest = node.add_artifact(files=FILES | {"large": noise(5 << 20)})
     node.start(scrub_bytes_per_second=1000)
     node.mount(large, "u0", name="large")
-    weights = str(node.tree(large) / "w")
-    within_an_hour(node, lambda: weights in open_files().values())
+    until_its_last_file_is_being_read(node, large)
     node.mount(digest)
     decay(node.tree(digest) / "small", b"SMALL")
     by_scrub(node, digest)
     assert not (node.tree(large).parent / "scrubbed").exists()
+
+
+def test_a_paused_check_keeps_no_file_open(node, monkeypatch):
+    """Removing that tree would free no space, so a collection would remove further trees."""
+    digest, open_in_pause = node.add_artifact(files={"w": noise((2 << 20) + 5)}), []
+
+    def pace(*_):
+        open_in_pause.append(str(node.tree(digest) / "w") in open_files().values())
+
+    monkeypatch.setattr(scrubber.Scrubber, "_pace", pace)
+    node.start(scrub_bytes_per_second=1000)
+    node.mount(digest)
+    within_an_hour(node, (node.tree(digest).parent / "scrubbed").exists)
+    assert open_in_pause == [False] * 3
+
+
+def test_a_removal_in_the_pause_of_a_check_is_no_damage(node):
+    """`gc --remove` runs in another process, so the check just finds that its file is gone."""
+    digest = node.start_with_mount({"w": noise(2 << 20)})
+    node.wait_for_attempts()
+    node.unpublish()
+    cache = node.plugin._cache
+    marker, (entry,) = cache.trees.marker(digest), cache.trees.manifest(digest).entries
+
+    def remove(_):
+        assert remove_tree(cache.root, digest, node.mounts, set()).removed
+
+    assert not cache.trees.checker.check_file(marker, node.tree(digest) / "w", entry, remove)
+    assert (cache.trees.has(digest), node.metric(DAMAGED)) == (False, 0)
+
+
+def test_only_small_reads_pause_for_longer_than_the_rate_asks(node, monkeypatch):
+    """Otherwise no setting could make the check of large files faster than 100 MiB/s."""
+    digest, pauses = node.add_artifact(files={"small": b"s", "w": noise(2 << 20)}), []
+    pause = scrubber.Scrubber._pause
+    monkeypatch.setattr(scrubber.Scrubber, "_pause", lambda *a: pauses.append(a[1]) or pause(*a))
+    node.start(scrub_bytes_per_second=500 << 20)
+    node.mount(digest)
+    within_an_hour(node, (node.tree(digest).parent / "scrubbed").exists)
+    assert [seconds for seconds in pauses if 0 < seconds < 1] == [0.01, 1 / 500, 1 / 500]
 
 
 def test_a_replacement_does_not_wait_in_the_place_of_the_tree_before(node):
@@ -185,8 +229,7 @@ def test_a_replacement_does_not_wait_in_the_place_of_the_tree_before(node):
     node.mount(digest)
     node.wait_for_attempts()
     (node.tree(digest).parent / "scrubbed").write_text('{"time": 0}')
-    weights = str(node.tree(large) / "w")
-    within_an_hour(node, lambda: weights in open_files().values())
+    until_its_last_file_is_being_read(node, large)
     (node.tree(digest) / "small").unlink()
     node.mount(digest, "u2")
     decay(node.tree(digest) / "small", b"SMALL")
