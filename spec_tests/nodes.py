@@ -122,9 +122,18 @@ class SpecNode:
         )
 
     def publish(self, call: PublishCall) -> CsiResult:
-        """Publish a volume. The first call to a new plugin is repeated while it is starting."""
+        """Publish a volume. The first call to a new plugin is repeated while it is starting.
+
+        A plugin may refuse a malformed call while it starts, so the next one is repeated too.
+        """
         answer = self.publish_now(call)
-        starting, self._starting = self._starting, False
+        ephemeral_mount = (call.context.get(contract.EPHEMERAL), call.capability) == (
+            "true",
+            "mount",
+        )
+        starting = self._starting
+        if ephemeral_mount and self._in_pods_dir(call.target):
+            self._starting = False
         for _ in range(_STARTING_SECONDS if starting else 0):
             backs_off = any(reason in answer.message for reason in contract.FAILURE_REASONS)
             if answer.code != "UNAVAILABLE" or backs_off:
@@ -136,10 +145,12 @@ class SpecNode:
     def publish_now(self, call: PublishCall) -> CsiResult:
         """Publish as kubelet does, which makes the target's parent first and not the target."""
         self._world.planted.update(call.secrets.values())
-        inside = call.target.is_relative_to(self.pods_dir) and ".." not in call.target.parts
-        if inside and not call.target.parent.exists():
+        if self._in_pods_dir(call.target) and not call.target.parent.exists():
             call.target.parent.mkdir(parents=True, mode=0o750)
         return self.csi.publish(call)
+
+    def _in_pods_dir(self, target: Path) -> bool:
+        return target.is_relative_to(self.pods_dir) and ".." not in target.parts
 
     def unpublish(self, call: PublishCall) -> CsiResult:
         """Unpublish a volume."""

@@ -143,6 +143,34 @@ def slow_start() -> None:
     plugin.METHODS["/csi.v1.Node/NodePublishVolume"] = publish
 
 
+def validates_first() -> None:
+    """Refuse a volume that is not ephemeral even during a slow start."""
+    slow_start()
+    when_started = plugin.METHODS["/csi.v1.Node/NodePublishVolume"]
+
+    def publish(node: plugin.Node, call: plugin.Call) -> bytes:
+        if plugin.table(call, plugin.CONTEXT).get("csi.storage.k8s.io/ephemeral") != "true":
+            raise plugin.CsiError("INVALID_ARGUMENT", "the volume must be ephemeral")
+        return when_started(node, call)
+
+    plugin.METHODS["/csi.v1.Node/NodePublishVolume"] = publish
+
+
+def names_the_target() -> None:
+    """End every error with the target path, which holds the Pod's UID."""
+
+    def publish(node: plugin.Node, call: plugin.Call) -> bytes:
+        try:
+            return _publish(node, call)
+        except plugin.CsiError as answer:
+            code, message = answer.args
+            raise plugin.CsiError(
+                code, f"{message}: {plugin.text(call, plugin.TARGET)}"
+            ) from answer
+
+    plugin.METHODS["/csi.v1.Node/NodePublishVolume"] = publish
+
+
 def reports_only_models() -> None:
     """Leave out of the status all that belongs to the level `reporting`."""
     whole = cluster.current_status
@@ -161,6 +189,8 @@ VARIANTS: Final[dict[str, Callable[[], None]]] = {
         invalid_argument,
         authorizes_again,
         slow_start,
+        validates_first,
+        names_the_target,
         reports_only_models,
     )
 }

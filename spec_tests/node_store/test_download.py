@@ -13,6 +13,7 @@ from spec_tests import contract
 from spec_tests.conditions import failed, ready, stalled
 from spec_tests.contract import ExpectedFile, ExpectedTree, large, one_file
 from spec_tests.judging import judging
+from spec_tests.nodes import with_context
 from spec_tests.scenario import World
 from spec_tests.worlds import TINY
 
@@ -86,7 +87,7 @@ def test_the_listing_uses_the_resolved_commit_and_the_mounts_token(world: World)
 def test_the_listing_is_filtered_by_the_patterns(world: World) -> None:
     """Only the files that the artifact's patterns keep are downloaded and mounted."""
     artifact = world.artifact(
-        spec={"allowPatterns": ["*.json", "tokenizer/"], "ignorePatterns": ["README*"]},
+        spec={"allowPatterns": ["*.json", "*.md", "tokenizer/"], "ignorePatterns": ["README*"]},
         keep=("config.json", "tokenizer/vocab.txt"),
     )
     call = world.node.mount(artifact)
@@ -189,6 +190,8 @@ def test_concurrent_mounts_share_one_attempt(world: World) -> None:
     """Eight Pods that ask at once get one download: every file is asked for once."""
     artifact = world.artifact()
     calls = [world.node.call(artifact, pod=f"pod-{number}") for number in range(8)]
+    # A call that is refused waits for the plugin's start, and begins no download.
+    world.node.publish(with_context(calls[0], {"artifact": "nobody"}))
     with ThreadPoolExecutor(len(calls)) as pool:
         answers = list(pool.map(world.node.publish, calls))
     assert {answer.code for answer in answers} <= {"ABORTED", "OK"}

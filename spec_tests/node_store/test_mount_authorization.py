@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
@@ -283,7 +284,9 @@ def test_a_refusal_is_a_failed_mount_event(world: World) -> None:
     refused = world.node.publish(world.node.call(artifact, namespace="team-b"))
     pod = world.pod(artifact, namespace="team-b")
     reported = world.until(pod.refusals, "the refusal is an event of the Pod", within_seconds=30)
-    assert refused.message in reported[0]
+    # The two calls differ in the Pod's UID and the volume's ID, which a message may quote.
+    identifier = re.compile(r"[0-9a-f-]{36,}")
+    assert identifier.sub("…", refused.message) in identifier.sub("…", reported[0])
 
 
 @pytest.mark.rule("NS-AUT-13")
