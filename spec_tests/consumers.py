@@ -12,6 +12,7 @@ from spec_tests.strict_dict import StrictDict, only
 from spec_tests.warming import PrefetchWorld
 
 NAMESPACE: Final = "team-a"
+_HOSTNAME: Final = "kubernetes.io/hostname"
 TEMPLATE: Final[Json] = {"spec": {"containers": [{"name": "main", "image": "engine:1"}]}}
 
 
@@ -77,14 +78,20 @@ def mount(pod: Json, kind: str) -> Json:
 
 
 def preferred(pod: Json) -> list[list[str]]:
-    """Return the hosts of every preferred term, and make sure that none is required."""
+    """Return the hosts of every term that prefers some, and make sure that no host is required.
+
+    An operator may also place a Pod by other labels, such as those of its InstanceType.
+    """
     affinity = pod["spec"].get("affinity", {}).get("nodeAffinity", {})
-    assert "requiredDuringSchedulingIgnoredDuringExecution" not in affinity
-    assert not pod["spec"].get("nodeSelector")
+    required = affinity.get("requiredDuringSchedulingIgnoredDuringExecution")
+    for key in (_HOSTNAME, "metadata.name"):
+        assert key not in str([required, pod["spec"].get("nodeSelector")]), "a node is required"
     found = []
     for term in affinity.get("preferredDuringSchedulingIgnoredDuringExecution", []):
+        if _HOSTNAME not in str(term):
+            continue
         expression = only(term["preference"]["matchExpressions"], "match expression")
-        assert (expression["key"], expression["operator"]) == ("kubernetes.io/hostname", "In")
+        assert (expression["key"], expression["operator"]) == (_HOSTNAME, "In")
         found.append(list(expression["values"]))
     return found
 

@@ -44,6 +44,9 @@ FAILURE_REASONS: Final = (
     "Canceled",
 )
 
+METADATA_BYTES: Final = 64 * 1024
+"""What a plugin may note beside a tree, such as its marker and its listing."""
+
 _SIZE: Final = r"\d+(?:\.\d+)? ?(?:[KMGTPE]i)?B"
 PROGRESS: Final = re.compile(
     rf"materializing (?P<digest>sha256:[0-9a-f]{{4,64}})(?:…|\.\.\.)?:"

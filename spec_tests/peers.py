@@ -169,7 +169,9 @@ class FakePeer:
             return Response(200, [], json.dumps(self._listing(listing_of(self._tree))).encode())
         name = unquote(path.removeprefix(tree_path(self._tree.digest) + "/files/"))
         content = self._files[name]
-        first, _, last = (request.headers.get("Range") or "").removeprefix("bytes=").partition("-")
+        if not (asked := request.headers.get("Range")):
+            return Response(200, [("Content-Length", str(len(content)))], self._pieces(content))
+        first, _, last = asked.removeprefix("bytes=").partition("-")
         start, end = int(first or 0), min(int(last or len(content)) + 1, len(content))
         headers = [
             ("Content-Range", f"bytes {start}-{end - 1}/{len(content)}"),
@@ -214,13 +216,15 @@ def _pod_address(world: World, node: str) -> str:
 
 
 def _report_ready(world: World, node: str, tree: ExpectedTree) -> None:
-    """Write a status that lists the tree as Ready."""
+    """Write the status of a ready node that holds the tree."""
     world.stand_in.configure(node)
     store = world.api.get(contract.API, "NodeModelStore", node)
     entry = {"digest": tree.digest, "state": "Ready", "sizeBytes": tree.size_bytes}
     capacity = {"totalBytes": 1 << 40, "storedBytes": tree.size_bytes, "usedPercent": 0}
-    store["status"] = {"capacity": capacity, "models": [entry]}
+    serving = world.stand_in.condition("Ready", "True", "Serving")
+    store["status"] = {"capacity": capacity, "models": [entry], "conditions": [serving]}
     world.api.update_status(store)
+    world.advance(0)  # a plugin may know its peers from a watch
 
 
 def sent_by_hub(world: World) -> int:

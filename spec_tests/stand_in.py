@@ -73,8 +73,8 @@ class StandIn:
                 "lastValidatedTime": now,
             },
             "conditions": [
-                self._condition("Resolved", "True", "Resolved"),
-                self._condition("Degraded", "False", "Healthy"),
+                self.condition("Resolved", "True", "Resolved"),
+                self.condition("Degraded", "False", "Healthy"),
             ],
         }
         self._api.update_status(stored)
@@ -88,11 +88,12 @@ class StandIn:
         kept = [condition for condition in conditions if condition["type"] != "Resolved"]
         if status is not None:
             reason = {"True": "Resolved", "False": "AccessDenied"}.get(status, "Resolving")
-            kept.append(self._condition("Resolved", status, reason))
+            kept.append(self.condition("Resolved", status, reason))
         stored["status"]["conditions"] = kept
         self._api.update_status(stored)
 
-    def _condition(self, kind: str, status: str, reason: str) -> Json:
+    def condition(self, kind: str, status: str, reason: str) -> Json:
+        """Return a condition that has just changed."""
         return {
             "type": kind,
             "status": status,

@@ -8,9 +8,9 @@ import pytest
 
 from emulator.hubs.broken_bodies import Stall
 from emulator.hubs.wrong_answers import Status
-from spec_tests.conditions import failed, ready, retry_at, stalled
+from spec_tests.conditions import failed, retry_at, stalled
 from spec_tests.contract import ExpectedFile, ExpectedTree, large, one_file, pseudo_random
-from spec_tests.judging import WITH_ADDITION, judging
+from spec_tests.judging import ADDITION, WITH_ADDITION, judging
 from spec_tests.nodes import remove_files
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World
@@ -211,9 +211,26 @@ def test_a_stalled_range_is_retried_from_its_last_byte(world: World) -> None:
     assert ranges[-1] in {"bytes=200000-299999", "bytes=200000-"}
 
 
+@pytest.mark.rule("NS-DL-15")
+@ADDITION
+def test_a_range_that_stays_silent_fails_the_attempt(world: World) -> None:
+    """The range is still retried after 160 seconds, and the attempt has failed after 260."""
+    artifact = world.artifact()
+    world.hub.faults.add(Stall(offset=1000), path=MODEL)
+    world.node.publish(world.node.call(artifact))
+    stalled(world)
+    for _ in range(8):
+        world.advance(20)
+    assert world.node.entry(artifact.digest)["state"] == "Downloading"
+    world.expect(
+        "state", lambda: world.node.entry(artifact.digest)["state"], "Failed", within_seconds=100
+    )
+
+
 @pytest.mark.rule("NS-DL-18")
-def test_a_download_resumes_mid_file_after_a_restart(world: World) -> None:
-    """After a restart in mid-file, the plugin does not download the whole file again."""
+@pytest.mark.parametrize("after", ["an outage", pytest.param("a restart", marks=ADDITION)])
+def test_a_download_resumes_mid_file(world: World, after: str) -> None:
+    """When an attempt has ended in mid-file, the next does not download the whole file again."""
     size = 200 * 2**20
     tree = one_file(MODEL, large(200, seed=5))
     artifact = world.artifact(repository=world.repository("acme/large", tree))
@@ -222,13 +239,19 @@ def test_a_download_resumes_mid_file_after_a_restart(world: World) -> None:
     world.node.publish(call)
     stalled(world)
     world.advance(1)
-    world.node.stop_plugin()
+    if after == "a restart":
+        world.node.stop_plugin()
+    else:
+        world.hub.faults.add(Status(503), at="any")
+        world.advance(30)  # the stalled range is asked for again
+        failed(world, artifact)
     world.hub.faults.clear()
     requests_before = len(world.hub_requests(host="cdn"))
-    world.node.start_plugin()
+    if after == "a restart":
+        world.node.start_plugin()
     world.node.mount(artifact)
     again = sum(entry.sent_bytes for entry in world.hub_requests(host="cdn")[requests_before:])
-    assert again < size, "bytes fetched after a restart at 150 of 200 MiB"
+    assert again < size, f"bytes fetched after {after} at 150 of 200 MiB"
     assert world.node.read_all(call) == tree.contents()
 
 
@@ -242,7 +265,10 @@ def test_a_pod_starts_at_kubelets_next_retry(world: World) -> None:
         world.advance(20)
         assert pod.phase() == "Pending"
     world.hub.faults.clear()
-    ready(world, artifact)
+    # A plugin that has given the range up by now needs its backoff, and kubelet's next call.
+    world.expect(
+        "state", lambda: world.node.entry(artifact.digest).get("state"), "Ready", within_seconds=300
+    )
     answer = world.node.publish(world.node.call(artifact, pod="other"))
     assert answer.ok, f"a retry after the download {answer}"
     pod.wait_until_running(within_seconds=130)

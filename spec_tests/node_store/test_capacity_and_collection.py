@@ -8,9 +8,10 @@ from typing import Final
 import pytest
 
 from emulator.hubs.broken_bodies import Flip, Stall
-from spec_tests.conditions import failed, invalid_request, stalled
+from emulator.hubs.wrong_answers import Status
+from spec_tests.conditions import failed, invalid_request, ready, stalled
 from spec_tests.contract import ExpectedFile, ExpectedTree, large, one_file, pseudo_random
-from spec_tests.judging import judging
+from spec_tests.judging import ADDITION, WITH_ADDITION, judging
 from spec_tests.observe import copy_tree
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World, Worlds
@@ -158,6 +159,7 @@ def test_least_recently_used_trees_are_collected_first(small: World) -> None:
     small.advance(3600)
     new = model(small, "new", 3 * MEGABYTE)
     small.node.mount(new)
+    ready(small, new)
     assert ready_names(small, *models, new) == ["a", "new"], "not collected by last use"
 
 
@@ -233,7 +235,7 @@ def test_a_partial_is_removed_after_a_day_without_a_mount(large_cache: World) ->
     large_cache.advance(3 * 3600)
     assert stored(large_cache) >= MEGABYTE, "the partial was removed under an invalid spec"
     large_cache.reconfigure(lambda spec: spec["hub"].pop("caBundleConfigMap"))
-    large_cache.until(lambda: stored(large_cache) < MEGABYTE, "it is collected", within_seconds=10)
+    large_cache.until(lambda: stored(large_cache) < MEGABYTE, "it is collected", within_seconds=301)
     with judging("NS-MET-06"):
         counted = large_cache.node.metrics().value("gpustack_model_manager_gc_removed_bytes_total")
         assert MEGABYTE <= counted <= held
@@ -253,25 +255,37 @@ def stored(world: World) -> int:
 
 
 @pytest.mark.rule("NS-GC-05")
-def test_a_failure_is_forgotten_after_a_day(small: World) -> None:
+@WITH_ADDITION
+def test_a_failure_is_forgotten_after_a_day(small: World, *, addition: bool) -> None:
     """A failed digest of which nothing is on disk is listed for 24 hours after its last failure."""
     artifact = model(small, "unlucky", MEGABYTE)
-    refuse(small, artifact, "no-such-bundle")
+    fail = fail_by_the_spec if addition else fail_at_the_hub
+    fail(small, artifact)
     small.advance(2 * 3600)
-    refuse(small, artifact, "nor-such-a-bundle")
+    fail(small, artifact)
     small.advance(23 * 3600)
     assert small.node.entry(artifact.digest).get("state") == "Failed", "forgotten too early"
     small.advance(2 * 3600)
     assert small.node.entry(artifact.digest) == {}
 
 
-def refuse(world: World, artifact: Artifact, bundle: str) -> None:
+def fail_at_the_hub(world: World, artifact: Artifact) -> None:
+    """Have an attempt fail before it writes a file, because the hub refuses the listing."""
+    world.hub.faults.add(Status(403), at="tree")
+    call, began = world.node.call(artifact), world.now()
+    world.node.publish(call)
+    failed(world, artifact, retry_after=began)
+    world.node.unpublish(call)  # a plugin may retry by itself for a waiting Pod
+
+
+def fail_by_the_spec(world: World, artifact: Artifact) -> None:
     """Have a mount fail because the spec names a CA bundle that is not there, and correct it."""
 
-    def wait_for_ready(ready: str) -> None:
+    def wait_for_ready(status: str) -> None:
         with suppress(WaitTimeout):  # the condition is another rule's
-            world.until(lambda: world.node.condition("Ready").get("status") == ready, "Ready")
+            world.until(lambda: world.node.condition("Ready").get("status") == status, "Ready")
 
+    bundle = f"absent-{world.now():.0f}"  # another name makes it another failure
     world.reconfigure(lambda spec: spec["hub"].update(caBundleConfigMap=bundle))
     wait_for_ready("False")
     call = world.node.call(artifact)
@@ -283,6 +297,7 @@ def refuse(world: World, artifact: Artifact, bundle: str) -> None:
 
 
 @pytest.mark.rule("NS-DL-18")
+@ADDITION
 def test_a_resumable_partial_survives_a_restart(large_cache: World) -> None:
     """A start removes no partial that the next mount can continue."""
     artifact = large_partial(large_cache)

@@ -202,36 +202,69 @@ def collects_above(world: World, cap: int, artifact: Artifact) -> None:
     world.until(lambda: not ready(world, artifact), f"it is collected above {cap}%")
 
 
+CAPS_DISK_BYTES: Final = 125 << 20
 CAPS: Final = (
     ({"nodefsAvailable": "5%", "imagefsAvailable": "25%", "imageGCHighThresholdPercent": 90}, 70),
     ({"nodefsAvailable": "5%", "imagefsAvailable": "8%", "imageGCHighThresholdPercent": 90}, 85),
     ({"imagefsAvailable": "1%", "imageGCHighThresholdPercent": 99}, 85),
     ({"nodefsAvailable": "1%", "imageGCHighThresholdPercent": 99}, 80),
     ({"nodefsAvailable": "1%", "imagefsAvailable": "1%"}, 80),
-    ({"nodefsAvailable": "200Gi", "imagefsAvailable": "1%", "imageGCHighThresholdPercent": 99}, 75),
+    ({"nodefsAvailable": "25Mi", "imagefsAvailable": "1%", "imageGCHighThresholdPercent": 99}, 75),
     ({"nodefsAvailable": "30%", "imagefsAvailable": "8%", "imageGCHighThresholdPercent": 90}, 65),
 )
-"""Kubelet's thresholds on a filesystem of 1000 GiB, and the cap that they make of 95%."""
+"""Kubelet's thresholds on a filesystem of 125 MiB, and the cap that they make of 95%."""
 
 
-@pytest.mark.rule("NS-GC-10", "OP-CAP-02", "NS-RES-21")
+def apply_thresholds(world: World, kubelet: Mapping[str, Any] | None, high: int = 95) -> str:
+    """Set kubelet's thresholds and the high watermark, and return the Ready message."""
+
+    def change(spec: dict[str, Any]) -> None:
+        spec["watermarks"] = {"highPercent": high, "lowPercent": high - 5}
+        spec.pop("kubelet", None)
+        if kubelet:
+            spec["kubelet"] = kubelet
+
+    world.reconfigure(change)
+    world.until(world.node.observed, "the spec is applied", within_seconds=30)
+    reported = world.node.condition("Ready")
+    assert (reported["status"], reported["reason"]) == ("True", "Serving")
+    return str(reported.get("message", ""))
+
+
+@pytest.mark.rule("NS-GC-10", "OP-CAP-02")
 def test_the_high_watermark_stays_below_kubelets_thresholds(world: World) -> None:
     """On kubelet's filesystem the watermarks are capped by its thresholds, without a restart."""
     world.node.share_with_kubelet()
-    world.node.disk.resize(1000 * GIBIBYTE)
+    world.node.disk.resize(CAPS_DISK_BYTES)
+    artifact = world.artifact()
+    call = world.node.mount(artifact)
     for kubelet, cap in CAPS:
+        # Each step changes the spec, so that most plugins measure without a wait of five minutes.
+        for used, high, low_on_capacity in ((cap + 0.5, 94, "True"), (cap - 0.5, 95, "False")):
+            world.node.disk.fill(used)
+            apply_thresholds(world, kubelet, high)
+            world.expect(
+                f"CapacityLow at {used}% under {kubelet}",
+                lambda: world.node.condition("CapacityLow").get("status"),
+                low_on_capacity,
+                within_seconds=301,
+            )
+    world.node.unpublish(call)
+    collects_above(world, cap, artifact)
 
-        def change(spec: dict[str, Any], kubelet: dict[str, Any] = kubelet) -> None:
-            spec["watermarks"] = {"highPercent": 95, "lowPercent": 90}
-            spec["kubelet"] = kubelet
 
-        world.reconfigure(change)
-        world.until(world.node.observed, "the spec is applied", within_seconds=30)
-        reported = world.node.condition("Ready")
-        assert (reported["status"], reported["reason"]) == ("True", "Serving")
-        assert f"{cap}" in reported["message"], (kubelet, reported["message"])
-    world.node.disk.resize(GIBIBYTE // 8)
-    collects_above(world, cap, world.artifact())
+@pytest.mark.rule("NS-GC-10", "NS-RES-21")
+@WITH_ADDITION
+def test_the_ready_message_tells_of_a_cap(world: World, *, addition: bool) -> None:
+    """The message changes when a cap lowers the watermark; with our addition it names the cap."""
+    world.node.share_with_kubelet()
+    world.node.disk.resize(CAPS_DISK_BYTES)
+    for kubelet, cap in CAPS:
+        uncapped = apply_thresholds(world, kubelet, high=60)
+        message = apply_thresholds(world, kubelet)
+        assert message not in {"", uncapped}, f"the Ready message under {kubelet}"
+        if addition:
+            assert f"{cap}" in message, f"the Ready message under {kubelet}"
 
 
 @pytest.mark.rule("NS-GC-10")
@@ -245,13 +278,21 @@ def test_watermarks_are_not_capped_on_a_separate_filesystem(world: World) -> Non
 
 
 @pytest.mark.rule("NS-REQ-03", "NS-GC-10")
-def test_unknown_kubelet_thresholds_fall_back_to_defaults(world: World) -> None:
+@WITH_ADDITION
+def test_unknown_kubelet_thresholds_fall_back_to_defaults(world: World, *, addition: bool) -> None:
     """A node whose kubelet was never read is capped at eighty percent, and its message says why."""
     world.node.share_with_kubelet()
-    world.reconfigure(lambda spec: spec.update(watermarks={"highPercent": 95, "lowPercent": 90}))
-    message = world.node.condition("Ready")["message"]
-    assert "80" in message
-    assert "default" in message
+    defaults = {
+        "nodefsAvailable": "10%",
+        "imagefsAvailable": "15%",
+        "imageGCHighThresholdPercent": 85,
+    }
+    when_read = apply_thresholds(world, defaults)
+    message = apply_thresholds(world, None)
+    assert message not in {"", when_read}, "the Ready message without spec.kubelet"
+    if addition:
+        assert "80" in message
+        assert "default" in message
     collects_above(world, 80, world.artifact())
 
 

@@ -9,6 +9,7 @@ import pytest
 from emulator.hubs.broken_bodies import Stall
 from emulator.hubs.wrong_answers import Status
 from spec_tests.conditions import failed, ready, stalled
+from spec_tests.contract import METADATA_BYTES
 from spec_tests.judging import WITH_ADDITION, judging
 from spec_tests.observe import fetch
 from spec_tests.scenario import World
@@ -116,7 +117,8 @@ def test_the_gauges_agree_with_the_status(world: World) -> None:
 
 
 @pytest.mark.rule("NS-MET-06")
-def test_collected_bytes_are_counted(world: World) -> None:
+@WITH_ADDITION
+def test_collected_bytes_are_counted(world: World, *, addition: bool) -> None:
     """What a collection removed is added to gc_removed_bytes_total."""
     artifact = world.artifact()
     world.node.unpublish(world.node.mount(artifact))
@@ -124,4 +126,5 @@ def test_collected_bytes_are_counted(world: World) -> None:
     world.node.disk.resize(1_000_000)
     world.node.fill_disk(90)
     world.until(lambda: not world.node.entry(artifact.digest), "the tree is collected")
-    assert world.node.metrics().value(f"{PREFIX}_gc_removed_bytes_total") == TINY.size_bytes
+    removed = world.node.metrics().value(f"{PREFIX}_gc_removed_bytes_total")
+    assert TINY.size_bytes <= removed <= TINY.size_bytes + (0 if addition else METADATA_BYTES)

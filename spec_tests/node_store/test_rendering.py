@@ -8,7 +8,7 @@ import pytest
 
 from spec_tests import contract
 from spec_tests.consumers import Created, deploy, instance, mount, rendered, volumes
-from spec_tests.judging import WITH_ADDITION, judging
+from spec_tests.judging import judging
 from spec_tests.scenario import World, Worlds
 from spec_tests.strict_dict import only
 
@@ -32,20 +32,19 @@ def test_a_hub_artifact_is_an_inline_volume(world: World, consumer: Consumer) ->
         assert volume.get("nodePublishSecretRef") is None
     assert (volume["driver"], volume["readOnly"]) == (contract.DRIVER, True)
     assert volume["volumeAttributes"] == artifact.attributes
-    assert mount(pod, "csi")["mountPath"]
+    path = mount(pod, "csi")["mountPath"]
+    assert path if consumer is deploy else path == "/weights", f"the volume is mounted at {path!r}"
 
 
 @pytest.mark.rule("NS-MNT-01")
 @pytest.mark.feature("additions")
 @pytest.mark.parametrize("consumer", [deploy, instance])
 def test_a_consumer_controls_its_pod(world: World, consumer: Consumer) -> None:
-    """The Pod's controlling owner is the consumer, and an Instance says where it mounts."""
+    """The Pod's controlling owner is the consumer."""
     created = consumer(world, world.artifact().name)
     pod = rendered(world, created)
     owners = pod["metadata"].get("ownerReferences", [])
     assert [owner["uid"] for owner in owners if owner.get("controller")] == [created.uid]
-    path = mount(pod, "csi")["mountPath"]
-    assert consumer is deploy or path == "/weights", f"the volume is mounted at {path}"
 
 
 @pytest.mark.rule("NS-MNT-02")
@@ -59,15 +58,29 @@ def test_a_private_artifacts_volume_references_its_secret(world: World, consumer
 
 @pytest.mark.rule("NS-REQ-02")
 @pytest.mark.parametrize("consumer", [deploy, instance])
-@WITH_ADDITION
-def test_a_claim_is_mounted_directly(world: World, consumer: Consumer, *, addition: bool) -> None:
+def test_a_claim_is_mounted_directly(world: World, consumer: Consumer) -> None:
     """The Pod has the claim itself, read-only and at the artifact's path, and no CSI volume."""
     world.namespace("team-a")
+    # The contract holds a Pod back for an unbound claim, unless the claim waits for that Pod.
+    storage_class = world.own("on-first-use")
+    world.api.create(
+        {
+            "apiVersion": "storage.k8s.io/v1",
+            "kind": "StorageClass",
+            "metadata": {"name": storage_class},
+            "provisioner": "other.csi.example",
+            "volumeBindingMode": "WaitForFirstConsumer",
+        }
+    )
     claim = {
         "apiVersion": "v1",
         "kind": "PersistentVolumeClaim",
         "metadata": {"name": "weights", "namespace": "team-a"},
-        "spec": {"accessModes": ["ReadOnlyMany"], "resources": {"requests": {"storage": "1Gi"}}},
+        "spec": {
+            "storageClassName": storage_class,
+            "accessModes": ["ReadOnlyMany"],
+            "resources": {"requests": {"storage": "1Gi"}},
+        },
     }
     world.api.create(claim)
     source = {"persistentVolumeClaim": {"claimName": "weights", "path": "models/tiny"}}
@@ -84,9 +97,8 @@ def test_a_claim_is_mounted_directly(world: World, consumer: Consumer, *, additi
     volume = only(volumes(pod, "persistentVolumeClaim"), "volume of a claim")
     found = mount(pod, "persistentVolumeClaim")
     assert volume["claimName"] == "weights"
-    if addition:
-        assert found["subPath"] == "models/tiny"
-        assert volume.get("readOnly") or found.get("readOnly"), "the claim is mounted writable"
+    assert found["subPath"] == "models/tiny"
+    assert volume.get("readOnly") or found.get("readOnly"), "the claim is mounted writable"
 
 
 @pytest.mark.rule("NS-MNT-01")

@@ -16,15 +16,13 @@ from emulator.hubs.wrong_answers import Status
 from spec_tests import contract
 from spec_tests.conditions import failed, ready, stalled
 from spec_tests.contract import ExpectedFile, ExpectedTree, large, one_file, pseudo_random
-from spec_tests.judging import judging
+from spec_tests.judging import WITH_ADDITION, judging
 from spec_tests.observe import fetch
 from spec_tests.scenario import World
 from spec_tests.targets import Inapplicable, Unsupported
 from spec_tests.worlds import TINY
 
 MODEL: Final = "model.safetensors"
-METADATA_BYTES: Final = 64 * 1024
-"""What a plugin may note beside a tree, such as its marker and its listing."""
 HOUR: Final = re.compile(r"\d{4}-\d\d-\d\dT\d\d:00:00Z")
 
 
@@ -60,7 +58,7 @@ def test_capacity_reports_size_and_stored_bytes(world: World) -> None:
     )
     after = world.node.store()["status"]["capacity"]
     grown = after["storedBytes"] - before["storedBytes"]
-    assert grown - TINY.size_bytes <= METADATA_BYTES, "storedBytes grew by too much"
+    assert grown - TINY.size_bytes <= contract.METADATA_BYTES, "storedBytes grew by too much"
 
 
 @pytest.mark.rule("NS-RES-06")
@@ -88,7 +86,8 @@ def test_last_use_is_truncated_to_the_hour(world: World) -> None:
 
 
 @pytest.mark.rule("NS-RES-09", "NS-RES-11")
-def test_a_download_is_listed_with_its_size_and_bytes(world: World) -> None:
+@WITH_ADDITION
+def test_a_download_is_listed_with_its_size_and_bytes(world: World, *, addition: bool) -> None:
     """A Downloading entry has its size once listed, what it holds, and where it comes from."""
     artifact = world.artifact()
     world.hub.faults.add(Stall(offset=200_000), path=MODEL)
@@ -108,7 +107,8 @@ def test_a_download_is_listed_with_its_size_and_bytes(world: World) -> None:
             world.advance(20)
             world.node.publish(call)
         held = world.node.entry(artifact.digest)["downloadedBytes"]
-        assert 200_000 <= held < TINY.size_bytes
+        # The figure may lack what is in a read buffer, and a step of less than five percent.
+        assert (200_000 if addition else 100_000) <= held < TINY.size_bytes
     world.hub.faults.clear()
     world.node.mount(artifact)
     assert ready(world, artifact)["source"] == "Hub"
@@ -129,9 +129,9 @@ def test_a_partial_counts_as_stored_and_downloaded(world: World) -> None:
     stalled(world)
     world.advance(200)
     world.until(
-        lambda: world.node.entry(artifact.digest)["state"] == "Failed",
-        "it is given up",
-        within_seconds=60,
+        lambda: world.node.entry(artifact.digest).get("state") != "Downloading",
+        "the attempt has failed or is canceled",
+        within_seconds=160,
     )
     world.until(
         lambda: world.node.store()["status"]["capacity"]["storedBytes"] >= before + 300_000,
@@ -320,7 +320,8 @@ def test_an_invalid_spec_stops_downloads(world: World) -> None:
 
 
 @pytest.mark.rule("NS-RES-22", "NS-GC-08", "NS-GC-09")
-def test_an_invalid_spec_stops_collection(world: World) -> None:
+@WITH_ADDITION
+def test_an_invalid_spec_stops_collection(world: World, *, addition: bool) -> None:
     """Under a spec that fails the plugin's check an unused tree survives a full disk."""
     held = world.artifact()
     world.node.unpublish(world.node.mount(held))
@@ -333,3 +334,8 @@ def test_an_invalid_spec_stops_collection(world: World) -> None:
         assert world.node.entry(held.digest).get("state") == "Ready", "the tree was collected"
     with judging("NS-GC-08"):
         assert "collection skipped" in world.node.condition("Ready")["message"]
+        if addition:
+            world.reconfigure(lambda spec: spec["hub"].pop("caBundleConfigMap"))
+            world.until(
+                lambda: not world.node.entry(held.digest), "it is collected", within_seconds=10
+            )

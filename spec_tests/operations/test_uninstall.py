@@ -6,6 +6,7 @@ import pytest
 
 from spec_tests import contract
 from spec_tests.nodes import SpecNode
+from spec_tests.observe import files_containing
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World, Worlds
 
@@ -19,7 +20,8 @@ def test_uninstall_deletes_node_stores_and_keeps_the_cache(worlds: Worlds) -> No
         node = world.nodes[name]
         node.unpublish(node.mount(artifact))
     driver = world.api.get("storage.k8s.io/v1", "CSIDriver", contract.DRIVER)
-    before = {name: node.cache() for name, node in world.nodes.items()}
+    weights = artifact.tree.contents()["model.safetensors"]
+    before = set(files_containing(world.node.cache_root, weights))
     world.api.delete("storage.k8s.io/v1", "CSIDriver", contract.DRIVER)
     for node in world.nodes.values():
         node.stop_plugin()
@@ -30,9 +32,8 @@ def test_uninstall_deletes_node_stores_and_keeps_the_cache(worlds: Worlds) -> No
     )
     world.advance(600)
     assert not any(node.store() for node in world.nodes.values())
-    trees = {path for path, kind in before["node-a"].items() if "model.safetensors" in path}
-    assert trees
-    assert trees <= set(world.node.cache())
+    assert before, "no file of the cache held the weights"
+    assert before <= set(files_containing(world.node.cache_root, weights))
     world.hub.requests.clear()
     driver["metadata"] = {"name": contract.DRIVER}
     world.api.create(driver)

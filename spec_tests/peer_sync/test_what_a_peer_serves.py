@@ -94,7 +94,7 @@ def test_an_unsupported_range_gets_the_whole_file(world: World) -> None:
 @pytest.mark.rule("PS-SRV-01", "PS-SRV-03")
 @WITH_ADDITION
 def test_only_published_trees_are_served(world: World, *, addition: bool) -> None:
-    """A malformed or unknown digest, an unknown file and any other path get an error."""
+    """A malformed or unknown digest or file gets an error; with our addition, any other path."""
     world.node.mount(world.artifact())
     client = PeerClient(world, "node-a")
     for path, expected in (
@@ -105,8 +105,7 @@ def test_only_published_trees_are_served(world: World, *, addition: bool) -> Non
         (file_path("sha256:" + "0" * 64, "config.json"), 404),
         (file_path(TINY.digest, "missing.json"), 404),
         (file_path(TINY.digest, "tokenizer"), 404),
-        ("/", 404),
-        ("/metrics", 404),
+        *([("/", 404), ("/metrics", 404)] if addition else []),
     ):
         status, body, _ = client.get(path)
         assert status >= 400, path

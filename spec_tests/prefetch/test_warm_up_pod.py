@@ -92,19 +92,19 @@ def test_the_pods_are_deleted_with_their_prefetch(
 
 
 @pytest.mark.rule("MP-POD-02")
-@WITH_ADDITION
+@pytest.mark.parametrize("private", [False, True], ids=["public", "private"])
 def test_the_pod_has_the_same_volume_as_a_consumer(
-    warming: PrefetchWorld, *, addition: bool
+    warming: PrefetchWorld, *, private: bool
 ) -> None:
     """Driver, read-only, the three attributes, and the artifact's Secret exactly if it has one."""
-    repository = warming.world.repository("acme/theirs", private=addition)
+    repository = warming.world.repository("acme/theirs", private=private)
     artifact = warming.world.artifact("theirs", repository=repository)
     warming.prefetch(artifact)
     csi = only(volumes(warming.rendered(3)[0], "csi"), "CSI volume")
     assert csi["driver"] == contract.DRIVER
     assert csi["readOnly"] is True
     assert csi["volumeAttributes"] == artifact.attributes
-    secret = {"name": "theirs-token"} if addition else None
+    secret = {"name": "theirs-token"} if private else None
     assert csi.get("nodePublishSecretRef") == secret
 
 

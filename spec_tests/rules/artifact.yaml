@@ -135,9 +135,10 @@
   seen: [hub, api]
   clock: true
   text: >-
-    Access is revalidated every model-artifact-revalidate-interval (24h) and whenever the Secret changes, with
-    one HEAD of a file at the commit, redirects not followed. A pass moves lastValidatedTime. No other change of
-    an object causes a request.
+    Access is revalidated every model-artifact-revalidate-interval (24h) and whenever the Secret changes, with a
+    HEAD of one file at the commit; a redirect to the file's content is not followed. Other requests, such as a
+    listing to find the file, are allowed. A pass moves lastValidatedTime. A change of the artifact's labels or of
+    another Secret causes no request.
 
 - id: AR-REV-02
   doc: artifact#resolution-and-revalidation

@@ -61,6 +61,8 @@
   text: >-
     A Downloading entry has sizeBytes as soon as the manifest is listed, and downloadedBytes counts what the
     attempt holds, checkpoints of a resume included.
+  adds: >-
+    A stalled download is listed with every byte that has arrived.
 
 - id: NS-RES-10
   doc: node-store#the-resource
@@ -144,6 +146,8 @@
   text: >-
     Ready=True, reason Serving: mounts are served and observedGeneration is applied; the message says when the
     high watermark is capped.
+  adds: >-
+    The message gives the cap as a number.
 
 - id: NS-RES-22
   doc: node-store#the-resource
@@ -303,11 +307,11 @@
   seen: [render]
   text: >-
     A ModelDeployment under Node delivery and an Instance naming a hub artifact render an inline CSI volume: driver
-    model.csi.gpustack.ai, readOnly true, volumeAttributes artifact, artifactUID and manifestDigest. Under Engine
-    delivery a ModelDeployment renders none.
+    model.csi.gpustack.ai, readOnly true, volumeAttributes artifact, artifactUID and manifestDigest. An Instance
+    mounts it at the mountPath in its spec.additionalVolumes. Under Engine delivery a ModelDeployment renders none.
   adds: >-
     Each is the controlling owner of its Pods: a ModelDeployment of those of spec.roles[] (name, replicas,
-    template), an Instance of one from spec.template, with each spec.additionalVolumes[] at its mountPath.
+    template), an Instance of one from spec.template.
 
 - id: NS-MNT-02
   doc: node-store#mounting-cached-weights
@@ -534,6 +538,8 @@
   clock: true
   text: >-
     A range that makes no progress for 30 seconds is retried from its last byte.
+  adds: >-
+    A range that stays silent is retried for at least 160 seconds, and fails the attempt within 260.
 
 - id: NS-DL-16
   doc: node-store#download-and-verification
@@ -552,8 +558,9 @@
   doc: node-store#download-and-verification
   seen: [hub, disk]
   text: >-
-    A resumed file continues from a saved hash state, after a process restart too, and asks the hub only for the
-    bytes after it.
+    A resumed file continues from a saved hash state, and asks the hub only for the bytes after it.
+  adds: >-
+    A partial download is kept and resumed after a restart of the plugin too.
 
 - id: NS-DL-19
   doc: node-store#download-and-verification
@@ -770,6 +777,8 @@
   text: >-
     A failure record whose digest is neither published, partly on disk nor being materialized goes 24 hours
     after the last failure, and status.models stops listing it.
+  adds: >-
+    An InvalidRequest is listed as long, even if the configuration has been corrected.
 
 - id: NS-GC-06
   doc: node-store#references-restart-and-collection
@@ -791,6 +800,8 @@
     When the references cannot be read, no configuration has been applied yet, or spec fails its check, a
     collection removes nothing, a stale partial included, and the Ready message says 'collection skipped' and
     why.
+  adds: >-
+    The collection that was skipped runs as soon as spec is corrected.
 
 - id: NS-GC-09
   doc: node-store#references-restart-and-collection
@@ -837,6 +848,8 @@
   seen: [http]
   text: >-
     gpustack_model_manager_gc_removed_bytes_total counts the bytes that collection removed.
+  adds: >-
+    A tree counts with the size of its files, without its marker.
 
 - id: NS-MET-07
   doc: node-store#metrics
@@ -857,6 +870,8 @@
   text: >-
     The ModelArtifact progress subresource reads running downloads from this port for live bytes between the
     status thresholds.
+  adds: >-
+    They include every byte that has arrived, also of a read buffer that is not full.
 
 - id: NS-REQ-01
   doc: node-store#requirements-and-limits
@@ -868,15 +883,15 @@
   doc: node-store#requirements-and-limits
   seen: [csi, render]
   text: >-
-    A claim artifact is mounted directly and never through the plugin.
-  adds: >-
-    It is mounted read-only, with its path as subPath.
+    A claim artifact is mounted directly and never through the plugin: read-only, with its path as subPath.
 
 - id: NS-REQ-03
   doc: node-store#requirements-and-limits
   seen: [api]
   text: >-
     Without a configz reading the cap assumes kubelet's defaults and the Ready message says so.
+  adds: >-
+    The message has the word 'default', and gives the cap as a number.
 
 - id: NS-REQ-04
   doc: node-store#requirements-and-limits
@@ -884,7 +899,7 @@
   text: >-
     A node-delivered Pod prefers, and is not restricted to, the nodes that hold its digest.
   adds: >-
-    The preferences of its template are kept.
+    The preferences of its template are kept, and it gets no other node affinity or selector.
 
 - id: NS-REQ-05
   doc: node-store#requirements-and-limits

@@ -10,6 +10,8 @@
     nodefs.available - 5, 100 - imagefs.available - 5 and imageGCHighThresholdPercent - 5; unset thresholds take
     kubelet's defaults (10%, 15%, 85); a quantity is converted to a share of the filesystem; the low watermark
     is lowered with it; the Ready message says so.
+  adds: >-
+    The message gives the cap as a number.
 
 - id: OP-CAP-01
   doc: operations#the-capacity-rule

@@ -43,8 +43,8 @@
   doc: peer-sync#how-a-cold-node-pulls
   seen: [http, hub]
   text: >-
-    A peer that dies mid-file is resumed from the last checkpoint (every 64 MiB), by another peer or by the hub,
-    which re-sends only the bytes after it.
+    A peer that dies mid-file is resumed from the last checkpoint or later, by another peer or by the hub, which
+    re-sends only the bytes after it. Checkpoints are at most 64 MiB apart.
   adds: >-
     If the peer's bytes prove to be wrong, the file starts over within the same attempt.
 

@@ -107,7 +107,8 @@
   seen: [render]
   text: >-
     There is one warm-up pod per target node that waits for the content, and none on a node that is no target. The
-    prefetch is its controlling owner, and a pod is not replaced before it has ended.
+    prefetch is its controlling owner. The pod is kept, across a restart of the worker too, unless it has ended, has
+    stalled or is out of date.
   adds: >-
     A target that already holds the content gets none. The pod tolerates its node's taints.
 
@@ -115,9 +116,8 @@
   doc: prefetch#the-warm-up-pod
   seen: [render]
   text: >-
-    It mounts the same CSI volume as a consumer: the same artifact, UID and digest attributes.
-  adds: >-
-    The volume names the artifact's Secret.
+    It mounts the same CSI volume as a consumer: the same artifact, UID and digest attributes, and the artifact's
+    Secret if it has one.
 
 - id: MP-POD-03
   doc: prefetch#the-warm-up-pod

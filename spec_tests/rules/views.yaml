@@ -38,7 +38,7 @@
     (get, list, watch, delete), modelstores, modelstorebindings and modelprefetches; ModelArtifact has no writable
     status there and updating it preserves the stored status.
   adds: >-
-    A request for metadata alone is answered as for any Kubernetes resource.
+    A request for metadata alone is answered as for any Kubernetes resource. Each item of a list has its apiVersion.
 
 - id: VW-RES-02
   doc: views#table-columns

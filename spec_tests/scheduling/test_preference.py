@@ -2,13 +2,23 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any, Final
 
 import pytest
 
 from spec_tests import contract
-from spec_tests.consumers import TEMPLATE, deploy, instance, preferred, rendered, report_model
+from spec_tests.consumers import (
+    TEMPLATE,
+    Created,
+    deploy,
+    instance,
+    preferred,
+    rendered,
+    report_model,
+)
 from spec_tests.contract import one_file
+from spec_tests.judging import WITH_ADDITION
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World, Worlds
 from spec_tests.strict_dict import only
@@ -84,10 +94,24 @@ def test_only_ready_nodes_with_a_complete_copy_are_preferred(worlds: Worlds) -> 
 
 
 @pytest.mark.rule("NS-REQ-04")
-def test_a_holder_is_preferred_and_not_required(world: World, artifact: Artifact) -> None:
+@pytest.mark.parametrize("consumer", [deploy, instance])
+@WITH_ADDITION
+def test_a_holder_is_preferred_and_not_required(
+    world: World, artifact: Artifact, consumer: Callable[[World, str], Created], *, addition: bool
+) -> None:
     """The Pod prefers the node that holds its digest, and may run on any other."""
     report_model(world, "node-c", artifact)
-    assert preferred(rendered(world, deploy(world, artifact.name))) == [["node-c"]]
+    pod = rendered(world, consumer(world, artifact.name))
+    assert preferred(pod) == [["node-c"]]
+    if addition:
+        assert_only_preferences(pod, 1)
+
+
+def assert_only_preferences(pod: dict[str, Any], count: int) -> None:
+    """Check that so many preferred terms are all that places a Pod."""
+    terms = {kind: len(found) for kind, found in pod["spec"]["affinity"]["nodeAffinity"].items()}
+    assert terms == {"preferredDuringSchedulingIgnoredDuringExecution": count}
+    assert not pod["spec"].get("nodeSelector")
 
 
 @pytest.mark.rule("NS-REQ-04")
@@ -109,4 +133,5 @@ def test_the_preference_is_added_to_the_templates_affinity(
     report_model(world, "node-c", artifact)
     pod = rendered(world, deploy(world, artifact.name, template))
     assert sorted(preferred(pod)) == [["elsewhere"], ["node-c"]]
+    assert_only_preferences(pod, 2)
     assert contract.DRIVER in str(pod["spec"]["volumes"])

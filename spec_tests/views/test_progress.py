@@ -17,7 +17,7 @@ import pytest
 from emulator.hubs.broken_bodies import Stall
 from spec_tests import contract
 from spec_tests.conditions import served, stalled
-from spec_tests.judging import judging
+from spec_tests.judging import WITH_ADDITION, judging
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World, Worlds
 from spec_tests.strict_dict import only
@@ -152,7 +152,8 @@ def test_progress_requires_its_own_permission(world: World) -> None:
 
 
 @pytest.mark.rule("VW-PRG-02", "NS-MET-09")
-def test_live_bytes_come_from_the_plugin_itself(worlds: Worlds) -> None:
+@WITH_ADDITION
+def test_live_bytes_come_from_the_plugin_itself(worlds: Worlds, *, addition: bool) -> None:
     """Between status writes, progress is read from the plugin while that is reachable."""
     world = served(worlds(worker=True), ROOT)
     artifact = world.artifact()
@@ -167,7 +168,8 @@ def test_live_bytes_come_from_the_plugin_itself(worlds: Worlds) -> None:
         lambda: progress(world, artifact).get("live") == 1, "the plugin answers", within_seconds=60
     )
     live = progress(world, artifact)
-    assert live["downloadingBytes"] >= max(200_000, warming_entry.get("downloadedBytes", 0))
+    arrived = 200_000 if addition else 100_000  # the rest may be in a read buffer
+    assert live["downloadingBytes"] >= max(arrived, warming_entry.get("downloadedBytes", 0))
     world.node.stop_plugin()
     entry = {"digest": artifact.digest, "sizeBytes": 300_000, "downloadedBytes": 1_000}
     PrefetchWorld(world).report(world.node.name, {**entry, "state": "Downloading"})

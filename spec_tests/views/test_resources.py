@@ -55,7 +55,8 @@ def test_discovery_lists_the_resources_and_their_verbs(world: World) -> None:
 
 
 @pytest.mark.rule("VW-RES-01")
-def test_objects_are_created_updated_listed_and_deleted(world: World) -> None:
+@WITH_ADDITION
+def test_objects_are_created_updated_listed_and_deleted(world: World, *, addition: bool) -> None:
     """What is made in one version is the same object in the other, and goes from both."""
     world.namespace("team-a")
     grant = {"storeRefs": [{"name": "pool"}], "quota": {"bytes": "1Gi"}}
@@ -74,7 +75,9 @@ def test_objects_are_created_updated_listed_and_deleted(world: World) -> None:
         for item in items:
             item.make()
             stack.callback(item.remove)
-            item.change()
+            listed = item.change()
+            # Kubernetes' own server library leaves the version out of a list's items.
+            assert listed.get("apiVersion") in ({PUBLIC} if addition else {PUBLIC, None})
 
 
 class PublicObject:
@@ -100,8 +103,8 @@ class PublicObject:
         self.uid = made["metadata"]["uid"]
         assert stored["metadata"]["uid"] == self.uid
 
-    def change(self) -> None:
-        """Patch its labels, replace it with others, and find them in the list."""
+    def change(self) -> dict[str, Any]:
+        """Patch its labels, replace it with others, and return its item of the list."""
         patch = {"apiVersion": PUBLIC, "metadata": {"labels": {"team": "a"}}}
         code, patched = self.admin.request("PATCH", self.path, patch, content_type=MERGE)
         assert (code, patched["apiVersion"]) == (200, PUBLIC), patched
@@ -112,7 +115,8 @@ class PublicObject:
             (item for item in listed["items"] if item["metadata"]["uid"] == self.uid),
             "listed object",
         )
-        assert (found["apiVersion"], found["metadata"]["labels"]) == (PUBLIC, {"team": "b"})
+        assert found["metadata"]["labels"] == {"team": "b"}
+        return dict(found)
 
     def _replaced(self) -> bool:
         # The worker writes the status meanwhile: on a conflict, read again and retry.
