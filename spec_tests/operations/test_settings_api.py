@@ -9,6 +9,7 @@ import pytest
 
 from spec_tests import contract
 from spec_tests.conditions import served
+from spec_tests.judging import ADDITION, WITH_ADDITION
 from spec_tests.scenario import World, Worlds
 from spec_tests.warming import PrefetchWorld
 
@@ -48,6 +49,7 @@ def value_of(world: World, name: str) -> str:
 
 
 @pytest.mark.rule("OP-SET-01")
+@ADDITION
 def test_every_setting_has_its_default(world: World) -> None:
     """All of them are listed, with the documented defaults where neither value nor seed is."""
     items = world.admin.read(SETTINGS)["items"]
@@ -78,6 +80,16 @@ BAD_VALUES: Final = (
 
 
 @pytest.mark.rule("OP-SET-01")
+def test_a_bad_value_is_refused(world: World) -> None:
+    """An edit that fails a documented check is refused."""
+    undocumented = ("-endpoint", "-ca-bundle", "-peer-sync")
+    for name, bad, _ in BAD_VALUES:
+        if not name.endswith(undocumented):
+            assert patch(world, name, bad)[0] in REFUSED, f"{name}={bad!r} was not refused"
+
+
+@pytest.mark.rule("OP-SET-01")
+@ADDITION
 def test_a_bad_value_is_refused_and_the_check_named(world: World) -> None:
     """The edit is refused at admission, the message names the check, nothing is stored."""
     for name, bad, check in BAD_VALUES:
@@ -90,8 +102,9 @@ def test_a_bad_value_is_refused_and_the_check_named(world: World) -> None:
 
 
 @pytest.mark.rule("OP-SET-01")
-def test_an_edit_reaches_the_nodes_and_null_resets_it(world: World) -> None:
-    """A stored value is in force within a minute; null gives the default back."""
+@WITH_ADDITION
+def test_an_edit_reaches_the_nodes(world: World, *, addition: bool) -> None:
+    """A stored value is in force within a minute; with our addition, null restores the default."""
     PrefetchWorld(world).register("node-a")
 
     def concurrency() -> int:
@@ -100,17 +113,22 @@ def test_an_edit_reaches_the_nodes_and_null_resets_it(world: World) -> None:
     assert concurrency() == 8
     assert patch(world, "model-store-download-concurrency", "6")[0] == 200
     world.until(lambda: concurrency() == 6, "the new value", within_seconds=60)
-    assert patch(world, "model-store-download-concurrency", None)[0] == 200
-    world.until(lambda: concurrency() == 8, "the default again", within_seconds=60)
+    if addition:
+        assert patch(world, "model-store-download-concurrency", None)[0] == 200
+        world.until(lambda: concurrency() == 8, "the default again", within_seconds=60)
 
 
 @pytest.mark.rule("OP-SET-01")
-def test_node_delivery_needs_the_driver(world: World) -> None:
-    """Without the CSIDriver, Node is refused and the driver named; Engine is not."""
+@WITH_ADDITION
+def test_node_delivery_needs_the_driver(world: World, *, addition: bool) -> None:
+    """Without the CSIDriver, Node is refused; Engine is not."""
     name = "model-artifact-delivery-mode"
     assert patch(world, name, "Engine")[0] == 200
     world.api.delete("storage.k8s.io/v1", "CSIDriver", contract.DRIVER)
+    if not addition:
+        world.advance(1)  # a worker may know the driver from a watch
     code, answer = patch(world, name, "Node")
     assert code in REFUSED
-    assert re.search("csi|driver", answer["message"], re.I), "the check is not named"
-    assert value_of(world, name) == "Engine"
+    if addition:
+        assert re.search("csi|driver", answer["message"], re.I), "the check is not named"
+        assert value_of(world, name) == "Engine"

@@ -31,11 +31,11 @@
   seen: [api]
   text: >-
     The Settings (delivery mode, hub endpoints, proxy, no-proxy, CA bundle, revalidation interval, watermarks,
-    download concurrency and bandwidth, peer sync, warm-up image) have the documented defaults and checks; an
-    invalid edit is refused at admission and names the check.
+    download concurrency and bandwidth, peer sync, warm-up image) are edited as spec.value of gpustack.ai/v1
+    settings in the operator namespace; an edit that fails a documented check is refused at admission.
   adds: >-
-    They are served as gpustack.ai/v1 settings in the operator namespace, with spec.value in and status.value out;
-    null restores a default.
+    Endpoints, the CA bundle and peer sync are checked too, and a refusal names the check. status.value shows the
+    value or its documented default, which null restores.
 
 - id: OP-SET-02
   doc: operations#where-the-configuration-comes-from
