@@ -9,6 +9,7 @@ Pods, and the Pod gets an Event once the container has failed.
 from __future__ import annotations
 
 import posixpath
+import re
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, Final, Self
@@ -23,13 +24,15 @@ _ADVICE: Final = (
     "model-artifact-hf.NAME (layout: HuggingFaceCache) at /models, and set HF_HUB_CACHE=/models "
     "and HF_HUB_OFFLINE=1 (docs/stacks.md#vllm)"
 )
-_CACHE_VARIABLES: Final = frozenset(
-    {"HF_HUB_CACHE", "HUGGINGFACE_HUB_CACHE", "TRANSFORMERS_CACHE", "SENTENCE_TRANSFORMERS_HOME"}
-)
 _HOME_BELOW: Final = {"HF_HOME": "", "XDG_CACHE_HOME": "huggingface", "HOME": ".cache/huggingface"}
 """The client's home, relative to the first of these variables that is set."""
-_ERROR_CODES: Final = range(1, 128)
-"""Higher exit codes come from a signal, as when the container ran out of memory."""
+_THROUGH_VARIABLE: Final = r"(?:~|\bHOME[)}]?)/\.cache|\b(?:HF|XDG_CACHE)_HOME"
+"""How a command can refer to the client's home without spelling out its path."""
+_ERROR_CODES: Final = range(1, 129)
+"""128 is a failed start, as when a second mount needs a folder inside the read-only model.
+
+Higher exit codes come from a signal, as when the container ran out of memory.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,29 +69,40 @@ def suspects(spec: Mapping[str, Any], replaced: Collection[int] = ()) -> Iterato
         if index in replaced or (volume.get("csi") or {}).get("driver") == DRIVER_NAME
     }
     for container in (*(spec.get("initContainers") or ()), *(spec.get("containers") or ())):
-        if any(
-            mount.get("name") in models and _hides_home(container, _path(mount))
-            for mount in container.get("volumeMounts") or ()
-        ):
+        mounts = [one for one in container.get("volumeMounts") or () if one.get("name") in models]
+        at_home = {one.get("name") for one in mounts if _hides_home(container, _path(one))}
+        found = {one.get("name") for one in mounts if _is_named(container, _path(one))}
+        if at_home - found:
             name = container.get("name", "")
             yield name, f"container {name}: {_ADVICE}"
 
 
 def _hides_home(container: Mapping[str, Any], path: str) -> bool:
-    """Say whether a path is the client's home, and nothing suggests another way to the model."""
-    variables = {one.get("name"): one.get("value") or "" for one in container.get("env") or ()}
-    if container.get("envFrom") or not _CACHE_VARIABLES.isdisjoint(variables):
-        return False
-    words = [*(container.get("command") or ()), *(container.get("args") or ())]
-    words += [value for name, value in variables.items() if name not in _HOME_BELOW]
-    if any(mention in word for word in words for mention in (path, "HF_HOME", "HUB_CACHE")):
-        return False
-    if any(_path(mount).startswith(f"{path}/") for mount in container["volumeMounts"]):
-        return False
+    """Say whether a path is the client's home, or a folder above it."""
+    variables = _variables(container)
     for name, below in _HOME_BELOW.items():
         if name in variables:
-            return path == posixpath.normpath(posixpath.join(variables[name], below))
-    return path.endswith("/.cache/huggingface")  # only the image knows the user's own home
+            home = posixpath.normpath(posixpath.join(variables[name], below))
+            return f"{home}/".startswith(f"{path}/")
+    # Only the image knows the user's own home.
+    return path.endswith(("/.cache", "/.cache/huggingface"))
+
+
+def _is_named(container: Mapping[str, Any], path: str) -> bool:
+    """Say whether a container is told a mount's path, so that it may find the model there.
+
+    The client's own folder `hub` below the path does not count, because no model is in it.
+    """
+    words = [*(container.get("command") or ()), *(container.get("args") or ())]
+    words += [value for name, value in _variables(container).items() if name not in _HOME_BELOW]
+    words.append(container.get("workingDir") or "")
+    whole_path = rf"(?<![\w.]){re.escape(path)}(?![\w.-])"
+    mention = rf"(?:{whole_path}|{_THROUGH_VARIABLE})(?![)}}]?(?:/huggingface)?/hub\b)"
+    return any(re.search(mention, word) for word in words)
+
+
+def _variables(container: Mapping[str, Any]) -> dict[str, str]:
+    return {one.get("name"): one.get("value") or "" for one in container.get("env") or ()}
 
 
 def _path(mount: Mapping[str, Any]) -> str:
