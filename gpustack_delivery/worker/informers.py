@@ -148,12 +148,6 @@ def lists_driver(csi_node: Mapping[str, Any]) -> bool:
     return any(driver.get("name") == DRIVER_NAME for driver in drivers)
 
 
-def mounts_model(pod: Mapping[str, Any]) -> bool:
-    """Return whether a Pod has a volume of our driver."""
-    volumes = (pod.get("spec") or {}).get("volumes") or ()
-    return any((volume.get("csi") or {}).get("driver") == DRIVER_NAME for volume in volumes)
-
-
 class Informers:
     """The informers of one term of leadership.
 

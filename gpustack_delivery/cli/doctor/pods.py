@@ -25,7 +25,7 @@ from gpustack_delivery.decisions.node.reporting import is_stalled
 from gpustack_delivery.decisions.pods.mount_events import MountEvent
 from gpustack_delivery.decisions.pods.volumes import (
     VolumeAttributes,
-    model_volumes,
+    used_model_volumes,
     volumes_are_mounted,
 )
 from gpustack_delivery.decisions.readiness import never_mounts, refusal
@@ -109,7 +109,7 @@ def check_pods(objects: ClusterObjects, now: float) -> Iterator[Problem | str]:
         uncreated.saw(pod)
         if _has_ended(pod) and not pod["metadata"].get("deletionTimestamp"):
             continue
-        total += any(model_volumes(pod))
+        total += any(used_model_volumes(pod))
         for cause in dict.fromkeys(judge.causes(pod)):
             groups.setdefault(cause, []).append(pod)
     for cause in sorted(groups, key=lambda one: (not one.ours, not one.remedy)):
@@ -151,7 +151,7 @@ class _Judge:
 
     def causes(self, pod: Json) -> list[_Cause]:
         """Return a Pod's causes; there is at least one if the Pod is waiting for a model."""
-        volumes = list(model_volumes(pod))
+        volumes = list(used_model_volumes(pod))
         if (due := optional_time(pod["metadata"].get("deletionTimestamp"))) is not None:
             return [self._of_ending(pod)] if volumes and self._now - due > _GRACE_SECONDS else []
         if volumes_are_mounted(pod) and not _lost_its_sandbox(pod):

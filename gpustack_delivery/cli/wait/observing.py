@@ -17,7 +17,7 @@ from gpustack_delivery.cli.other_volumes import OtherVolumes
 from gpustack_delivery.decisions.pods.mount_events import MountEvent
 from gpustack_delivery.decisions.pods.volumes import (
     VolumeAttributes,
-    model_volumes,
+    used_model_volumes,
     volumes_are_mounted,
 )
 from gpustack_delivery.decisions.readiness import (
@@ -173,7 +173,7 @@ class Poller:
         if misfit := next(self._others.of(pod), None):
             stage = Stage.HOPELESS if misfit.final else Stage.WAITING
             return Observation(name, stage, f"{misfit.why}; {misfit.remedy}")
-        volumes = list(model_volumes(pod))
+        volumes = list(used_model_volumes(pod))
         with suppress(Forbidden):
             if obstacle := next(filter(None, map(self._obstacle, volumes)), None):
                 return Observation(name, obstacle.stage, obstacle.text)

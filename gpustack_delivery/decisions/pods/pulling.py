@@ -14,7 +14,7 @@ from typing import Any, Final, Self
 
 from gpustack_delivery.decisions.pods.volumes import (
     VolumeAttributes,
-    model_volumes,
+    used_model_volumes,
     volumes_are_mounted,
 )
 from gpustack_delivery.vocabulary.metadata import Metadata, OwnerReference
@@ -64,7 +64,7 @@ class StartingPod:
         node, containers = spec.get("nodeName", ""), _containers(spec)
         waits = node and containers and not (metadata.terminating or volumes_are_mounted(body))
         pull_spec = _pull_spec(spec, containers) if waits else None
-        return cls(metadata, node, tuple(model_volumes(body)), pull_spec)
+        return cls(metadata, node, tuple(used_model_volumes(body)), pull_spec)
 
     def pull_pod(self) -> Json:
         """Return the pull Pod. Its name derives from the UID, so there is at most one."""

@@ -11,7 +11,7 @@ again after a reboot.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from difflib import get_close_matches
 from typing import Any, Final
@@ -85,10 +85,23 @@ def read_attributes(attributes: Mapping[str, str]) -> VolumeAttributes:
 
 def model_volumes(pod: Mapping[str, Any]) -> Iterator[VolumeAttributes]:
     """Yield the attributes of each volume of our driver in a Pod."""
-    for volume in (pod.get("spec") or {}).get("volumes") or ():
-        source = volume.get("csi") or {}
-        if source.get("driver") == DRIVER_NAME:
-            yield read_attributes(source.get("volumeAttributes") or {})
+    return _ours((pod.get("spec") or {}).get("volumes") or ())
+
+
+def used_model_volumes(pod: Mapping[str, Any]) -> Iterator[VolumeAttributes]:
+    """Yield those of `model_volumes` that a container mounts.
+
+    kubelet skips the others, so their models never reach the node. KServe leaves such a volume in
+    its scheduler's Pod.
+    """
+    spec = pod.get("spec") or {}
+    used = {
+        mount.get("name")
+        for kind in ("initContainers", "containers", "ephemeralContainers")
+        for container in spec.get(kind) or ()
+        for mount in container.get("volumeMounts") or ()
+    }
+    return _ours(volume for volume in spec.get("volumes") or () if volume.get("name") in used)
 
 
 def volumes_are_mounted(pod: Mapping[str, Any]) -> bool:
@@ -98,6 +111,13 @@ def volumes_are_mounted(pod: Mapping[str, Any]) -> bool:
     has_sandbox = conditions.get("PodReadyToStartContainers") == "True"
     phase = status.get("phase")
     return phase == "Running" or (phase == "Pending" and has_sandbox)
+
+
+def _ours(volumes: Iterable[Mapping[str, Any]]) -> Iterator[VolumeAttributes]:
+    for volume in volumes:
+        source = volume.get("csi") or {}
+        if source.get("driver") == DRIVER_NAME:
+            yield read_attributes(source.get("volumeAttributes") or {})
 
 
 def _by_name_fault(attributes: Mapping[str, str]) -> str:

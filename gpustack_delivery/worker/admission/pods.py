@@ -24,7 +24,7 @@ from gpustack_delivery.decisions.pods.preference import (
     prefer,
     usable_copies,
 )
-from gpustack_delivery.decisions.pods.volumes import VolumeAttributes, model_volumes
+from gpustack_delivery.decisions.pods.volumes import VolumeAttributes, used_model_volumes
 from gpustack_delivery.errors import NotFound
 from gpustack_delivery.kube.informer import Informer
 from gpustack_delivery.kube.objects import get_or_none, list_all
@@ -163,7 +163,7 @@ class WarmNodes:
             breaks_second_apply(review.new) or lookups.submit(_has_karpenter)()
         ):
             return []
-        names = dict.fromkeys(one.artifact for one in model_volumes(review.new))
+        names = dict.fromkeys(one.artifact for one in used_model_volumes(review.new))
         pending = [
             lookups.submit(partial(_artifact, name=name, namespace=review.namespace))
             for name in names

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from gpustack_delivery.decisions.pods.volumes import used_model_volumes
 from gpustack_delivery.kube.events import WARNING
 from gpustack_delivery.kube.informer import Key
 from gpustack_delivery.kube.objects import list_all
@@ -15,7 +16,6 @@ from gpustack_delivery.vocabulary.metadata import Metadata
 from gpustack_delivery.vocabulary.resources import PODS
 from gpustack_delivery.vocabulary.wire import optional_time
 from gpustack_delivery.worker.controllers import ControllerContext, Reconciler
-from gpustack_delivery.worker.informers import mounts_model
 
 ABSENT_SECONDS: Final = 60.0
 RECHECK_SECONDS: Final = 300.0
@@ -47,7 +47,7 @@ class PodsWithoutPlugin(Reconciler):
         mounting = [
             pod
             for pod in list_all(self._kube, PODS, field_selector=f"spec.nodeName={node}")
-            if mounts_model(pod)
+            if any(used_model_volumes(pod))
         ]
         for pod in mounting:
             due = optional_time(pod["metadata"].get("deletionTimestamp"))

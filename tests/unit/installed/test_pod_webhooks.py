@@ -83,6 +83,14 @@ def test_a_claim_name_becomes_the_volume(installation, prefix, layout):
     }
 
 
+def test_a_claim_name_that_no_container_mounts(installation):
+    """KServe's scheduler has one. It must be schedulable, and gains nothing from a warm node."""
+    body = pod(claim("model-artifact.tiny"), containers=[{"name": "main", "image": "x"}])
+    spec = stored(installation, body)
+    assert "csi" in spec["volumes"][1]
+    assert "affinity" not in spec
+
+
 def test_a_real_claim_wins_until_it_is_deleted(installation):
     """A terminating claim would keep a new Pod pending forever."""
     client, name = installation.cluster.client, "model-artifact-hf.tiny"

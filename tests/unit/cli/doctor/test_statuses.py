@@ -76,6 +76,35 @@ def test_failures_of_single_models(capsys: pytest.CaptureFixture[str]) -> None:
     assert found["artifacts"].startswith("warning: ModelArtifact default/m: SecretNotFound; ")
 
 
+def test_a_volume_that_no_container_mounts_is_not_lost(capsys: pytest.CaptureFixture[str]) -> None:
+    """KServe's scheduler has one, and its node never gets that model."""
+    since = {"lastTransitionTime": "2026-01-01T00:00:00Z", "status": "True", "message": ""}
+    capacity = {"totalBytes": 1, "storedBytes": 0, "usedPercent": 0}
+    status = {"conditions": [since | {"type": "Ready", "reason": "Serving"}], "capacity": capacity}
+    store = {"kind": "NodeModelStore", "metadata": {"name": "a"}, "spec": STORE_SPEC}
+    attributes = {"artifactName": "m", "manifestDigest": f"sha256:{'0' * 64}"}
+    csi = {"driver": "model.csi.gpustack.ai", "volumeAttributes": attributes}
+    with Cluster(clock=ManualClock()) as cluster:
+        install_without_webhooks(cluster)
+        register(cluster, "a")
+        create(cluster, {"apiVersion": API, **store}, status)
+        cluster.client.create({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "a"}})
+        for name, mounts in {"engine": [{"name": "m", "mountPath": "/m"}], "router": []}.items():
+            containers = [{"name": "main", "image": "x", "volumeMounts": mounts}]
+            spec = {
+                "nodeName": "a",
+                "containers": containers,
+                "volumes": [{"name": "m", "csi": csi}],
+            }
+            pod = {"kind": "Pod", "metadata": {"name": name, "namespace": "default"}, "spec": spec}
+            create(cluster, {"apiVersion": "v1", **pod}, {"phase": "Running"})
+        cluster.clock.advance(200)
+        found = "\n".join(run_doctor(cluster, capsys).values())
+    assert "no longer lists the model" in found
+    assert "default/engine" in found
+    assert "default/router" not in found
+
+
 def test_conditions_and_figures_that_no_list_names(capsys: pytest.CaptureFixture[str]) -> None:
     """A new condition gets its line, and so do a strained disk and an artifact without a status."""
     since = {"lastTransitionTime": "2026-01-01T00:00:00Z", "status": "True", "message": "act"}

@@ -17,14 +17,20 @@ def test_a_stuck_pod_gets_an_event() -> None:
     run = ControllerHarness(kube)
     add_node(kube, "node-a")
 
-    def pod(name: str, driver: str, deleted_at: float | None) -> None:
+    def pod(name: str, driver: str, deleted_at: float | None, *, mounts: bool = True) -> None:
         metadata: dict[str, Any] = {"name": name, "namespace": "team-a", "uid": name}
         if deleted_at is not None:
             metadata["deletionTimestamp"] = format_time(deleted_at)
-        spec = {"nodeName": "node-a", "volumes": [{"name": "v", "csi": {"driver": driver}}]}
+        used = [{"name": "v", "mountPath": "/v"}] if mounts else []
+        spec = {
+            "nodeName": "node-a",
+            "containers": [{"name": "main", "image": "x", "volumeMounts": used}],
+            "volumes": [{"name": "v", "csi": {"driver": driver}}],
+        }
         kube.put(PODS, {"metadata": metadata, "spec": spec})
 
     pod("stuck", DRIVER_NAME, run.clock.now())
+    pod("with-an-unused-volume", DRIVER_NAME, run.clock.now(), mounts=False)
     pod("running", DRIVER_NAME, None)
     pod("of-another-driver", "secrets.example", run.clock.now())
     run.controllers.append(PodsWithoutPlugin(run.context))

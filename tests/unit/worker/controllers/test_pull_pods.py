@@ -48,11 +48,12 @@ def put_pod(
 ) -> None:
     """Store a pending Pod on a node without its model."""
     csi = {"driver": DRIVER_NAME, "volumeAttributes": {"artifactName": "qwen"}}
+    mounts = [{"name": "model", "mountPath": "/model"}]
     engine = {"name": "engine", "image": "vllm:1", "resources": {"limits": {"nvidia.com/gpu": 8}}}
     spec = {
         "nodeName": "cold",
         "initContainers": [{"name": "setup", "image": "tools:1", "imagePullPolicy": "Always"}],
-        "containers": [engine, engine | {"name": "second"}],
+        "containers": [engine | {"volumeMounts": mounts}, engine | {"name": "second"}],
         "volumes": [{"name": "model", "csi": csi}],
     }
     labels = {"app": "chat", PULL_EARLY_LABEL: asks}
@@ -115,6 +116,7 @@ def test_it_has_what_the_pull_needs_and_nothing_else(run: ControllerHarness) -> 
         {"nodeName": ""},
         {"nodeName": "warm"},
         {"volumes": []},
+        {"containers": [{"name": "mounts-nothing", "image": "vllm:1"}]},
         {"status": MOUNTED},
         {"status": {"phase": "Running"}},
     ],
