@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from fnmatch import fnmatch
 from typing import Any
 
 import pytest
@@ -45,7 +46,7 @@ def test_vllm_finds_its_model_by_name() -> None:
 
 def test_the_scheduler_of_a_released_kserve_gets_no_weights() -> None:
     """KServe 0.20 has no `scheduler.tokenizer`, and keeps a volume that has the name of its own."""
-    (service,) = examples("stacks", "kind: LLMInferenceService")
+    artifact, service = examples("stacks", "kind: LLMInferenceService")
     scheduler = service["spec"]["router"]["scheduler"]
     assert list(scheduler) == ["template"]
     (volume,) = scheduler["template"]["volumes"]
@@ -53,6 +54,12 @@ def test_the_scheduler_of_a_released_kserve_gets_no_weights() -> None:
     assert (
         f"pvc://{volume['persistentVolumeClaim']['claimName']}" != service["spec"]["model"]["uri"]
     )
+    wanted = claimed(volume)
+    assert wanted is not None
+    assert wanted.artifact == artifact["metadata"]["name"]
+    files = ["tokenizer.json", "model.safetensors", "pytorch_model.bin", "original/model.pth"]
+    patterns = artifact["spec"]["allowPatterns"]
+    assert [name for name in files if any(fnmatch(name, one) for one in patterns)] == files[:1]
 
 
 def test_what_renews_a_login_is_synced_before_the_artifact() -> None:
