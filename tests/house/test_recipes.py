@@ -62,6 +62,12 @@ def test_the_scheduler_of_a_released_kserve_gets_no_weights() -> None:
     assert [name for name in files if any(fnmatch(name, one) for one in patterns)] == files[:1]
 
 
+def test_kserves_scheduler_has_a_route() -> None:
+    """KServe waits for a gateway to accept the scheduler's pool, which only a route leads to."""
+    _, service = examples("stacks", "kind: LLMInferenceService")
+    assert service["spec"]["router"].keys() == {"gateway", "route", "scheduler"}
+
+
 def test_what_renews_a_login_is_synced_before_the_artifact() -> None:
     """An artifact without its credential fails the sync, and later waves are never applied."""
     rows = re.findall(r"^\| \d \| ([^|]*) \|[^|]*\| `(-?\d)` \|", page("gitops"), re.MULTILINE)
