@@ -196,18 +196,25 @@ def test_commands_in_pods_name_what_the_chart_makes() -> None:
 
 
 def test_patterns_are_safe_to_copy() -> None:
-    """No example leaves out what a sharded chat model with its own code needs to load."""
+    """No example leaves out what a sharded chat model with its own code needs to load.
+
+    An artifact for a tokenizer must leave out the weights, and nothing else.
+    """
+    weights = "model-00001-of-00002.safetensors"
     needed = (
-        *("config.json", "model-00001-of-00002.safetensors", "model.safetensors.index.json"),
+        *("config.json", weights, "model.safetensors.index.json"),
         *("chat_template.jinja", "additional_chat_templates/tool_use.jinja", "modeling_x.py"),
         *("tokenizer.json", "tokenizer.model", "merges.txt", "vocab.txt", "qwen.tiktoken"),
     )
     for page in (ROOT / "README.md", *_DOCS.glob("*.md")):
         text = page.read_text(encoding="utf-8").replace("\\\n", "")
-        fields = re.findall(r"(allow|ignore)Patterns: (\[.*?\])", text)
-        examples = [Patterns(**{kind: yaml.safe_load(listed)}) for kind, listed in fields]
+        for part in text.split("```"):
+            fields = re.findall(r"(allow|ignore)Patterns: (\[.*?\])", part)
+            unwanted = [weights] if re.search(r"\{name: \w+-tokenizer\}", part) else []
+            for kind, listed in fields:
+                patterns = Patterns(**{kind: yaml.safe_load(listed)})
+                assert [name for name in needed if not patterns.keeps(name)] == unwanted, page.name
         for line in text.splitlines():
             flags = (rf"--{kind} ['\"]?([^\s'\"]+)" for kind in ("allow", "ignore"))
-            examples.append(Patterns(*(tuple(re.findall(flag, line)) for flag in flags)))
-        for patterns in examples:
+            patterns = Patterns(*(tuple(re.findall(flag, line)) for flag in flags))
             assert [name for name in needed if not patterns.keeps(name)] == [], page.name

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from fnmatch import fnmatch
 from typing import Any
 
 import pytest
@@ -46,7 +45,7 @@ def test_vllm_finds_its_model_by_name() -> None:
 
 def test_the_scheduler_of_a_released_kserve_gets_no_weights() -> None:
     """KServe 0.20 has no `scheduler.tokenizer`, and keeps a volume that has the name of its own."""
-    artifact, service = examples("stacks", "kind: LLMInferenceService")
+    (service,) = examples("stacks", "kind: LLMInferenceService")
     scheduler = service["spec"]["router"]["scheduler"]
     assert list(scheduler) == ["template"]
     (volume,) = scheduler["template"]["volumes"]
@@ -56,15 +55,13 @@ def test_the_scheduler_of_a_released_kserve_gets_no_weights() -> None:
     )
     wanted = claimed(volume)
     assert wanted is not None
+    (artifact,) = examples("stacks", "allowPatterns")
     assert wanted.artifact == artifact["metadata"]["name"]
-    files = ["tokenizer.json", "model.safetensors", "pytorch_model.bin", "original/model.pth"]
-    patterns = artifact["spec"]["allowPatterns"]
-    assert [name for name in files if any(fnmatch(name, one) for one in patterns)] == files[:1]
 
 
 def test_kserves_scheduler_has_a_route() -> None:
     """KServe waits for a gateway to accept the scheduler's pool, which only a route leads to."""
-    _, service = examples("stacks", "kind: LLMInferenceService")
+    (service,) = examples("stacks", "kind: LLMInferenceService")
     assert service["spec"]["router"].keys() == {"gateway", "route", "scheduler"}
 
 
