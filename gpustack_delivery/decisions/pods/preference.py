@@ -6,6 +6,7 @@ node then downloads. The preference is computed once, when the Pod is created.
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, Final, TypeAlias
@@ -24,9 +25,8 @@ PREFER_LABEL: Final = "worker.gpustack.ai/prefer-warm-nodes"
 # Per-Pod node preferences would interfere with Kueue's topology-aware scheduling.
 TOPOLOGY_ANNOTATION: Final = "kueue.x-k8s.io/podset-preferred-topology"
 LAST_APPLIED: Final = "kubectl.kubernetes.io/last-applied-configuration"
-# The API server drops these empty values from a Pod, but `kubectl apply` sends them again, which
-# would remove the terms that we added.
-_APPLIED_EMPTY: Final = re.compile(rf'"(?:affinity|nodeAffinity)":null|"{PREFERRED}":')
+# A manifest replaces the list of preferred terms if it names the list, or sets a parent to null.
+_REPLACES_TERMS: Final = re.compile(rf'"(?:affinity|nodeAffinity)":null|{PREFERRED}":')
 
 Copies: TypeAlias = Mapping[str, tuple[bool, float]]
 """A node's digests, each with a sort key; a node with a lower key is preferred."""
@@ -94,14 +94,20 @@ def breaks_second_apply(pod: Mapping[str, Any]) -> bool:
     """Return whether adding a term would make a second `kubectl apply` of the Pod fail.
 
     A manifest that sets the list of preferred terms replaces the whole list when it is applied, and
-    a Pod's affinity is immutable. Pods that a controller creates are never applied.
+    a Pod's affinity is immutable. The API server drops an empty list from the spec, so an applied
+    Pod is judged by the record of its manifest, whoever owns it. A bare Pod that was created in
+    another way may still be applied later.
     """
     metadata = pod.get("metadata") or {}
+    client_side = (metadata.get("annotations") or {}).get(LAST_APPLIED, "")
+    managers = metadata.get("managedFields") or ()
+    server_side = json.dumps([one for one in managers if one.get("operation") == "Apply"])
+    if _REPLACES_TERMS.search(client_side) or _REPLACES_TERMS.search(server_side):
+        return True
     if metadata.get("generateName") or any(o.controller for o in Metadata.from_wire(pod).owners):
         return False
     affinity = (pod.get("spec") or {}).get("affinity") or {}
-    applied = (metadata.get("annotations") or {}).get(LAST_APPLIED, "")
-    return PREFERRED in (affinity.get("nodeAffinity") or {}) or bool(_APPLIED_EMPTY.search(applied))
+    return PREFERRED in (affinity.get("nodeAffinity") or {})
 
 
 def term(hostnames: Sequence[str]) -> Json:

@@ -1,0 +1,42 @@
+"""Which Pods could not be applied again with our term, in the shapes that the API server sends."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from gpustack_delivery.decisions.pods.preference import (
+    LAST_APPLIED,
+    PREFERRED,
+    breaks_second_apply,
+    term,
+)
+
+OWN_TERMS = {"affinity": {"nodeAffinity": {PREFERRED: [term(["elsewhere"])]}}}
+EMPTY_LIST = {"affinity": {"nodeAffinity": {}}}
+FIELDS = {"f:spec": {"f:affinity": {"f:nodeAffinity": {f"f:{PREFERRED}": {}}}}}
+OWNER = {"apiVersion": "example.com/v1", "kind": "App", "name": "a", "uid": "1", "controller": True}
+BARE = {"name": "a-0"}
+OWNED = BARE | {"ownerReferences": [OWNER]}
+GENERATED = {"generateName": "a-"}
+CREATED = {"managedFields": [{"operation": "Update", "fieldsV1": FIELDS}]}
+SERVER_SIDE = {"managedFields": [{"operation": "Apply", "fieldsV1": FIELDS}]}
+CLIENT_SIDE = {"annotations": {LAST_APPLIED: json.dumps({"spec": OWN_TERMS})}}
+
+
+@pytest.mark.parametrize("spec", [OWN_TERMS, EMPTY_LIST])
+@pytest.mark.parametrize("applied", [CLIENT_SIDE, SERVER_SIDE])
+@pytest.mark.parametrize("identity", [BARE, OWNED, BARE | GENERATED])
+def test_an_applied_list_of_terms_is_left_alone(identity, applied, spec):
+    """This holds whoever owns the Pod, and even if the list is empty."""
+    assert breaks_second_apply({"metadata": identity | applied, "spec": spec})
+
+
+@pytest.mark.parametrize(
+    ("identity", "breaks"),
+    [(BARE, True), (OWNED, False), (OWNED | GENERATED, False), (GENERATED, False)],
+)
+def test_a_created_pod_may_be_applied_later_only_if_it_is_bare_and_named(identity, breaks):
+    """A controller's Pods keep the preference beside their own terms."""
+    assert breaks_second_apply({"metadata": identity | CREATED, "spec": OWN_TERMS}) is breaks
