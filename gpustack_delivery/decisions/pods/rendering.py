@@ -65,6 +65,10 @@ _CONTAINER: Final = "warmup"
 _FINISHED: Final = frozenset({"Succeeded", "Failed"})
 # A service mesh's sidecar would keep the Pod from completing.
 _NO_SIDECAR: Final = {"sidecar.istio.io/inject": "false", "linkerd.io/inject": "disabled"}
+# From 1.14, Karpenter counts a node as empty if none of its Pods costs anything to evict. That
+# takes a deletion cost of -2**27, and a little less where Pods have a default priority. A much
+# lower value would offset the cost of the other Pods on the node.
+_FREE_TO_EVICT: Final = {"controller.kubernetes.io/pod-deletion-cost": "-150000000"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -211,6 +215,7 @@ def warm_up(prefetch: ModelPrefetch, node: str, attempt: int, template: WarmUpTe
             },
             "annotations": {
                 **_NO_SIDECAR,
+                **_FREE_TO_EVICT,
                 **template.additions.annotations,
                 ATTEMPT: str(attempt),
                 FINGERPRINT_ANNOTATION: template.fingerprint,

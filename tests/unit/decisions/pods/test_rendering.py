@@ -108,6 +108,13 @@ def test_only_permanent_taints_are_tolerated() -> None:
     assert Taint.from_wire({"key": "spot", "effect": "NoExecute"}) == keyed
 
 
+@pytest.mark.parametrize("priority", [0, 1_000_000])
+def test_a_warm_up_pod_does_not_keep_karpenter_from_removing_its_node(priority: int) -> None:
+    """By Karpenter's measure it costs nothing to evict, and does not cancel out another Pod."""
+    cost = int(rendered()["metadata"]["annotations"]["controller.kubernetes.io/pod-deletion-cost"])
+    assert -1 < 1 + cost / 2**27 + priority / 2**25 <= 0
+
+
 def test_configured_additions_are_applied() -> None:
     """Labels, annotations and pull Secrets, which replace nothing that the worker needs."""
     asked = PodAdditions(
