@@ -224,6 +224,8 @@ metadata:
     {{- include "gpustack-delivery.labels" . | nindent 4 }}
 spec:
   maxUnavailable: 1
+  # Otherwise workers that are not ready would keep their nodes from being drained.
+  unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels:
       {{- include "gpustack-delivery.selector" . | nindent 6 }}

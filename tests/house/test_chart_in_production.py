@@ -377,7 +377,7 @@ def test_worker_has_a_pre_stop_delay() -> None:
 
 @pytest.mark.parametrize("replicas", [1, 2])
 def test_a_drain_takes_one_worker_at_a_time(replicas: int) -> None:
-    """Replicas stand on different nodes where they can, and only one goes at once."""
+    """Replicas stand on different nodes where they can, and only one ready one goes at once."""
     values = {"worker": {"replicas": replicas}}
     (spread,) = pod(values, "Deployment")["topologySpreadConstraints"]
     deployment = ours(values)[f"Deployment {RELEASE}-worker"]
@@ -385,7 +385,11 @@ def test_a_drain_takes_one_worker_at_a_time(replicas: int) -> None:
     assert spread["whenUnsatisfiable"] == "ScheduleAnyway"
     budgets = [item for item in ours(values).values() if item["kind"] == "PodDisruptionBudget"]
     assert [budget["spec"] for budget in budgets] == [
-        {"maxUnavailable": 1, "selector": deployment["spec"]["selector"]}
+        {
+            "maxUnavailable": 1,
+            "unhealthyPodEvictionPolicy": "AlwaysAllow",  # broken workers must not block a drain
+            "selector": deployment["spec"]["selector"],
+        }
     ] * (replicas - 1)
 
 
