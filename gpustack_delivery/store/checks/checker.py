@@ -12,6 +12,7 @@ read is kept, unless the errors persist (see `judging`).
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
 from contextlib import nullcontext
 from functools import partial
@@ -141,6 +142,8 @@ class Checker:
         path, entry = judgement.file or (None, None)
         damage = f"{entry.path!r}: {judgement.reason}" if entry else judgement.reason
         in_tree = path is not None and path.is_relative_to(self._directory(marker) / "tree")
+        if judgement.state is State.DAMAGED and path and not (in_tree or os.path.lexists(path)):
+            return False  # only a view has lost the file, and the next mount rebuilds that view
         self._trees.discard_damaged(marker.digest, damage, entry if in_tree else None)
         return False
 

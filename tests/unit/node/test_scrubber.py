@@ -209,6 +209,16 @@ def test_a_removal_in_the_pause_of_a_check_is_no_damage(node):
     assert (cache.trees.has(digest), node.metric(DAMAGED)) == (False, 0)
 
 
+def test_a_layouts_file_that_goes_in_a_pause_does_not_cost_the_tree(node):
+    """The next mount rebuilds the layout from the tree, with no download."""
+    digest = node.start_with_mount({"m.onnx": noise(2 << 20)})
+    node.mount(digest, "u2", layout="HuggingFaceCache")
+    trees, copy = node.plugin._cache.trees, next(node.cache.glob("published/*/views/**/m.onnx"))
+    (entry,) = trees.manifest(digest).entries
+    assert not trees.checker.check_file(trees.marker(digest), copy, entry, lambda _: copy.unlink())
+    assert (trees.has(digest), node.metric(DAMAGED)) == (True, 0)
+
+
 def test_only_small_reads_pause_for_longer_than_the_rate_asks(node, monkeypatch):
     """Otherwise no setting could make the check of large files faster than 100 MiB/s."""
     digest, pauses = node.add_artifact(files={"small": b"s", "w": noise(2 << 20)}), []
