@@ -11,7 +11,11 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from gpustack_delivery.decisions.pods.volumes import model_volumes, volumes_are_mounted
+from gpustack_delivery.decisions.pods.volumes import (
+    model_volumes,
+    used_model_volumes,
+    volumes_are_mounted,
+)
 from gpustack_delivery.vocabulary.artifact import (
     DEGRADED,
     RESOLVED,
@@ -210,7 +214,9 @@ def _references(
     pod: Mapping[str, Any], direct: Mapping[tuple[str, str], list[str]]
 ) -> Iterator[tuple[str, str]]:
     """Yield the artifact of each of a Pod's volumes, with the digest if the volume states it."""
-    yield from ((volume.artifact, volume.digest) for volume in model_volumes(pod))
+    # A waiting Pod is listed under every model that it names, even in a volume that cannot work.
+    ours = used_model_volumes(pod) if volumes_are_mounted(pod) else model_volumes(pod)
+    yield from ((volume.artifact, volume.digest) for volume in ours)
     for volume in pod["spec"].get("volumes") or ():
         claim = (volume.get("persistentVolumeClaim") or {}).get("claimName")
         source = claim or (volume.get("image") or {}).get("reference", "")

@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 from gpustack_delivery.decisions.messages import abbreviate
-from gpustack_delivery.decisions.pods.volumes import model_volumes, volumes_are_mounted
+from gpustack_delivery.decisions.pods.volumes import used_model_volumes, volumes_are_mounted
 from gpustack_delivery.errors import ApiFault, NotFound
 from gpustack_delivery.kube.objects import list_all
 from gpustack_delivery.ports import Kube
@@ -88,4 +88,6 @@ def _result_or_empty(result: PendingResult[list[str]]) -> list[str]:
 def _has_mounted(pod: Mapping[str, Any], artifact: str) -> bool:
     if LABEL_PREFETCH in (pod["metadata"].get("labels") or {}):
         return False
-    return volumes_are_mounted(pod) and any(one.artifact == artifact for one in model_volumes(pod))
+    return volumes_are_mounted(pod) and artifact in (
+        one.artifact for one in used_model_volumes(pod)
+    )

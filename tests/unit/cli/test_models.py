@@ -32,6 +32,11 @@ def env() -> Iterator[Installation]:
         env.mounted("legacy", "old", "team-b")
         client.delete(API, "ModelArtifact", "old", namespace="team-b")
         add_prefetch(env, "warm", "tiny", "node-b")
+        # Like KServe's scheduler, this Pod has the volume but no mount, so no table may list it.
+        spec = client.get("v1", "Pod", "server", namespace="team-a")["spec"]
+        spec |= {"nodeName": "node-b", "containers": [{"name": "main", "image": "x"}]}
+        metadata = {"name": "router", "namespace": "team-a"}
+        client.create({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec})
 
         def settled() -> bool:
             status = client.get(API, "ModelArtifact", "tiny", namespace="team-a")["status"]

@@ -134,8 +134,9 @@ def test_kubectl_delete_names_the_pods_that_mount(kubectl: Kubectl) -> None:
         "readOnly": True,
         "volumeAttributes": {"artifact": "used"},
     }
+    mounts = [{"name": "model", "mountPath": "/model"}]
     spec = {
-        "containers": [{"name": "main", "image": "x"}],
+        "containers": [{"name": "main", "image": "x", "volumeMounts": mounts}],
         "volumes": [{"name": "model", "csi": csi}],
     }
     metadata = {"name": "reader", "namespace": "team-a"}

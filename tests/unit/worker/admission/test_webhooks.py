@@ -86,11 +86,15 @@ def put_pod(
     artifact: str = "qwen",
     namespace: str = "team",
     attribute: str = "artifact",
+    mounted: str = "model",
     **status: Any,
 ) -> None:
     """Store a Pod that names an artifact, and runs unless told otherwise."""
     csi = {"driver": "model.csi.gpustack.ai", "volumeAttributes": {attribute: artifact}}
-    spec = {"volumes": [{"name": "tmp", "emptyDir": {}}, {"name": "model", "csi": csi}]}
+    spec = {
+        "containers": [{"volumeMounts": [{"name": mounted}]}],
+        "volumes": [{"name": "tmp", "emptyDir": {}}, {"name": "model", "csi": csi}],
+    }
     metadata = {"name": name, "namespace": namespace}
     status = {"phase": "Running"} | status
     client.kube.put(PODS, {"metadata": metadata, "spec": spec, "status": status})
@@ -100,6 +104,7 @@ def test_a_deletion_names_the_pods_that_still_mount(client: WebhookClient) -> No
     """Finished and unmounted Pods, other artifacts and other namespaces cause no warning."""
     put_pod(client, "ended", phase="Succeeded")
     put_pod(client, "creating", phase="Pending")
+    put_pod(client, "unused", mounted="tmp")
     put_pod(client, "other", artifact="llama")
     put_pod(client, "elsewhere", namespace="team-b")
     assert warnings_of_deletion(client) == []
