@@ -100,3 +100,8 @@ def test_a_backup_leaves_out_models_and_the_workers_pods() -> None:
     assert policy == {"conditions": {"csi": {"driver": DRIVER_NAME}}, "action": {"type": "skip"}}
     left_out = set(re.findall(r"!(worker[\w./-]+)", page("backup")))
     assert left_out == {LABEL_PREFETCH, CONSUMER_LABEL, PULL_POD_LABEL}
+
+
+def test_the_cron_job_writes_its_keys_under_a_name_of_its_own() -> None:
+    """Flux removes the fields of every manager whose name starts with `kubectl`."""
+    assert re.search(r"\[patch, secret, .*--field-manager=(?!kubectl)", page("short-lived-logins"))
