@@ -102,14 +102,13 @@ class ControlPlane:
 
     def start_server(self) -> None:
         """Serve again after `stop_server`, at the same address."""
-        self.request_faults.gate.enabled = True
+        self.request_faults.set_blocking(blocking=True)
         self.api.store.mark_restarted()
         self._server.start()
 
     def stop_server(self) -> None:
         """Close all connections and refuse new ones; controllers and the store keep running."""
-        self.request_faults.gate.enabled = False
-        self.request_faults.gate.open()
+        self.request_faults.set_blocking(blocking=False)
         self._server.stop(drain_seconds=0.0)
 
     @property

@@ -91,7 +91,7 @@ class ClusterFaults(RequestFaults):
 
     def close(self) -> None:
         """Release blocked requests and sockets when the cluster stops."""
-        self.gate.enabled = False
+        self.set_blocking(blocking=False)
         super().clear()
         for _, closed_port in self._cut.values():
             closed_port.close()

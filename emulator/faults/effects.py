@@ -121,18 +121,14 @@ class _Silent:
 
     def __init__(self, gate: Gate) -> None:
         self._gate = gate
-        self._openings = gate.openings
         self._closed = threading.Event()
 
     def __iter__(self) -> _Silent:
         return self
 
     def __next__(self) -> bytes:
-        self._gate.wait(None, self._finished)
+        self._gate.wait(None, self._closed.is_set)
         raise StopIteration
-
-    def _finished(self) -> bool:
-        return self._closed.is_set() or self._gate.openings != self._openings
 
     def close(self) -> None:
         """End it, from any thread."""

@@ -20,7 +20,7 @@ from typing import Any
 from emulator.contracts import Clock
 from emulator.faults.effects import Effect
 from emulator.http_server import Request, Response
-from emulator.hubs.gate import CountedRule, FaultRules, Gate
+from emulator.hubs.gate import CountedRule, FaultRules
 from emulator.routes import Route, parse
 
 WRITES = frozenset(("create", "update", "patch", "delete", "deletecollection"))
@@ -95,16 +95,16 @@ class RequestFaults(FaultRules[RequestRule]):
             response = handle(request)
             return self._track(response, _route(request)) if response.live else response
         route = _route(request)
-        rule = self.pick(lambda rule: rule.matches(route, lambda: self._user_of(request)))
+        rule, gate = self.pick(lambda rule: rule.matches(route, lambda: self._user_of(request)))
         if rule is None:
             response = handle(request)
         else:
-            response = rule.effect.apply(route, lambda: handle(request), self.gate)
+            response = rule.effect.apply(route, lambda: handle(request), gate)
         return self._track(response, route) if response.live else response
 
     def _track(self, response: Response, route: Route) -> Response:
         """Track a watch, so that it can be silenced or dropped."""
-        watched = _TrackedWatch(response.body, route.plural, self.gate)
+        watched = _TrackedWatch(response.body, route.plural, self)
         with self._lock:
             self._watches.add(watched)
         response.body = watched
@@ -128,12 +128,12 @@ def _route(request: Request) -> Route:
 class _TrackedWatch:
     """The body of a watch, which can be silenced and ended from outside."""
 
-    def __init__(self, body: Any, resource: str, gate: Gate) -> None:
+    def __init__(self, body: Any, resource: str, faults: RequestFaults) -> None:
         self.resource = resource
         self.silenced = False
         self.closed = False
         self._body = body
-        self._gate = gate
+        self._faults = faults
         self._reset = False
 
     def __iter__(self) -> Iterator[bytes]:
@@ -146,7 +146,7 @@ class _TrackedWatch:
                 line = next(self._body)
         except StopIteration:
             if self.silenced:  # hide the end of the stream, too
-                self._gate.wait(None, lambda: self.closed)
+                self._faults.gate.wait(None, lambda: self.closed)
             if self._reset:
                 raise ConnectionResetError from None
             raise
@@ -161,4 +161,4 @@ class _TrackedWatch:
         """End the watch. Thread-safe and idempotent."""
         self.closed = True
         self._body.close()
-        self._gate.wake()
+        self._faults.gate.wake()

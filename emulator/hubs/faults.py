@@ -74,7 +74,7 @@ class Faults(FaultRules[FaultRule]):
 
     def respond(self, request: Request, subject: Subject, reply: HubReply) -> Response:
         """Return the response, applying the first matching rule."""
-        rule = self.pick(lambda rule: rule.matches(request, subject, reply))
+        rule, gate = self.pick(lambda rule: rule.matches(request, subject, reply))
         if rule is None:
             return reply.response()
-        return rule.fault.apply(request, reply, self.gate)
+        return rule.fault.apply(request, reply, gate)

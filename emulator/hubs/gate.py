@@ -12,13 +12,15 @@ from emulator.contracts import Clock
 
 
 class Gate:
-    """Blocks responses, while `enabled`, until a timeout or until a test opens it."""
+    """Blocks responses until a timeout or until a test opens it.
+
+    It never closes again, so a response that is still on its way to it cannot miss the opening.
+    """
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._condition = threading.Condition()
-        self.enabled = True
-        self._opened = 0
+        self._open = False
         self._waiting = 0
 
     @property
@@ -26,15 +28,10 @@ class Gate:
         """The number of blocked responses."""
         return self._waiting
 
-    @property
-    def openings(self) -> int:
-        """How often the gate has been opened; compare it to detect a missed opening."""
-        return self._opened
-
     def open(self) -> None:
-        """Release all current waiters."""
+        """Release all current and future waiters."""
         with self._condition:
-            self._opened += 1
+            self._open = True
             self._condition.notify_all()
 
     def wake(self) -> None:
@@ -45,15 +42,9 @@ class Gate:
     def wait(self, seconds: float | None, cancelled: Callable[[], bool] = lambda: False) -> None:
         """Wait until opened, cancelled, or `seconds` have passed on the clock (None: for ever)."""
         with self._condition:
-            opened = self._opened
             self._waiting += 1
             try:
-                wait_until(
-                    self._clock,
-                    self._condition,
-                    lambda: not self.enabled or self._opened != opened or cancelled(),
-                    seconds,
-                )
+                wait_until(self._clock, self._condition, lambda: self._open or cancelled(), seconds)
             finally:
                 self._waiting -= 1
 
@@ -75,6 +66,8 @@ class FaultRules(Generic[Rule]):
 
     def __init__(self, clock: Clock) -> None:
         self.gate = Gate(clock)
+        self._blocking = True
+        self._clock = clock
         self._lock = threading.Lock()
         self._rules: list[Rule] = []
 
@@ -103,11 +96,19 @@ class FaultRules(Generic[Rule]):
         self.release()
 
     def release(self) -> None:
-        """Release all blocked requests."""
-        self.gate.open()
+        """Release all blocked requests. Later requests wait at a new gate."""
+        with self._lock:
+            self.gate.open()
+            if self._blocking:
+                self.gate = Gate(self._clock)
 
-    def pick(self, matches: Callable[[Rule], bool]) -> Rule | None:
-        """Return the first matching rule and count the hit."""
+    def set_blocking(self, *, blocking: bool) -> None:
+        """Say whether faults may block requests, which they must not while the server stops."""
+        self._blocking = blocking
+        self.release()
+
+    def pick(self, matches: Callable[[Rule], bool]) -> tuple[Rule | None, Gate]:
+        """Return the first matching rule and the request's gate, and count the hit."""
         with self._lock:
             for rule in self._rules:
                 if rule.times == 0 or not matches(rule):
@@ -117,5 +118,5 @@ class FaultRules(Generic[Rule]):
                     continue
                 rule.times = None if rule.times is None else rule.times - 1
                 rule.hits += 1
-                return rule
-        return None
+                return rule, self.gate
+            return None, self.gate

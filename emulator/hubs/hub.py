@@ -119,7 +119,7 @@ class Hub(ABC):
     def start(self) -> Self:
         """Listen; a restart keeps the ports."""
         with self._lifecycle_lock:
-            self.faults.gate.enabled = True
+            self.faults.set_blocking(blocking=True)
             self._cdn.start()
             try:
                 self._hub.start()
@@ -131,8 +131,7 @@ class Hub(ABC):
     def stop(self) -> None:
         """Close open connections and refuse new ones."""
         with self._lifecycle_lock:
-            self.faults.gate.enabled = False
-            self.faults.release()
+            self.faults.set_blocking(blocking=False)
             self._hub.stop(drain_seconds=0.0)
             self._cdn.stop(drain_seconds=0.0)
 

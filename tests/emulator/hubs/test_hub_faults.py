@@ -13,6 +13,7 @@ from emulator.hubs import (
     BrokenChunks,
     Close,
     Flip,
+    HubDelay,
     HuggingFaceHub,
     Reset,
     Stall,
@@ -140,3 +141,19 @@ def test_broken_chunks(hub: HuggingFaceHub) -> None:
     response = send(url)
     assert response.error == "incomplete"
     assert response.body == DATA[:300_000]
+
+
+@pytest.mark.parametrize("fault", [Stall(offset=1000), HubDelay(3600)])
+def test_clearing_frees_a_response_that_has_not_blocked_yet(
+    hub: HuggingFaceHub, fault: Fault, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise that response would hang for ever, and the suite would blame the client."""
+    url, apply = content_url(hub), type(fault).apply
+
+    def clear_and_apply(*arguments: object) -> object:
+        hub.faults.clear()
+        return apply(*arguments)
+
+    monkeypatch.setattr(type(fault), "apply", clear_and_apply)
+    hub.faults.add(fault)
+    assert send(url).body == DATA
