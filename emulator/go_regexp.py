@@ -20,13 +20,15 @@ _TOKEN: Final = re.compile(
     \\.                                               # an escaped character
     | \[ \^? \]? (?:\[:\^?[a-z]+:\]|\\.|[^\]\\])* \]  # a class, in which bars are plain characters
     | \(\? (?P<flags>[ims-]+) \)
+    | \{,
     | .
     """,
     re.DOTALL | re.VERBOSE,
 )
-_ANCHORS: Final = {
+_REPLACEMENTS: Final = {
     "$": r"(?=\Z|\n^)",  # `^` matches after a newline only under the flag m
     r"\z": r"\Z",
+    "{,": r"\{,",  # without a lower bound, Go reads the braces as plain text
 }
 _MISTAKES: Final = re.compile(
     r"missing \)|unbalanced parenthesis|unterminated character set|bad escape \(end of pattern\)"
@@ -80,7 +82,7 @@ def _translated(pattern: str) -> str:
                 raise re.error("unbalanced parenthesis", pattern, token.start())
             scopes.pop()
             text = f"{ends})"
-        parts.append(_ANCHORS.get(text) or _NAMED.sub(_members, text))
+        parts.append(_REPLACEMENTS.get(text) or _NAMED.sub(_members, text))
     return "".join(parts) + ")" * len(scopes[-1])
 
 

@@ -190,6 +190,7 @@ def test_invalid_crd_schemas(client: Client, schema: Json, message: str) -> None
         ("^(?i)a(?-i)b$", "Ab", "AB"),
         (r"^(?i)[(|]\)a$", "|)A", "A"),
         ("^[a-z$]+$", "a$", "a\n"),
+        ("^a{,3}$", "a{,3}", "aa"),
         ("(?m)^a$", "a\nb", "ab\n"),
         (r"^a\z", "a", "a\n"),
         (r"^[\w.-]+$", "a-1", "é"),
