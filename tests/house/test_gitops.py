@@ -23,14 +23,15 @@ def test_argo_cd_outlasts_the_workers_start_and_takes_a_correction() -> None:
 
 def test_flux_keeps_the_namespace_for_the_post_delete_job() -> None:
     """Otherwise it deletes the namespace together with the release, and the Job is refused."""
-    namespace, release = examples("gitops", "kind: HelmRelease")
+    (namespace,) = examples("gitops", "kind: Namespace")
+    (release,) = examples("gitops", "kind: HelmRelease")
     assert namespace["metadata"]["name"] == release["metadata"]["namespace"]
     assert namespace["metadata"]["annotations"]["kustomize.toolkit.fluxcd.io/prune"] == "disabled"
 
 
 def test_both_tools_install_the_worker_that_a_role_is_granted_to() -> None:
     """Each names the release after its own object, but Flux prefixes a `targetNamespace`."""
-    _, flux = examples("gitops", "kind: HelmRelease")
+    (flux,) = examples("gitops", "kind: HelmRelease")
     argo, _ = examples("gitops", "kind: Application")
     (binding,) = (one for one in examples("short-lived-logins") if one["kind"] == "RoleBinding")
     (subject,) = binding["subjects"]
