@@ -223,7 +223,7 @@ class SpecNode:
     def share_with_kubelet(self) -> None:
         """Raise Unsupported unless the cache is on kubelet's filesystem."""
         if self.disk.device(self.cache_root) != self.disk.device(self.kubelet_dir):
-            raise Inapplicable("the cache lies on a filesystem of its own, not on kubelet's")
+            raise Inapplicable("the test needs the cache and kubelet to share a filesystem")
 
     @property
     def mounts(self) -> Any:

@@ -84,7 +84,7 @@ def test_a_success_resets_the_backoff(world: World) -> None:
     assert not entry.get("reason")
     found = world.node.markers(call, artifact)
     if not found:
-        raise Inapplicable("no file beside the tree names the digest, so none can be taken away")
+        raise Inapplicable("the plugin keeps no marker file with the digest for the test to delete")
     assert world.node.unpublish(call).ok
     world.node.stop_plugin()
     remove_files(found)

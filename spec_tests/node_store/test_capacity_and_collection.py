@@ -322,7 +322,9 @@ def test_an_orphaned_partial_is_removed_at_startup(small: World) -> None:
     name = artifact.digest.partition(":")[2]
     found = [path for path in small.node.cache_root.rglob(f"*{name}*") if path.is_dir()]
     if not found:
-        raise Inapplicable("a partial download lies in no directory that bears its digest")
+        raise Inapplicable(
+            "the plugin does not name a partial download's directory after its digest"
+        )
     orphan = found[0].with_name(found[0].name.replace(name, "x" * 64))
     copy_tree(found[0], orphan)
     small.node.start_plugin()

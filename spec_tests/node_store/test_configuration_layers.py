@@ -229,7 +229,7 @@ def test_thresholds_are_absent_until_configz_is_read(worlds: Worlds) -> None:
 def test_the_plugin_has_no_access_to_nodes_proxy(world: World) -> None:
     """Its account holds no right on nodes/proxy, by name or through its groups."""
     if world.backend.plugin_user == contract.service_account_user(STAND_IN_ACCOUNT):
-        raise Missing(MODEL_MANAGER, "the implementation brings no model-manager")
+        raise Missing(MODEL_MANAGER, "the implementation has no model-manager")
 
     def allowed(user: str, verb: str) -> bool:
         review = {

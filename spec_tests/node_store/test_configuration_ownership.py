@@ -320,7 +320,7 @@ def test_tokens_with_and_without_a_node_name_are_accepted(worlds: Worlds, kubern
     """A plugin's own token passes the guard with the node's name in it and without."""
     world = worlds(worker=True, kubernetes=kubernetes)
     if kubernetes != world.options.kubernetes == "1.29":
-        raise Unsupported("the cluster is of Kubernetes 1.29")
+        raise Unsupported("the test needs Kubernetes 1.30 or later; the cluster runs 1.29")
     world.until(
         lambda: world.node.store().get("status", {}).get("observedGeneration"),
         "the plugin has written its status",

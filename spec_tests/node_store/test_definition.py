@@ -17,7 +17,7 @@ def own_crds(pytestconfig: pytest.Config) -> None:
     """Make a test of the CRDs unsupported if they are the suite's."""
     manifest = pytestconfig.stash.get(MANIFEST, None)
     if manifest and CRDS in manifest.objects and pytestconfig.getoption("--target") != "cluster":
-        raise Inapplicable("the CRDs are the suite's own")
+        raise Inapplicable("the implementation has no CRDs to test, and uses those of the suite")
 
 
 @pytest.mark.rule("NS-RES-01")

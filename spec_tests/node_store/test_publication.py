@@ -195,7 +195,7 @@ def test_a_tree_without_its_marker_is_not_mounted(world: World) -> None:
     call = world.node.mount(artifact)
     found = world.node.markers(call, artifact)
     if not found:
-        raise Inapplicable("no file beside the tree names the digest, so none can be taken away")
+        raise Inapplicable("the plugin keeps no marker file with the digest for the test to delete")
     assert world.node.unpublish(call).ok
     world.node.stop_plugin()
     remove_files(found)

@@ -61,7 +61,9 @@ def test_a_reference_that_cannot_be_recorded_mounts_nothing(world: World) -> Non
     world.stay_idle(5)
     emptied = [folder for folder in folders if folder.is_dir() and not any(folder.iterdir())]
     if len(emptied) != 1:
-        raise Inapplicable("references are not kept in a folder of their own")
+        raise Inapplicable(
+            "the plugin has no separate directory of mount references that the test could break"
+        )
     (folder,) = emptied
     folder.rmdir()
     folder.touch()

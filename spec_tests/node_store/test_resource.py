@@ -164,7 +164,7 @@ def test_a_marker_without_a_source_reports_none(world: World) -> None:
             path.write_text(older, "utf-8")
             break
     else:
-        raise Inapplicable("nothing beside a tree says where it came from in a known form")
+        raise Inapplicable("the suite cannot find where the plugin records a tree's source")
     world.node.start_plugin()
     world.until(
         lambda: "source" not in ready(world, artifact),

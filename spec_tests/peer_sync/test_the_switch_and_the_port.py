@@ -82,7 +82,7 @@ def test_port_zero_disables_peer_sync(worlds: Worlds, *, addition: bool) -> None
     """No plugin has a port for peers, and every node asks the hub."""
     world = worlds(nodes=("node-a", "node-b"))
     if world.options.peer_port:
-        raise Unsupported("the plugins are installed with a port for peers")
+        raise Unsupported("the test needs plugins that were installed with peer sync turned off")
     artifact = world.artifact()
     for node in world.nodes.values():
         node.mount(artifact)

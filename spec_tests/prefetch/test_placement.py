@@ -180,7 +180,9 @@ def test_admission_and_delivery_select_the_same_nodes(
     except ApiError as error:
         if error.code >= 500:
             raise
-        raise Inapplicable("it refuses our form of InstanceTypes or of roles") from None
+        raise Inapplicable(
+            "the implementation refuses the suite's InstanceTypes or roles"
+        ) from None
     warming.prefetch(artifact, placement=placement)
     warming.world.until(warming.status, "a status of the prefetch", within_seconds=60)
     warming.world.stay_idle(5)  # a first status may precede the worker's sight of the nodes

@@ -43,11 +43,13 @@ class ForeignDisk(ABC):
         self.allocate(wanted_bytes)
 
     def fail(self, operation: str, error_number: int, **_: Any) -> NoReturn:
-        raise Inapplicable(f"{operation} of another process cannot be made to fail")
+        raise Inapplicable(
+            f"the suite cannot inject a disk error ({operation}) into another process"
+        )
 
     @property
     def syncs(self) -> NoReturn:
-        raise Inapplicable("syncs of another process are not seen")
+        raise Inapplicable("the suite cannot observe the fsync calls of another process")
 
 
 class ForeignMounts:
@@ -55,10 +57,10 @@ class ForeignMounts:
 
     @property
     def bind_read_only(self) -> Any:
-        raise Inapplicable("a mount of another process cannot be held up")
+        raise Inapplicable("the suite cannot delay a mount call in another process")
 
     def fail_next(self, error_number: int) -> NoReturn:
-        raise Inapplicable("a mount of another process cannot be made to fail")
+        raise Inapplicable("the suite cannot make a mount call fail in another process")
 
 
 class Tmpfs(ForeignDisk):
@@ -105,7 +107,7 @@ class Tmpfs(ForeignDisk):
             Unsupported: for any other folder.
         """
         if root != self.cache_root:
-            raise Inapplicable("the node has one filesystem for its cache and no other")
+            raise Inapplicable("the suite cannot move this node's cache to another filesystem")
         self.resize(total_bytes)
 
 

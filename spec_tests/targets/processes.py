@@ -84,7 +84,7 @@ class Processes:
         for program, wanted in ((WORKER, options.worker), (MODEL_MANAGER, plugins)):
             if wanted and program not in self.manifest.commands:
                 # What both programs do together is not asked of one alone.
-                reason = f"the implementation brings no {program}"
+                reason = f"the implementation has no {program}"
                 raise (
                     Inapplicable(reason) if options.worker and plugins else Missing(program, reason)
                 )

@@ -94,7 +94,9 @@ class Program:
             except OSError as error:
                 raise ProgramError(f"{name} does not start: {error}") from error
             except LaunchError as error:
-                raise Unsupported(f"{name} could not be put on the clock: {error}") from error
+                raise Unsupported(
+                    f"the suite cannot control the clock of {name}: {error}"
+                ) from error
 
     @property
     def pid(self) -> int:

@@ -239,7 +239,9 @@ def add_downloading_nodes(world: World, artifact: Artifact, https_ports: list[in
 def test_many_nodes_neither_widen_nor_delay_the_answer(worlds: Worlds, target: Any) -> None:
     """Of 65 downloading nodes at most 64 are asked, and 8 silent ones are not awaited in turn."""
     if target.kind == "cluster":
-        raise Unsupported("a cluster's worker does not reach this machine's loopback")
+        raise Unsupported(
+            "the test runs a server on loopback, which a worker in a cluster cannot reach"
+        )
     world = served(worlds(worker=True), ROOT)
     artifact = world.artifact()
     with ports(65, silent=8) as (numbers, called):

@@ -159,7 +159,7 @@ def test_a_report_has_an_origin_and_no_path_of_the_machine(suite: pytest.Pyteste
 @pytest.mark.parametrize(
     ("left_out", "word"),
     [
-        (str(Inapplicable("syncs of another process are not seen")), "met"),
+        (str(Inapplicable("the suite cannot observe fsync calls")), "met"),
         ("the run was interrupted", "incomplete"),
         ("the level core is not claimed", "not claimed"),
     ],

@@ -147,7 +147,9 @@ class KubernetesClient:
             Unsupported: the webhook allows it only to the worker and the plugins.
         """
         if self.guarded and object_["kind"] in {"ModelArtifact", "NodeModelStore"}:
-            raise Unsupported("only the worker and the plugins write this status on a real cluster")
+            raise Unsupported(
+                "the test has to write a status that only the worker and the plugins may write"
+            )
         return self.update(object_, subresource="status")
 
     def modify(
@@ -320,7 +322,7 @@ class KubernetesClient:
         made.update(("Namespace", namespace) for namespace in self.namespaces)
         made.add(("Secret", contract.SETTINGS_SECRET))
         if kind != "NodeModelStore" and (kind, name) not in made:
-            raise Unsupported(f"the {kind} {name} is the cluster's own")
+            raise Unsupported(f"the test has to change the {kind} {name}, which it did not create")
 
     def _check_labels(self, labels: Mapping[str, str | None]) -> None:
         """Raise Unsupported if one of the cluster's own nodes has these labels."""
@@ -330,7 +332,7 @@ class KubernetesClient:
         mine = {one[3] for one in self._created if one[1] == "Node"}
         found = self.list("v1", "Node", labels=wanted) if wanted else []
         if any(node["metadata"]["name"] not in mine for node in found):
-            raise Unsupported("other nodes carry the labels by which a test selects its own")
+            raise Unsupported("the test selects its nodes by labels that other nodes also have")
 
     def _check_object(self, object_: Json) -> None:
         metadata = object_["metadata"]

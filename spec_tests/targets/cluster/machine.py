@@ -73,7 +73,7 @@ class PodMachine(ForeignDisk, ForeignMounts):
         """End kubelet, and wait until its supervisor has started another."""
         before = self.access.call("processes", "comm", "kubelet\n")
         if not before:
-            raise Unsupported("kubelet is no process of its own on this node")
+            raise Unsupported("the test has to restart kubelet, but the node has no such process")
         for pid in before:
             self.access.call("kill", pid, signal.SIGTERM)
         within_minutes(

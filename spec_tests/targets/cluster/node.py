@@ -29,7 +29,8 @@ _TIMEOUT_SECONDS: Final = 180
 _POLL_SECONDS: Final = 0.2
 NEEDS_EMULATOR: Final = "the test has to control Kubernetes itself, which only the emulator allows"
 _NO_NODE_ACCESS: Final = (
-    "the installed plugins' disks are left alone; --privileged gives most tests their own"
+    "the test needs the disk of an installed plugin, which the suite does not touch; "
+    "with --privileged, most tests start their own plugin"
 )
 _DUMP_SCRIPT: Final = (
     "grep ' /model ' /proc/self/mountinfo; tar -C /model -cf - . | base64; echo end; "
@@ -70,7 +71,9 @@ class ClusterNode(SpecNode):
     def __init__(self, world: Any, name: str) -> None:
         self._world = world
         self._emulated: Any = Unavailable(_NO_NODE_ACCESS)
-        self.csi: Any = Unavailable("only kubelet reaches the plugin's socket")
+        self.csi: Any = Unavailable(
+            "the test has to call the installed plugin's CSI socket, which only kubelet can reach"
+        )
         self.name = name
         self._event_counts: dict[str, int] = {}
         self._pods: dict[tuple[str, str], tuple[PublishCall, Pod]] = {}
@@ -85,10 +88,14 @@ class ClusterNode(SpecNode):
         self._counted_before = {}
 
     def stop_plugin(self) -> None:
-        raise Unsupported("the DaemonSet starts another plugin as soon as one has ended")
+        raise Unsupported(
+            "the test has to keep the plugin stopped, but its DaemonSet restarts it at once"
+        )
 
     def restart_kubelet(self) -> None:
-        raise Unsupported("no kubelet of a real cluster is restarted")
+        raise Unsupported(
+            "the test has to restart kubelet, which the suite does not do under an installed plugin"
+        )
 
     def restart_plugin(self) -> None:
         """Delete the plugin's Pod, and wait for the next one."""
@@ -256,4 +263,4 @@ def _check(call: PublishCall) -> None:
     )
     usual = call.capability == "mount" and call.target.parts[-2:] == (VOLUME, "mount")
     if not whole or not usual:
-        raise Unsupported("kubelet never makes such a call")
+        raise Unsupported("the test needs a CSI call that a real kubelet never makes")

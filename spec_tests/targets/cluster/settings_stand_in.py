@@ -47,9 +47,9 @@ def reconfigure(world: Any, node: str, change: Callable[[Json], None]) -> None:
         if old.get(field) != new.get(field) and (field in new or _SETTINGS.get(field) in stored)
     }
     if unknown := sorted(changed - _SETTINGS.keys()):
-        raise Unsupported(f"no Setting gives a node its {unknown[0]}")
+        raise Unsupported(f"the test has to change {unknown[0]}, for which there is no Setting")
     if any(str(new.get(field)).endswith("://") for field in changed):
-        raise Unsupported("the worker gives no node a URL without a host")
+        raise Unsupported("the test needs a URL without a host, which the installed worker refuses")
     for field in changed:
         value = new.get(field)
         text = str(value).lower() if isinstance(value, bool) else value

@@ -56,7 +56,9 @@ class ClusterWorld(World):
         """Use the cluster's first nodes, or fake nodes if the test wants no plugins."""
         names = backend.node_names() if options.plugins else options.nodes
         if len(names) < len(options.nodes):
-            raise Unsupported(f"the cluster has {len(names)} nodes with a plugin")
+            raise Unsupported(
+                f"the test needs {len(options.nodes)} nodes with a plugin, and found {len(names)}"
+            )
         self.backend = backend
         self.options = replace(options, worker=True, peer_port=backend.peer_port())
         if options.peer_port and not self.options.peer_port:
@@ -65,7 +67,8 @@ class ClusterWorld(World):
         self.hub = backend.hub
         self.log = backend.log
         self.stand_in: Any = Unavailable(
-            "the cluster's own worker writes this", reconfigure=partial(reconfigure, self)
+            "the test has to write objects that the installed worker manages",
+            reconfigure=partial(reconfigure, self),
         )
         self.planted = set()
         self._hide_worker_requests, self._pod_started = not options.worker, False
@@ -134,7 +137,9 @@ class ClusterWorld(World):
             self.api.clean()
 
     def another_hub(self, **options: Any) -> HuggingFaceHub:
-        raise Unsupported("nodes of a real cluster reach one hub of the tests alone")
+        raise Unsupported(
+            "the test needs a second hub, and the installed plugins are given only one"
+        )
 
     def _add_model_scope(self, quirks: ModelScopeQuirks | None = None) -> ModelScopeHub:
         """Serve a ModelScope beside the hub, and return when the worker knows it."""
@@ -179,7 +184,7 @@ class ClusterWorld(World):
             )
         super().namespace(name)
         if name not in self.api.namespaces:
-            raise Unsupported(f"the namespace {name} is the cluster's own")
+            raise Unsupported(f"the test needs the namespace {name}, which is already in use")
         account = partial(self.api.list, "v1", "ServiceAccount", namespace=name)
         within_minutes(account, f"namespace {name} has a ServiceAccount")
         return name
@@ -202,7 +207,10 @@ class ClusterWorld(World):
         """Create an artifact and wait until the cluster's worker has resolved it."""
         source = (how.get("spec") or {}).get("source", {"huggingFace": {}})
         if digest or "huggingFace" not in source:
-            raise Unsupported("only a stand-in for the worker gives an artifact this digest")
+            raise Unsupported(
+                "the test has to set an artifact's digest, which the installed worker "
+                "resolves itself"
+            )
         artifact = super().artifact(name, **how)
         if self._hide_worker_requests and not self._pod_started:
             self.hub.requests.clear()  # only the worker has sent requests so far
