@@ -225,3 +225,13 @@ def test_the_cache_is_named_among_several_host_paths(tmp_path: Path) -> None:
     for key in ("", 'cache-host-path = "/other"\n'):
         with pytest.raises(Unsupported, match=r"cache-host-path .* \['/state', '/models'\]"):
             cache(key)
+
+
+def test_restoring_a_cluster_deletes_the_storage_class_of_a_killed_run() -> None:
+    """No namespace takes it along, and the next run could not create it again."""
+    left = [{"kind": "StorageClass", "metadata": {"name": "on-first-use"}}]
+    client = MagicMock()
+    client.list = lambda _, kind, **__: [found for found in left if found["kind"] == kind]
+    client.remove = lambda found, _: left.remove(found)
+    Installed(client, load(OURS)).restore()
+    assert left == []

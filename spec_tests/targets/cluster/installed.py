@@ -35,6 +35,7 @@ _CREATED: Final = (
     *((RBAC, kind) for kind in ("ClusterRoleBinding", "ClusterRole", "RoleBinding", "Role")),
     *(("v1", kind) for kind in ("Pod", "ConfigMap", "ServiceAccount", "Node", "Namespace")),
     ("apiextensions.k8s.io/v1", "CustomResourceDefinition"),
+    ("storage.k8s.io/v1", "StorageClass"),
 )
 _TIMEOUT_SECONDS: Final = 300
 
