@@ -71,7 +71,8 @@ def test_a_target_outside_kubelets_directory_is_refused(world: World, name: str)
     node = world.node
     elsewhere = node.kubelet_dir.parent / "elsewhere"
     elsewhere.mkdir()
-    (node.pods_dir / "escape").symlink_to(elsewhere)
+    # The link is relative, because on a cluster the node has these folders under another path.
+    (node.pods_dir / "escape").symlink_to(f"../../{elsewhere.name}")
     target = OUTSIDE[name](node.kubelet_dir, elsewhere)
     call = replace(node.call(world.artifact()), target=target)
     assert_refused(node.publish(call))
