@@ -58,7 +58,11 @@ class Report:
         claimed = words.total() - words["not claimed"]
         noun = "claimed level" if words["not claimed"] else "level"
         parts = [f"{words['met']} of {claimed} {noun}{'' if claimed == 1 else 's'} met"]
-        parts += [f"{words[word]} {word}" for word in ("not met", "incomplete") if words[word]]
+        parts += [
+            f"{words[word]} {word}"
+            for word in ("not met", "incomplete", "not claimed")
+            if words[word]
+        ]
         # A failed addition, an error of the suite or a breached list makes no level "not met".
         if not self.run.ok and not words["not met"]:
             parts.append("but the run failed")

@@ -22,6 +22,7 @@ from spec_tests.report.verdicts import (
     TestOutcome,
     TestResult,
     Verdict,
+    expected_breaches,
     judge,
 )
 from spec_tests.report.writer import reported_rules, write
@@ -40,7 +41,9 @@ def read_run(document: Document) -> SuiteRun:
         for rule in document["rules"]
     )
     made = document.get("run", {})  # the reports of the first releases have none
-    return SuiteRun(rules, (), made.get("complete", True), made.get("expected-failures", {}))
+    expected = made.get("expected-failures", {})
+    breaches = expected_breaches({each.rule.id: list(each.tests) for each in rules}, expected)
+    return SuiteRun(rules, tuple(breaches), made.get("complete", True), expected)
 
 
 def _test(rule: str, test: Document) -> TestResult:

@@ -149,7 +149,7 @@ def judge(
     complete = cited >= registry.rules.keys() - registry.pending and not in_parts
     breaches = (
         *_pending_breaches(registry, by_rule),
-        *_expected_breaches(by_rule, expected_failures),
+        *expected_breaches(by_rule, expected_failures),
     )
     return SuiteRun(results, breaches, complete, expected_failures)
 
@@ -178,9 +178,10 @@ def _pending_breaches(
             yield f"{identifier} has a passing test: remove it from spec_tests/pending.txt"
 
 
-def _expected_breaches(
+def expected_breaches(
     by_rule: Mapping[str, list[TestResult]], expected_failures: Mapping[str, str]
 ) -> Iterable[str]:
+    """Yield a message for each entry that does not belong on the list of expected failures."""
     for identifier in sorted(expected_failures):
         tests = by_rule.get(identifier)
         if tests is None:

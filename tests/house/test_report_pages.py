@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import re
-from dataclasses import replace
 
 import pytest
 
@@ -58,7 +57,7 @@ def tagged(page, tag):
     ("changes", "headline", "tone"),
     [
         ({}, "10 of 10 levels met", "met"),
-        (OTHER_LEVELS, "1 of 1 claimed level met", "met"),
+        (OTHER_LEVELS, "1 of 1 claimed level met, 9 not claimed", "met"),
         ({"NS-GC-02": TOO_LONG}, "9 of 10 levels met, 1 incomplete", "incomplete"),
         (
             {"NS-GC-02": TOO_LONG, "NS-AUT-05": FAILED},
@@ -85,10 +84,12 @@ def test_the_headline_is_green_only_if_every_claimed_level_is_met(changes, headl
 
 
 def test_a_breached_list_is_shown_and_fails_the_headline():
-    passed = report(document({}))
-    breached = replace(passed, run=replace(passed.run, breaches=("it passes after all",)))
+    """report.json has only the list, so the page of a stored report finds the breach again."""
+    data = document({})
+    data["run"]["expected-failures"] = {"NS-GC-02": "a known fault"}
+    breached = report(data)
     assert breached.tone == "not met"
-    assert "it passes after all" in as_html(breached, "")
+    assert "NS-GC-02 is expected to fail and passes" in as_html(breached, "")
 
 
 def test_the_filters_select_by_level_and_by_verdict():
