@@ -26,6 +26,13 @@ def test_the_site_is_whole(built):
     assert "NS-AUT-01" in (built / "search.js").read_text("utf-8")
 
 
+def test_the_site_follows_the_colour_scheme_of_the_system(built):
+    """The theme remembers the first palette that matches, so that must be the automatic one."""
+    page = (built / "index.html").read_text("utf-8")
+    palettes = re.findall(r'<input[^>]* data-md-color-media="([^"]*)"', page)
+    assert palettes[0] == "(prefers-color-scheme)"
+
+
 def test_a_search_for_an_identifier_finds_its_rule(built):
     """The search ranks titles above text, and only the rule has its identifier in a title."""
     items = json.loads((built / "search.json").read_text("utf-8"))["items"]

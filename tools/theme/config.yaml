@@ -6,6 +6,8 @@ theme:
   features: [navigation.tabs, navigation.indexes, navigation.footer, content.code.copy, search.highlight]
   icon: {logo: lucide/package-check}
   palette:
+    # Without this entry, a browser keeps the scheme of its first visit for good.
+    - {media: "(prefers-color-scheme)"}
     - {media: "(prefers-color-scheme: light)", scheme: default}
     - {media: "(prefers-color-scheme: dark)", scheme: slate}
 plugins: [search, offline]
