@@ -82,6 +82,11 @@ class Report:
         counts = Counter(_mark(result.verdict) for result in self.run.rules)
         return {mark: counts[mark] for mark in _MARKS if counts[mark]}
 
+    def leaves_out(self, rule: Rule, result: RuleResult | None) -> bool:
+        """Return whether a rule was not tried and belongs to a level that is not claimed."""
+        tried = result is not None and result.verdict not in NOT_TRIED
+        return not tried and self.levels[level_of(rule.id)].word == "not claimed"
+
     def of_level(self, level: str) -> list[RuleResult]:
         """Return the results of a level's rules."""
         return [result for result in self.run.rules if level_of(result.rule.id) == level]
@@ -93,13 +98,8 @@ class _Row:
 
     rule: Rule
     results: Sequence[RuleResult | None]
-    differs: bool = False
-
-    @property
-    def tags(self) -> list[str]:
-        """Return the choices of the verdict filter that show this row."""
-        marks = sorted({_mark(result.verdict) for result in self.results if result})
-        return [*marks, _DIFFERENT] if self.differs else marks
+    tags: list[str]
+    """The choices of the verdict filter that show this row."""
 
 
 def as_html(report: Report, rule_pages: str, comparison: str = "") -> str:
@@ -110,7 +110,7 @@ def as_html(report: Report, rule_pages: str, comparison: str = "") -> str:
         rule_pages: the relative URL of docs/rules, or "" to link to no page of the manual.
         comparison: the relative URL of a comparison that includes this report, if there is one.
     """
-    rows = [_Row(result.rule, [result]) for result in report.run.rules]
+    rows = [_Row(result.rule, [result], [_mark(result.verdict)]) for result in report.run.rules]
     return _render(
         "index.html.j2",
         rows,
@@ -137,9 +137,12 @@ def side_by_side(reports: Mapping[str, Report], registry: RuleCatalogue, rule_pa
         marks = {
             result and _mark(result.verdict)
             for result, report in zip(results, reports.values(), strict=True)
-            if report.levels[level_of(rule.id)].word != "not claimed"
+            if not report.leaves_out(rule, result)
         }
-        rows.append(_Row(rule, results, differs=len(marks) > 1 or None in marks))
+        tags = sorted(mark for mark in marks if mark)
+        if len(marks) > 1 or None in marks:
+            tags.append(_DIFFERENT)
+        rows.append(_Row(rule, results, tags))
     return _render("comparison.html.j2", rows, reports=reports, rule_pages=rule_pages)
 
 

@@ -39,7 +39,6 @@ TITLES: Final[Mapping[str, str]] = {
 _ROOT: Final = Path(__file__).resolve().parents[2]
 _REPORT: Final = Path("build/spec-report/in-process/report.json")
 _VERDICTS: Final = "verdicts.json"
-_OURS: Final = "gpustack-delivery"
 _NOTE: Final = "<!-- Made by `make docs` from spec_tests/rules; an edit here is lost. -->\n"
 
 
@@ -106,14 +105,12 @@ def _badges(
     verdict = verdicts.get(rule.id, "untested")
     yield f'<span class="{verdict}">in-process: **{verdict}**</span>'
     for report in reports:
-        target = report.document["target"]
-        name = target["kind"] if target["name"] == _OURS else report.name
         if report.document.get("levels", {}).get(level_of(rule.id)) == "not claimed":
             continue
         for found in report.document["rules"]:
             if found["id"] == rule.id:
                 verdict = Verdict(found["verdict"])
-                link = f"[{name}: **{verdict}**](../{report.html}#{rule.id})"
+                link = f"[{report.label}: **{verdict}**](../{report.html}#{rule.id})"
                 yield f'<span class="{verdict}">{link}</span>'
 
 

@@ -20,6 +20,7 @@ FOLDER: Final = Path("conformance/reports")
 """Relative to docs."""
 COMPARISON: Final = "conformance/comparison.html"
 """The page that shows all stored reports side by side, relative to docs."""
+_OURS: Final = "gpustack-delivery"
 _OUTDATED: Final = "the rules or tests have changed since then"
 
 
@@ -40,6 +41,16 @@ class SubmittedReport:
         """Return the implementation, its version and the target."""
         target = self.document["target"]
         return _plain(f"{target['name']} {target['version']}, {target['kind']}")
+
+    @property
+    def is_ours(self) -> bool:
+        """Return whether the report is of the reference implementation."""
+        return bool(self.document["target"]["name"] == _OURS)
+
+    @property
+    def label(self) -> str:
+        """Return a name that is short enough to stand beside every rule."""
+        return _plain(self.document["target"]["kind"] if self.is_ours else self.stem)
 
     @property
     def page(self) -> str:
@@ -65,7 +76,7 @@ class SubmittedReport:
 
 
 def read(docs: Path, registry: RuleCatalogue) -> list[SubmittedReport]:
-    """Return the reports in the order of their names.
+    """Return our reports and then the others, each in the order of their names.
 
     Raises:
         EditedReport: one does not match its checksum.
@@ -82,7 +93,7 @@ def read(docs: Path, registry: RuleCatalogue) -> list[SubmittedReport]:
         today = (registry.specification, origin.tests_fingerprint())
         current = (suite["specification"], suite.get("tests")) == today
         found.append(SubmittedReport(file.stem, document, current))
-    return found
+    return sorted(found, key=lambda report: (not report.is_ours, report.stem))
 
 
 def table(reports: Sequence[SubmittedReport]) -> Iterator[str]:

@@ -141,6 +141,8 @@ def test_a_level_that_is_not_claimed_makes_no_difference():
     }
     page = side_by_side({name: report(data) for name, data in reports.items()}, REGISTRY, ".")
     assert tagged(page, "reports-differ") == {"NS-AUT-05"}
+    assert "only-not-tried" not in page
+    assert page.count(">not claimed</td>") == len(OTHER_LEVELS)
 
 
 def test_a_report_of_the_first_release_is_still_shown(tmp_path):
