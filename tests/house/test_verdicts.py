@@ -334,6 +334,7 @@ def test_a_stored_report_is_marked_if_old_and_refused_if_edited(tmp_path: Path) 
     def store(tests: str) -> str:
         document = {
             "suite": {"specification": registry.specification, "commit": "abc", "tests": tests},
+            "target": {"name": "theirs"},
             "run": {"date": "2027-01-15T08:00:00Z"},
         }
         file.write_text(json.dumps({**document, "sha256": checksum(document)}))
