@@ -200,12 +200,16 @@ class IncomingFile:
         return True
 
     def offer_checkpoint(self) -> bool:
-        """Capture the hash state if a checkpoint is due; return True if `save` must be started."""
-        # A checkpoint costs two fsyncs, so large files space them further apart.
-        least = self._workers.checkpoint_bytes
-        due = self._hashed - self._offered >= min(
-            max(self.entry.size_bytes // 64, least), 8 * least
-        )
+        """Capture the hash state if a checkpoint is due; return True if `save` must be started.
+
+        A checkpoint costs two fsyncs, so large files space them further apart, up to four times
+        `checkpoint_bytes` (64 MiB). One is also due if the next piece could end beyond that limit.
+
+        Rule: PS-CLI-02.
+        """
+        least, distance = self._workers.checkpoint_bytes, self._hashed - self._offered
+        at_limit = distance + self._workers.piece_bytes > 4 * least
+        due = at_limit or distance >= max(self.entry.size_bytes // 64, least)
         if not (due and (state := self._hasher.save())):
             return False
         with self._lock:

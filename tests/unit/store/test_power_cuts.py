@@ -3,7 +3,12 @@
 from __future__ import annotations
 
 import shutil
+from dataclasses import replace
 
+import pytest
+
+from gpustack_delivery.store.incoming.file import IncomingFile
+from gpustack_delivery.store.workers import Workers
 from spec_tests.waiting import eventually
 from tests.unit.store.ingesting import CHECKPOINT, PIECE, Folder, noise, put
 
@@ -46,3 +51,19 @@ def test_another_revision_keeps_only_the_files_that_it_lists_alike(tmp_path):
         second.send(ingest, "same")
     assert first.offsets() == {"w/large": 0}
     assert first.complete() == FILES | kept
+
+
+@pytest.mark.parametrize("short_by", [0, 1000])
+def test_checkpoints_of_a_large_file_are_at_most_64_mib_apart(tmp_path, short_by):
+    """That also holds if no piece ends exactly at 64 MiB."""
+    folder = Folder(tmp_path, FILES)
+    workers = Workers(folder.disk, folder.workers.clock)
+    entry = replace(folder.entries["w/large"], size_bytes=100 << 30)
+    file = IncomingFile(entry, tmp_path / "part", workers, lambda _: None)
+    size = workers.piece_bytes - short_by
+    while not file.offer_checkpoint() and file.hashed_bytes < 130 << 20:
+        file.add(file.hashed_bytes, workers.buffers.take(size), size)
+        file.append_next()
+        file.hash_next()
+    file.discard()
+    assert 62 << 20 < file.hashed_bytes <= 64 << 20
