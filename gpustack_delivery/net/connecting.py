@@ -122,6 +122,7 @@ class _Race:
 
     def _wait(self, seconds: float) -> _Attempt | None:
         """Wait until an attempt ends or the timeout passes; return the one that connected."""
+        self._track(*(running for running, _ in self._running.values()))
         ended = self._poll.poll(None if seconds == inf else seconds * 1000)
         for number, _ in ended:
             connection, address = self._running[number]

@@ -144,6 +144,23 @@ def test_an_abort_ends_every_attempt(host: Host) -> None:
     assert caught.value.errno == errno.ECANCELED
 
 
+def test_an_abort_ends_the_attempt_that_outlives_a_refused_one(
+    host: Host, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The first address is still connecting when the last one fails."""
+    host.dead()
+    host.closed()
+    open_request, fail = OpenRequest(), connecting._Race._fail
+
+    def fail_and_abort(race: Any, number: int, code: int) -> None:
+        fail(race, number, code)
+        open_request.abort()
+
+    monkeypatch.setattr(connecting._Race, "_fail", fail_and_abort)
+    with tracked_by(open_request), pytest.raises(OSError, match="aborted"):
+        connected_port(10.0)
+
+
 @pytest.mark.parametrize("scheme", ["http", "https"])
 def test_a_connection_that_is_reset_at_once_is_closed(
     host: Host, scheme: str, monkeypatch: pytest.MonkeyPatch
