@@ -185,7 +185,10 @@ def _copy_file(sock: socket.socket, part: FileSlice) -> None:
     descriptor = part.file.fileno()
     offset, end = part.offset, part.offset + part.length
     while offset < end:
-        size = os.preadv(descriptor, [buffer[: end - offset]], offset)
+        try:
+            size = os.preadv(descriptor, [buffer[: end - offset]], offset)
+        except OSError as error:  # the caller takes an OSError for a client that has disconnected
+            raise IncompleteBody(f"its file cannot be read: {error.strerror}") from None
         if size == 0:
             raise IncompleteBody(f"its file ended {end - offset} bytes early")
         sock.sendall(buffer[:size])

@@ -107,6 +107,16 @@ def test_file_that_shrank_ends_short(
     assert "ended 1000 bytes early" in caplog.text
 
 
+def test_file_that_cannot_be_read_is_logged(
+    serve: Serve, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    """A read error is not taken for a client that has disconnected."""
+    server = serve(lambda _: Response(200, [], FileSlice((tmp_path / "file").open("wb"), 0, 9)))
+    exchange(server, GET)
+    server.stop()
+    assert "its file cannot be read: Bad file descriptor" in caplog.text
+
+
 def test_iterator_is_sent_in_chunks(serve: Serve) -> None:
     """Each non-empty piece is a chunk, and the connection stays open."""
     received = exchange(
