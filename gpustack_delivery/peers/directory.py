@@ -29,6 +29,7 @@ import msgspec
 
 from gpustack_delivery.decisions.node.slow_sources import FAILED_REST_SECONDS, Rests
 from gpustack_delivery.errors import ApiFault, AttemptFault, FailureReason, Forbidden
+from gpustack_delivery.net.open_requests import current_request
 from gpustack_delivery.peers.client import Overloaded, PeerClient, lacks_api_server
 from gpustack_delivery.peers.messages import Roster
 from gpustack_delivery.ports import Clock, Kube, ListSelection
@@ -164,7 +165,8 @@ class Directory:
         The roster is empty if the plugin is not permitted to list Pods or NodeModelStores.
 
         Raises:
-            AttemptFault: the API server has failed, or the listers are overloaded.
+            AttemptFault: the API server has failed, the listers are overloaded, or the request to
+                a lister was aborted (`Canceled`).
         """
         try:
             return self._look_up(digest)
@@ -212,6 +214,8 @@ class Directory:
             try:
                 return self._client.roster(url, digest)
             except AttemptFault as fault:
+                if (request := current_request()) and request.aborted:  # not the lister's failure
+                    raise AttemptFault(FailureReason.CANCELED) from None
                 if lacks_api_server(fault):
                     raise
                 self.rest(f"{url}/nodes")  # skip it only as a lister; it may still serve trees

@@ -9,7 +9,8 @@ from unittest.mock import Mock
 import pytest
 
 from gpustack_delivery.decisions.node.slow_sources import FAILED_REST_SECONDS
-from gpustack_delivery.errors import AttemptFault, Unreachable
+from gpustack_delivery.download.cancellation import Cancellation
+from gpustack_delivery.errors import AttemptFault, FailureReason, Unreachable
 from gpustack_delivery.peers.client import PeerClient
 from gpustack_delivery.peers.directory import SMALL_FLEET, Directory
 from gpustack_delivery.peers.messages import Roster
@@ -101,6 +102,19 @@ def test_an_api_server_that_fails_one_plugin_is_not_asked_by_all(cluster: Cluste
     with pytest.raises(AttemptFault):
         directory_of(cluster).look_up(DIGEST)
     assert cluster.kube.count(stores) == 1
+
+
+def test_a_cancelled_lookup_blames_no_lister(cluster: Cluster) -> None:
+    """It does not list the fleet itself, and the next lookup asks the same lister."""
+    lister = cluster.node("a")
+    fill(cluster)
+    directory, cancellation = directory_of(cluster), Cancellation()
+    cancellation.cancel()
+    with cancellation.aborts_requests(), pytest.raises(AttemptFault) as caught:
+        directory.look_up(DIGEST)
+    assert caught.value.reason is FailureReason.CANCELED
+    assert not directory.is_resting(f"{lister.url}/nodes")
+    assert cluster.kube.count(f"list {NODE_MODEL_STORES.plural}") == 0
 
 
 def test_a_roster_gives_away_no_digest(cluster: Cluster) -> None:
