@@ -12,7 +12,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Final
 
-from gpustack_delivery.decisions.node.ring import Follower
+from gpustack_delivery.decisions.node.line_state import Follower
 
 SUSPECT_HEADER: Final = "X-Gpustack-Suspect"
 """On a request for a tree, this header reports that one of its files had the wrong hash."""

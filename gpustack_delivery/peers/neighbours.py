@@ -27,13 +27,8 @@ from math import inf
 from operator import gt
 from typing import Final
 
-from gpustack_delivery.decisions.node.ring import (
-    PERIOD_SECONDS,
-    Neighbour,
-    rank,
-    reading_order,
-    ring_order,
-)
+from gpustack_delivery.decisions.node.line_state import Neighbour
+from gpustack_delivery.decisions.node.ring import PERIOD_SECONDS, rank, reading_order, ring_order
 from gpustack_delivery.decisions.node.slow_sources import FAILED_REST_SECONDS, Rests
 from gpustack_delivery.download.cancellation import Cancellation
 from gpustack_delivery.errors import AttemptFault, FailureReason

@@ -19,7 +19,7 @@ from functools import partial
 from itertools import islice
 from typing import Final
 
-from gpustack_delivery.decisions.node.ring import READY_SOURCES
+from gpustack_delivery.decisions.node.line_state import READY_SOURCES
 from gpustack_delivery.decisions.node.slow_sources import Rests
 from gpustack_delivery.download.cancellation import Cancellation
 from gpustack_delivery.download.reuse import SAMPLE_BYTES, AccessProofs, Sample

@@ -18,12 +18,8 @@ from contextlib import contextmanager
 from math import inf
 from typing import Final
 
-from gpustack_delivery.decisions.node.ring import (
-    PERIOD_SECONDS,
-    Follower,
-    RouteState,
-    first_follower,
-)
+from gpustack_delivery.decisions.node.line_state import Follower, RouteState
+from gpustack_delivery.decisions.node.ring import PERIOD_SECONDS, first_follower
 from gpustack_delivery.peers.messages import PeerProgress, ProgressRequest
 from gpustack_delivery.ports import Clock
 from gpustack_delivery.store.ingest import Ingest

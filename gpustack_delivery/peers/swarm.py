@@ -26,14 +26,9 @@ from dataclasses import replace
 from math import inf
 from typing import Final
 
-from gpustack_delivery.decisions.node import ring
-from gpustack_delivery.decisions.node.ring import (
-    PERIOD_SECONDS,
-    Follower,
-    RouteState,
-    Sources,
-    View,
-)
+from gpustack_delivery.decisions.node import ring, trials
+from gpustack_delivery.decisions.node.line_state import Follower, RouteState, Sources, View
+from gpustack_delivery.decisions.node.ring import PERIOD_SECONDS
 from gpustack_delivery.download.cancellation import Cancellation
 from gpustack_delivery.download.reuse import Sample
 from gpustack_delivery.download.transfer import Transfer
@@ -170,7 +165,7 @@ class Swarm:
                     self._look_up()
                 watched = len(neighbours.ring) / _ASKED_PER_SECOND if self._state.head else 0
                 neighbours.forget(now - max(watched, _SHORT_SECONDS))
-                self._state = ring.find_bottleneck(self._state, self._view(transfer))
+                self._state = trials.find_bottleneck(self._state, self._view(transfer))
             self._choose(transfer)
             if self._state.sources.hub and self._other_trees is None and sample is not None:
                 self._find_other_trees(transfer, sample)

@@ -13,7 +13,7 @@ Outdated information can produce two heads. That only costs extra bytes from the
 the heads sees the other and steps down.
 
 `line_state` has the inputs and the state of these rules, and defines the terms *pass over*, *level*
-and *clearly behind*. `trials` finds slow nodes. This module also exports what callers need of both.
+and *clearly behind*. `trials` finds slow nodes.
 docs/peer-sync.md describes the behaviour for operators.
 
 The functions change nothing and return a new state. They do no I/O themselves, but `View.see` may
@@ -28,10 +28,8 @@ from dataclasses import replace
 from typing import Final
 
 from gpustack_delivery.decisions.node.line_state import (
-    LEVEL_PART,
     READY_SOURCES,
     STEPS,
-    ByteCounts,
     Follower,
     Neighbour,
     RouteState,
@@ -43,39 +41,6 @@ from gpustack_delivery.decisions.node.line_state import (
     with_sources,
 )
 from gpustack_delivery.decisions.node.slow_sources import BOTTLENECK_REST_SECONDS, Rests
-from gpustack_delivery.decisions.node.trials import (
-    CLEARLY_FASTER,
-    CRAWL_BYTES_PER_SECOND,
-    LONG_SECONDS,
-    SHORT_SECONDS,
-    find_bottleneck,
-)
-
-__all__ = [
-    "CLEARLY_FASTER",
-    "CRAWL_BYTES_PER_SECOND",
-    "LEVEL_PART",
-    "LONG_SECONDS",
-    "PERIOD_SECONDS",
-    "READY_SOURCES",
-    "SHORT_SECONDS",
-    "STALL_SECONDS",
-    "STEPS",
-    "ByteCounts",
-    "Follower",
-    "Neighbour",
-    "RouteState",
-    "Sources",
-    "View",
-    "begin",
-    "choose",
-    "find_bottleneck",
-    "first_follower",
-    "is_behind",
-    "rank",
-    "reading_order",
-    "ring_order",
-]
 
 PERIOD_SECONDS: Final = 2.0
 """How often sources are chosen and speeds are measured.

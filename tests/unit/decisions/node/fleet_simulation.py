@@ -12,20 +12,17 @@ from dataclasses import dataclass, field
 from math import inf
 from typing import Final
 
+from gpustack_delivery.decisions.node.line_state import Follower, Neighbour, RouteState, View
 from gpustack_delivery.decisions.node.ring import (
     PERIOD_SECONDS,
-    Follower,
-    Neighbour,
-    RouteState,
-    View,
     begin,
     choose,
-    find_bottleneck,
     first_follower,
     rank,
     reading_order,
     ring_order,
 )
+from gpustack_delivery.decisions.node.trials import find_bottleneck
 
 TICK: Final = 0.25
 LINK: Final = 1e9

@@ -11,16 +11,8 @@ from typing import Any
 
 import pytest
 
-from gpustack_delivery.decisions.node.ring import (
-    STALL_SECONDS,
-    Neighbour,
-    RouteState,
-    Sources,
-    View,
-    choose,
-    reading_order,
-    ring_order,
-)
+from gpustack_delivery.decisions.node.line_state import Neighbour, RouteState, Sources, View
+from gpustack_delivery.decisions.node.ring import STALL_SECONDS, choose, reading_order, ring_order
 from gpustack_delivery.decisions.node.slow_sources import Rests
 from tests.unit.decisions.node.fleet_simulation import LINK, TICK, Fleet, Node
 
