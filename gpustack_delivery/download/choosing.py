@@ -21,7 +21,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from gpustack_delivery.decisions.node.slow_sources import LATE_REST_SECONDS, Rests, is_slow
+from gpustack_delivery.decisions.node.slow_sources import LATE_COOLDOWN_SECONDS, Cooldowns, is_slow
 from gpustack_delivery.download.limits import AHEAD_PIECES, Budget, MemoryAhead
 from gpustack_delivery.download.plan import Backlog, FilePlan, Gap, RunningRequest, SourceStats
 from gpustack_delivery.download.source import SILENCE_SECONDS, Wanted
@@ -94,7 +94,7 @@ class Chooser:
         )
         self.plans: dict[ManifestEntry, FilePlan] = {}
         self.in_use: Sequence[SourceStats] = ()
-        self._rests = Rests[SourceStats]()
+        self._cooldowns = Cooldowns[SourceStats]()
 
     def choose(self, available: Availability) -> RunningRequest | None:
         """Return the request that a free stream would run, or None if there is none.
@@ -103,7 +103,7 @@ class Chooser:
         learn whether the transfer has work.
         """
         self._forget_verified()
-        for stats in sorted(self._not_resting(available.now), key=_preference):
+        for stats in sorted(self._without_cooldown(available.now), key=_preference):
             if self._has_stream(stats, available) and (
                 request := self._choose_at(stats, available)
             ):
@@ -127,7 +127,7 @@ class Chooser:
 
     def wake_times(self) -> Iterator[float]:
         """Yield the times at which a retry becomes due or a source's cooldown ends."""
-        yield from self._rests.until.values()
+        yield from self._cooldowns.until.values()
         for plan in self.plans.values():
             yield from (gap.retry.due for gap in plan.gaps if gap.retry)
 
@@ -149,7 +149,7 @@ class Chooser:
             return []
         others = [
             other
-            for other in self._not_resting(now)
+            for other in self._without_cooldown(now)
             if other is not stats
             and seconds > LATE_LATENCIES * other.latency_seconds
             and self._may_send(other, plan, request.position)
@@ -160,12 +160,14 @@ class Chooser:
         stats.measure(request.read_bytes, seconds)
         if not is_slow(stats.bytes_per_second, best):
             return [request]
-        self._rests = self._rests.plus([stats], now, LATE_REST_SECONDS)
+        self._cooldowns = self._cooldowns.plus([stats], now, LATE_COOLDOWN_SECONDS)
         return [one for plan in self.plans.values() for one in plan.requests if one.stats is stats]
 
-    def _not_resting(self, now: float) -> Sequence[SourceStats]:
+    def _without_cooldown(self, now: float) -> Sequence[SourceStats]:
         """Return the sources that are not in a cooldown, or all of them if every one is."""
-        return [stats for stats in self.in_use if not self._rests.has(stats, now)] or self.in_use
+        return [
+            stats for stats in self.in_use if not self._cooldowns.has(stats, now)
+        ] or self.in_use
 
     def _forget_verified(self) -> None:
         for plan in [plan for plan in self.plans.values() if not (plan.gaps or plan.requests)]:

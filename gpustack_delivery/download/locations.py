@@ -117,8 +117,9 @@ class FileLocation:
     def _find(self, requests: Requests) -> _Address:
         """Return the address for range requests, and locate the file first if necessary.
 
-        If locating fails, the threads that waited for it raise the same failure. They do not each
-        send another request.
+        If locating fails in a way that may be retried, the threads that waited for it raise the
+        same failure without a request of their own. After a denial or an abort, the next thread
+        asks again.
         """
         earlier = self._failure
         if (address := self._address).next is not _Next.LOCATE:

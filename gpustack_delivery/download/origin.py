@@ -2,8 +2,8 @@
 
 Each file has a `FileLocation`, which caches the URL to which the hub redirects. `Origin.open` sends
 a range request there, has `responses` classify the response, and adds to a failure which host
-caused it. If a server rejects range requests for a file, later requests for that file have no
-`Range`.
+caused it. If a server also rejects the retry of a range, later requests for that file have no
+`Range` (see `_blames_the_range`).
 """
 
 from __future__ import annotations

@@ -3,7 +3,8 @@
 Two revisions of a model often have most of their files in common. A file is reused if all of these
 are true:
 
-1. A published tree lists a file with the same digest and size.
+1. A published tree lists a file with the same digest and size, and it is larger than
+   `SAMPLE_BYTES`.
 2. The artifact's hub serves a random range of the file to the artifact's credential, and the local
    file has the same bytes there. This *sample* proves access: knowing a file's digest must not be
    enough to get another namespace's file.
@@ -59,7 +60,8 @@ Sample = Callable[[ManifestEntry, int, int], bytes]
 class AccessProofs:
     """Fetches samples from a hub, and stops asking once the hub has failed.
 
-    The failure is not reported here. The download that follows will meet it too, and report it.
+    The failure is not reported here. The files are downloaded instead, and the download reports the
+    failure if it meets it too. A file of another size fails only its own sample.
     """
 
     sample: Sample

@@ -1,11 +1,13 @@
 """Fetches a small range of a file from the origin, as proof of access to the whole file.
 
 `reuse` and `peers.other_trees` need this proof before they take a file from another digest's tree.
-A sample is requested exactly like a range of a download: with the same URL, credential, redirects
-and checks, and it occupies one of the node's streams. A redirect alone is no proof. The host that
+A sample is requested like a range of a download: with the same URL, credential, redirects and
+checks, and it occupies one of the node's streams. A redirect alone is no proof. The host that
 serves the content must actually send the bytes.
 
-Unlike a download's request, a sample runs and is retried on its caller's thread.
+Unlike a download's request, a sample runs and is retried on its caller's thread, and does not count
+against the bandwidth limit. If the origin ignores ranges, the sample of a file above 1 MiB fails at
+once.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """The interface between the scheduler and a source of bytes: the origin, or another node.
 
 The scheduler asks a `Source` how much of a file it has, passes it a `Wanted` range, and reads the
-`Body` that it returns. A source only sends requests. Retries, timeouts and verification are the
-same for all sources, and belong to the transfer and the store.
+`Body` that it returns. A source only sends requests. The transfer times them out and retries them,
+as often as `Source.retries` allows, and the store verifies the bytes.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ class Wanted:
     open_request: OpenRequest = field(default_factory=OpenRequest)
 
 
-class Stream(Protocol):
+class BodyStream(Protocol):
     """The part of `net.http.ResponseStream` that the scheduler uses."""
 
     delimited: bool
@@ -57,7 +57,7 @@ class Body:
         host: the host that the source has redirected to, if any.
     """
 
-    stream: Stream
+    stream: BodyStream
     whole: bool = False
     host: str = ""
 

@@ -1,9 +1,10 @@
 """Fills one ingest from a changing set of sources, and decides what follows from each failure.
 
 A source is a peer or the *origin*, which is the artifact's hub. The attempt's thread selects the
-sources with `use`, and waits for the result with `finish`. The scheduler's threads run the requests
-and report back. The ingest calls `store_changed`, on any thread, after it has made progress or
-failed. Failures are handled as follows:
+sources with `use`, and waits with `wait`. It calls `finish` last, which drops all peers, takes what
+is left from the origin and reports the outcome. The scheduler's threads run the requests and report
+back. The ingest calls `store_changed`, on any thread, after it has made progress or failed.
+Failures are handled as follows:
 
 - A range that fails or stalls is requested again from its first missing byte, after a pause.
 - A source fails if a range runs out of retries, or on an error that no retry can fix, such as

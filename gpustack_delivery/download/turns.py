@@ -4,7 +4,8 @@ Streams are shared evenly among tenants, and a tenant's streams evenly among its
 source can keep a request open for any length of time, so it is not enough to hand out streams as
 they become free. Streams are also *taken back*: the request is aborted, and its download continues
 later. Streams are first taken from downloads that have more than their share. If there are more
-downloads than streams, the downloads take turns of `TURN_SECONDS`.
+downloads than streams, the downloads take turns of `TURN_SECONDS`. In both cases a request keeps
+its stream for at least that long.
 
 Aborting a request can waste work. Two rules ensure that every download still makes progress:
 
@@ -94,15 +95,15 @@ class Turns:
     """The queue of all users that have or want a stream."""
 
     def __init__(self) -> None:
-        self._line: list[StreamUser] = []
+        self._queue: list[StreamUser] = []
 
     def join(self, user: StreamUser) -> None:
         """Add a download or a sample."""
-        self._line.insert(0, user)
+        self._queue.insert(0, user)
 
     def leave(self, user: StreamUser) -> None:
         """Remove a user that has no running request."""
-        self._line.remove(user)
+        self._queue.remove(user)
 
     def release(self, user: StreamUser, request: StreamRequest, now: float) -> None:
         """Record that a request has ended, and move its user back in the queue if its turn is over.
@@ -117,7 +118,7 @@ class Turns:
         user.used_seconds += seconds
         if user.used_seconds >= TURN_SECONDS:
             # A user that overran its turn waits longer, so that the others get as much time.
-            streams = sum(len(other.held) for other in self._line)
+            streams = sum(len(other.held) for other in self._queue)
             user.next_turn_at = now + (user.used_seconds - TURN_SECONDS) / streams
             user.used_seconds = 0.0
         user.held.remove(request)
@@ -128,9 +129,9 @@ class Turns:
         The tenant with the fewest streams comes first, then the download with the fewest, and then
         the one whose turn is earliest.
         """
-        tenants = Counter(user.tenant for user in self._line for _ in user.held)
+        tenants = Counter(user.tenant for user in self._queue for _ in user.held)
         return sorted(
-            self._line, key=lambda user: (tenants[user.tenant], len(user.held), user.next_turn_at)
+            self._queue, key=lambda user: (tenants[user.tenant], len(user.held), user.next_turn_at)
         )
 
     def may_repeat(self, tenant: Hashable, streams: int) -> bool:
@@ -139,12 +140,12 @@ class Turns:
         Such a request may have to run to its end. Every tenant may have one, and more only while
         less than half of the streams run such requests.
         """
-        repeating = [user.tenant for user in self._line for one in user.held if one.repeated]
+        repeating = [user.tenant for user in self._queue for one in user.held if one.repeated]
         return tenant not in repeating or len(repeating) < streams // 2
 
     def take_back_streams(self, has_work: Callable[[StreamUser], bool], now: float) -> None:
         """Take back at most one request for each user that has work and is owed a stream."""
-        tenants = Counter(user.tenant for user in self._line for _ in user.kept())
+        tenants = Counter(user.tenant for user in self._queue for _ in user.kept())
         extended = self._extended_turns(now)
         for user in filter(has_work, self.in_order()):
             found = min(self._owed(user, tenants, extended, now), key=_least_loss, default=None)
@@ -159,7 +160,7 @@ class Turns:
 
         If the node has several streams, one is always left unprotected, for short turns.
         """
-        held = [(user, one) for user in self._line for one in user.held]
+        held = [(user, one) for user in self._queue for one in user.held]
         extended = [
             one for user, one in held if TURN_SECONDS <= now - one.sent_at < user.turn_seconds(one)
         ]
@@ -175,7 +176,7 @@ class Turns:
         not `affordable`. Otherwise `to` gets a stream only if its side of the comparison has none
         and its turn has come, and the request must be `affordable` and not in an extended turn.
         """
-        for user in self._line:
+        for user in self._queue:
             kept = user.kept()
             mine, theirs = tenants[to.tenant], tenants[user.tenant]
             if user.tenant == to.tenant:

@@ -12,7 +12,8 @@ square of the number of nodes. A node therefore first lists one page of `SMALL_F
   they all ask the same *lister*. The lister makes at most one list a second, and uses it for all
   requests that arrived before the list began.
 - If the lister fails, the node tries the next two plugins, and then lists everything itself. But if
-  a lister was overloaded, the lookup fails instead, because more lists would add to the load.
+  a lister was overloaded within the last minute, the lookup fails instead, because more lists would
+  add to the load. It fails at once if a lister cannot reach the API server.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ from typing import Final, TypeVar
 
 import msgspec
 
-from gpustack_delivery.decisions.node.slow_sources import FAILED_REST_SECONDS, Rests
+from gpustack_delivery.decisions.node.slow_sources import FAILED_COOLDOWN_SECONDS, Cooldowns
 from gpustack_delivery.errors import ApiFault, AttemptFault, FailureReason, Forbidden
 from gpustack_delivery.net.open_requests import current_request
 from gpustack_delivery.peers.client import Overloaded, PeerClient, lacks_api_server
@@ -137,9 +138,10 @@ class _NextList:
 class Directory:
     """Looks up rosters for this node and for its peers, and remembers which peers have failed.
 
-    Thread-safe. `_changed` guards `_next_list`, `_next_list_at` and updates of `_rests`, and is not
-    held during a request. `_rests` is immutable and is read without the lock. At most one list for
-    peers runs at a time, and requests that arrive during it wait for the next one.
+    Thread-safe. `_changed` guards `_next_list`, `_next_list_at` and updates of `_cooldowns`, and is
+    not held during a request. `_cooldowns` is immutable and is read without the lock.
+    `_lister_late_at` is replaced by single assignments, also without it. At most one list for peers
+    runs at a time, and requests that arrive during it wait for the next one.
 
     Args:
         namespace: the namespace of the plugins' Pods.
@@ -154,7 +156,7 @@ class Directory:
         self._clock = clock
         self._namespace = namespace
         self._changed = threading.Condition()
-        self._rests = Rests[str]()
+        self._cooldowns = Cooldowns[str]()
         self._lister_late_at = -inf
         self._next_list: _NextList | None = None
         self._next_list_at = -inf  # infinite while a list runs
@@ -195,14 +197,16 @@ class Directory:
             _log.warning("other nodes' trees cannot be looked up: %s (%s)", fault, fault.detail)
         return {}
 
-    def rest(self, url: str) -> None:
+    def start_cooldown(self, url: str) -> None:
         """Make all of this node's attempts skip a failed peer for a minute."""
         with self._changed:
-            self._rests = self._rests.plus([url], self._clock.monotonic(), FAILED_REST_SECONDS)
+            self._cooldowns = self._cooldowns.plus(
+                [url], self._clock.monotonic(), FAILED_COOLDOWN_SECONDS
+            )
 
-    def is_resting(self, url: str) -> bool:
+    def in_cooldown(self, url: str) -> bool:
         """Return whether a peer has failed within the last minute."""
-        return self._rests.has(url, self._clock.monotonic())
+        return self._cooldowns.has(url, self._clock.monotonic())
 
     def _look_up(self, digest: str) -> Roster:
         selection = ListSelection(PODS, self._namespace, COMPONENT_SELECTOR, page_size=SMALL_FLEET)
@@ -210,7 +214,9 @@ class Directory:
         urls = _urls(_read_all(page.items, PluginPod.from_wire))
         if not page.continue_token:
             return self._fleet(urls).roster(digest)
-        for url in [url for url in urls.values() if not self.is_resting(f"{url}/nodes")][:_LISTERS]:
+        for url in [url for url in urls.values() if not self.in_cooldown(f"{url}/nodes")][
+            :_LISTERS
+        ]:
             try:
                 return self._client.roster(url, digest)
             except AttemptFault as fault:
@@ -218,11 +224,11 @@ class Directory:
                     raise AttemptFault(FailureReason.CANCELED) from None
                 if lacks_api_server(fault):
                     raise
-                self.rest(f"{url}/nodes")  # skip it only as a lister; it may still serve trees
+                self.start_cooldown(f"{url}/nodes")  # only as a lister; it may still serve trees
                 _log.info("a peer does not list for this node: url=%s %s", url, fault)
                 if isinstance(fault, Overloaded):
                     self._lister_late_at = self._clock.monotonic()
-        if self._clock.monotonic() < self._lister_late_at + FAILED_REST_SECONDS:
+        if self._clock.monotonic() < self._lister_late_at + FAILED_COOLDOWN_SECONDS:
             raise AttemptFault(FailureReason.SOURCE_UNAVAILABLE, "the plugins that list are late")
         return self._fleet(self._all_urls()).roster(digest)
 

@@ -14,8 +14,9 @@ attempt, up to 64 times these lengths:
     it sends a file with the wrong hash     the same, and this attempt never uses it again
     it responds with 503                    2 seconds, without doubling
 
-Any 503 to a request for a listing or for progress is taken to mean that the node cannot reach the
-API server.
+A failed long poll starts no cooldown, and neither does a 404 or 410 to a request for progress. Any
+503 to a request for a listing or for progress is taken to mean that the node cannot reach the API
+server.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ from typing import Final
 
 from gpustack_delivery.decisions.node.line_state import Neighbour
 from gpustack_delivery.decisions.node.ring import PERIOD_SECONDS, rank, reading_order, ring_order
-from gpustack_delivery.decisions.node.slow_sources import FAILED_REST_SECONDS, Rests
+from gpustack_delivery.decisions.node.slow_sources import FAILED_COOLDOWN_SECONDS, Cooldowns
 from gpustack_delivery.download.cancellation import Cancellation
 from gpustack_delivery.errors import AttemptFault, FailureReason
 from gpustack_delivery.peers.client import (
@@ -50,7 +51,7 @@ from gpustack_delivery.vocabulary.manifest import Manifest
 
 # Until a lookup succeeds, a node does not know its position in the line. It then picks one of this
 # many positions by its hash, so that the nodes do not all turn to the hub at once.
-_UNKNOWN_TURNS: Final = 6
+_UNKNOWN_POSITIONS: Final = 6
 # After this many 503s in one period, no more nodes are asked for their progress. Each request would
 # only cause another failing TokenReview.
 _API_FAILURES: Final = 3
@@ -65,7 +66,8 @@ class Neighbours:
 
     Attributes:
         ring: the other nodes that download the tree, in the order of `ring_order`.
-        turn: how many of those nodes have a lower rank than this one.
+        position: how many of those nodes have a lower rank than this one. Until a lookup succeeds,
+            it is a guess that is derived from the rank.
         audiences: the audience that each ready node has recorded for the tree. A node is in this
             mapping only once its listing has been verified.
         api_failed_at: the times of the latest 503 responses, oldest first.
@@ -88,7 +90,7 @@ class Neighbours:
         self._rank = rank(digest, self._own)
         self.roster = Roster()
         self.ring: list[str] = []
-        self.turn = 1 + self._rank[-1] % _UNKNOWN_TURNS
+        self.position = 1 + self._rank[-1] % _UNKNOWN_POSITIONS
         self.audiences: dict[str, Audience] = {}
         self.api_failed_at = deque([-inf] * _API_FAILURES, _API_FAILURES)
         self._ready: list[str] = []
@@ -96,7 +98,7 @@ class Neighbours:
         self._sources: dict[str, PeerSource] = {}
         self._restarts: dict[str, int] = {}
         self._failures = Counter[str]()
-        self._rests = Rests[str]()
+        self._cooldowns = Cooldowns[str]()
 
     def look_up(self) -> bool:
         """Refresh the roster. If that fails, keep the old one and return False."""
@@ -107,7 +109,7 @@ class Neighbours:
         known = found.urls.keys() - {self._own}
         self.roster = found
         self.ring = ring_order(self._digest, self._own, known & found.downloading.keys())
-        self.turn = sum(rank(self._digest, node) < self._rank for node in self.ring)
+        self.position = sum(rank(self._digest, node) < self._rank for node in self.ring)
         self._ready = reading_order(self._own, known.intersection(found.ready))
         return True
 
@@ -129,8 +131,8 @@ class Neighbours:
     def is_usable(self, node: str) -> bool:
         """Return whether a node is in the roster and is not in a cooldown."""
         url = self.roster.urls.get(node)
-        rests = self._rests.has(node, self._clock.monotonic())
-        return url is not None and not rests and not self._directory.is_resting(url)
+        skipped = self._cooldowns.has(node, self._clock.monotonic())
+        return url is not None and not skipped and not self._directory.in_cooldown(url)
 
     def check_listings(self, nodes: Sequence[str]) -> Manifest | None:
         """Fetch and verify the listings of ready nodes. Return the manifest if any was valid.
@@ -227,7 +229,7 @@ class Neighbours:
         self._sources.pop(node, None)
         if fault.reason is FailureReason.INTEGRITY_MISMATCH:
             self._failed(node, fault, everywhere=True)
-            self._rest(node, inf)
+            self._start_cooldown(node, inf)
             ask_all(source.client.suspect, [source.tree_url], self._cancellation)
             return
         outcome = ask_all(self._listing, [node], self._cancellation)[node]
@@ -236,10 +238,10 @@ class Neighbours:
 
     def exclude(self, node: str) -> None:
         """Stop using a node in this attempt, without counting that as its failure."""
-        self._rest(node, inf)
+        self._start_cooldown(node, inf)
 
-    def _rest(self, node: str, seconds: float) -> None:
-        self._rests = self._rests.plus([node], self._clock.monotonic(), seconds)
+    def _start_cooldown(self, node: str, seconds: float) -> None:
+        self._cooldowns = self._cooldowns.plus([node], self._clock.monotonic(), seconds)
 
     def _listing(self, node: str) -> tuple[Manifest, Audience]:
         return self._client.listing(self._url(node), self._digest)
@@ -293,17 +295,17 @@ class Neighbours:
         self._heard.pop(node, None)
         if lacks_api_server(fault):
             self.api_failed_at.append(now)
-            self._rest(node, PERIOD_SECONDS)
+            self._start_cooldown(node, PERIOD_SECONDS)
             return
         _log.warning(
             "peer left: node=%s digest=%s reason=%s message=%s detail=%s",
             *(node, self._digest, fault.reason, fault, fault.detail),
         )
-        seconds = FAILED_REST_SECONDS if everywhere else PERIOD_SECONDS
-        self._rest(node, seconds * 2 ** min(self._failures[node], 6))
+        seconds = FAILED_COOLDOWN_SECONDS if everywhere else PERIOD_SECONDS
+        self._start_cooldown(node, seconds * 2 ** min(self._failures[node], 6))
         self._failures[node] += 1
         if everywhere and node in self.roster.urls:
-            self._directory.rest(self.roster.urls[node])
+            self._directory.start_cooldown(self.roster.urls[node])
 
 
 def _has_new_bytes(progress: PeerProgress, ingest: Ingest) -> bool:

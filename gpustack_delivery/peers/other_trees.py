@@ -2,7 +2,8 @@
 
 Only a node that reads from the hub does this. The nodes that follow it get the files from it.
 
-1. `find` fetches the listings of other trees, and matches their files by digest and size.
+1. `find` fetches the listings of at most `COMPARED_TREES` other trees, the closest in size first.
+   It matches their files by digest and size, except those that are no larger than a sample.
 2. `prove` checks access to each match, as `download.reuse` does for local files. The artifact's own
    hub must send a random range of the file to the artifact's credential, and the peer's file must
    have the same bytes there.
@@ -20,7 +21,7 @@ from itertools import islice
 from typing import Final
 
 from gpustack_delivery.decisions.node.line_state import READY_SOURCES
-from gpustack_delivery.decisions.node.slow_sources import Rests
+from gpustack_delivery.decisions.node.slow_sources import Cooldowns
 from gpustack_delivery.download.cancellation import Cancellation
 from gpustack_delivery.download.reuse import SAMPLE_BYTES, AccessProofs, Sample
 from gpustack_delivery.errors import AttemptFault
@@ -85,7 +86,7 @@ class OtherTrees:
                 self._sources.append(PeerSource(self._client, node, url, tree_url, sizes, paths))
             _log.info("files come from another tree: tree=%s files=%d", digest, len(entries))
 
-    def sources(self, passed: Rests[str], now: float) -> list[PeerSource]:
+    def sources(self, passed: Cooldowns[str], now: float) -> list[PeerSource]:
         """Return the sources that are usable, are not passed over, and have a missing file."""
         by_path, verified = self._ingest.manifest.by_path, self._ingest.is_verified
         return [

@@ -90,14 +90,15 @@ class ServedDownload:
         return None if self._ended else self._progress()
 
     def ingest(self) -> Ingest | None:
-        """Wait until the attempt has an ingest, and return it; None if the wait times out."""
+        """Wait for the attempt's ingest; return None if the wait or the download ends first."""
         self._wait(lambda: self._ingest is not None, self._clock.monotonic() + WAIT_SECONDS)
         return self._ingest
 
     def readable(self, ingest: Ingest, entry: ManifestEntry, wanted: int) -> int:
         """Wait until `wanted` bytes of a file are readable, and return how many are.
 
-        The result is smaller if the wait times out, the download ends or the file starts again.
+        The result is smaller if the wait times out or the download ends. A restart of the file does
+        not end the wait, but may lower the result just after it.
         """
         self._wait(lambda: ingest.offset(entry) >= wanted, self._clock.monotonic() + WAIT_SECONDS)
         return ingest.offset(entry)

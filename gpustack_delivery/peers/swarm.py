@@ -4,14 +4,15 @@
 and passes each decision on to the transfer. `Swarm.steer` has two phases:
 
 1. For the first two seconds, the node reads only from ready nodes. Nodes that started at the same
-   time may not show in the statuses yet, and without this wait each of them would go to the hub.
+   time may not show in the statuses yet, and without this wait each of them would go to the hub. A
+   node that finds no other plugin skips this phase.
 2. Then it repeats the following steps in periods of two seconds. It refreshes what it knows about
    the other nodes, starts or judges a trial, and chooses the sources. For the rest of the period it
-   long-polls the node that it follows, and lets the transfer request the bytes that this node
-   announces. If a source fails, it chooses again at once.
+   long-polls the node that it follows, and lets the transfer request the bytes that the followed
+   node announces. If a source fails, it chooses again at once.
 
-A node that follows another needs no lookups. Any other node repeats the lookup at growing
-intervals.
+A node that follows another repeats the lookup only if the last one failed. Any other node repeats
+it at growing intervals, and before it turns to the hub.
 
 All of this runs on the attempt's thread, and needs no lock. The server's threads see the result
 through `ServedDownload.state`, an immutable object that is replaced as a whole.
@@ -56,7 +57,7 @@ class Swarm:
 
     Args:
         served: the same attempt, as other nodes see it.
-        stop: ends every wait and request. `steer` also sets it when the transfer ends.
+        stop: aborts the requests to peers. `steer` also sets it when the transfer ends.
     """
 
     def __init__(
@@ -203,7 +204,7 @@ class Swarm:
             ring=neighbours.ring,
             ready=neighbours.ready(),
             see=lambda node: neighbours.see(node, transfer.ingest),
-            turn=neighbours.turn,
+            position=neighbours.position,
             knows_ring=lambda: fresh and not self._api_fails_peers(),
             other_tree_nodes=[source.node for source in others],
         )

@@ -16,7 +16,7 @@ from dataclasses import dataclass, field, replace
 from math import inf
 from typing import Final
 
-from gpustack_delivery.decisions.node.slow_sources import Rests
+from gpustack_delivery.decisions.node.slow_sources import Cooldowns
 
 LEVEL_PART: Final = 1 / 32
 """The part of the tree by which two nodes may differ and still count as level."""
@@ -92,7 +92,7 @@ class View:
         ready: the nodes that have the tree and have not failed, in the order of `reading_order`.
         see: returns a node's report, and asks the node if necessary. It returns None if the node
             has failed or is not downloading the tree.
-        turn: how many downloading nodes have a lower rank than this one.
+        position: how many downloading nodes have a lower rank than this one.
         knows_ring: returns whether the view is complete enough to turn to the hub. The lookup must
             be recent, and late enough to show all nodes that started with this one, and no peer may
             have failed for lack of the API server.
@@ -108,7 +108,7 @@ class View:
     ring: Sequence[str]
     ready: Sequence[str]
     see: Callable[[str], Neighbour | None]
-    turn: int
+    position: int
     knows_ring: Callable[[], bool]
     other_tree_nodes: Sequence[str] = ()
 
@@ -160,7 +160,7 @@ class RouteState:
     needs_lookup: bool = False
     stranded: bool = False
     slow_until: float = 0
-    passed: Rests[str] = field(default_factory=Rests)
+    passed: Cooldowns[str] = field(default_factory=Cooldowns)
     counts: tuple[ByteCounts, ...] = ()
     steps: int = 0
     speed_before_trial: float = inf

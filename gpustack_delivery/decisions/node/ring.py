@@ -10,7 +10,8 @@ every failure. Nodes that start together still agree, because all of them sort t
 Each follows the nearest node of a lower rank, and the node with the lowest finds none and becomes
 the head. Progress counts for more than rank, so a node that starts late joins the end of the line.
 Outdated information can produce two heads. That only costs extra bytes from the hub, until one of
-the heads sees the other and steps down.
+the heads sees the other and steps down. The *ring* is not the line: it is the order in which one
+node searches the others for a node to follow (see `ring_order`).
 
 `line_state` has the inputs and the state of these rules, and defines the terms *pass over*, *level*
 and *clearly behind*. `trials` finds slow nodes.
@@ -40,7 +41,7 @@ from gpustack_delivery.decisions.node.line_state import (
     visible,
     with_sources,
 )
-from gpustack_delivery.decisions.node.slow_sources import BOTTLENECK_REST_SECONDS, Rests
+from gpustack_delivery.decisions.node.slow_sources import BOTTLENECK_COOLDOWN_SECONDS, Cooldowns
 
 PERIOD_SECONDS: Final = 2.0
 """How often sources are chosen and speeds are measured.
@@ -136,7 +137,7 @@ def _has_stalled(state: RouteState, view: View) -> bool:
     The nodes of a stuck line thus turn to the hub one after the other, and not all at once. Only
     the two lowest ranks wait equally long.
     """
-    return view.now - state.moved_at >= STALL_SECONDS * max(1, view.turn)
+    return view.now - state.moved_at >= STALL_SECONDS * max(1, view.position)
 
 
 def _leader(state: RouteState, view: View) -> Neighbour | None:
@@ -166,7 +167,7 @@ def _choose_upstream(source: Neighbour, state: RouteState, view: View) -> RouteS
             break
         # That follower has taken this node's place because it found this node to be a bottleneck.
         if view.node in first.passed:
-            state = replace(state, slow_until=view.now + BOTTLENECK_REST_SECONDS)
+            state = replace(state, slow_until=view.now + BOTTLENECK_COOLDOWN_SECONDS)
         last = visible(state, view, source.last)
         source = last if last and last.has_new_bytes else first
     visited = {source.node}
@@ -244,7 +245,7 @@ def _end_wait(state: RouteState, view: View) -> RouteState:
     if awaited_bytes > state.awaited_bytes:
         return replace(state, awaited_bytes=awaited_bytes, moved_at=view.now)
     stuck = (other.node for other in _others(state, view) if _displaces(other, view))
-    passed = state.passed.plus(stuck, view.now, BOTTLENECK_REST_SECONDS)
+    passed = state.passed.plus(stuck, view.now, BOTTLENECK_COOLDOWN_SECONDS)
     return _as_head(replace(state, passed=passed), view)
 
 
@@ -254,7 +255,7 @@ def _at_hub(state: RouteState, view: View) -> RouteState:
         return with_sources(state, Sources(hub=True))
     # A ready node that was passed over as slow is better than no source.
     if any(node in view.ready for node in state.passed):
-        return _as_head(replace(state, passed=Rests()), view)
+        return _as_head(replace(state, passed=Cooldowns()), view)
     return replace(with_sources(state, Sources()), stranded=True)
 
 

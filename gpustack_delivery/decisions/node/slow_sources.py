@@ -8,7 +8,8 @@ Slowness is detected in two ways, and neither can replace the other:
   announced at full speed, however slowly it received them, so no request looks late. Only a trial
   of another source reveals a bottleneck (`trials`).
 
-The source is then avoided for a fixed time, its *cooldown*. `Rests` keeps track of cooldowns.
+The source is then avoided for a time, its *cooldown*. That time is fixed for a slow source. For a
+failed peer, `peers.neighbours` doubles it with each failure.
 """
 
 from __future__ import annotations
@@ -20,11 +21,11 @@ from typing import Final, Generic, TypeVar
 
 FASTER: Final = 3
 """The speed-up that shows another source to be better. An equally fast one can give up to 2."""
-LATE_REST_SECONDS: Final = 15.0
+LATE_COOLDOWN_SECONDS: Final = 15.0
 """How long a source of late requests gets no range, unless no other source is left."""
-FAILED_REST_SECONDS: Final = 60.0
+FAILED_COOLDOWN_SECONDS: Final = 60.0
 """How long all downloads of a node skip a failed peer: the minute of PS-CLI-01."""
-BOTTLENECK_REST_SECONDS: Final = 300.0
+BOTTLENECK_COOLDOWN_SECONDS: Final = 300.0
 """How long a bottleneck is passed over, or stays at the end of the line."""
 Key = TypeVar("Key", bound=Hashable)
 
@@ -35,7 +36,7 @@ def is_slow(speed: float, other_speed: float, factor: float = FASTER) -> bool:
 
 
 @dataclass(frozen=True)
-class Rests(Generic[Key]):
+class Cooldowns(Generic[Key]):
     """The end of each source's cooldown. Immutable, so threads can read it without a lock.
 
     Iteration does not know the time, and includes cooldowns that have ended since the last `at` or
@@ -51,11 +52,11 @@ class Rests(Generic[Key]):
         """Return whether a source is in a cooldown."""
         return now < self.until.get(key, -inf)
 
-    def at(self, now: float) -> Rests[Key]:
+    def at(self, now: float) -> Cooldowns[Key]:
         """Return a copy without the cooldowns that have ended."""
-        return Rests({key: until for key, until in self.until.items() if until > now})
+        return Cooldowns({key: until for key, until in self.until.items() if until > now})
 
-    def plus(self, keys: Iterable[Key], now: float, seconds: float) -> Rests[Key]:
+    def plus(self, keys: Iterable[Key], now: float, seconds: float) -> Cooldowns[Key]:
         """Return a copy with cooldowns for `keys`. An existing cooldown is never shortened."""
         kept = self.at(now).until
-        return Rests({**kept, **{key: max(now + seconds, kept.get(key, now)) for key in keys}})
+        return Cooldowns({**kept, **{key: max(now + seconds, kept.get(key, now)) for key in keys}})

@@ -11,9 +11,11 @@ the nodes in between for five minutes. If it does not, and the node has been fal
 that it follows, then the node itself is the bottleneck. It marks itself as slow, and so moves to
 the end of the line.
 
-Trials cost traffic, possibly at the hub, so they are limited. The first goes one step up. Each
-further one goes a step higher and needs twice as much remaining download time, up to `STEPS`. The
-sequence starts again after a success, or if the node slows down or falls behind.
+Trials cost traffic, possibly at the hub, so they are limited. The first goes one step up, and
+starts only if the download needs another `LONG_SECONDS`, or `SHORT_SECONDS` if ready nodes send
+less than `CRAWL_BYTES_PER_SECOND`. Each further one goes a step higher and needs twice as much
+remaining download time, up to `STEPS`. The sequence starts again after a success, or if the node
+slows down or falls behind.
 """
 
 from __future__ import annotations
@@ -35,7 +37,11 @@ from gpustack_delivery.decisions.node.line_state import (
     visible,
     with_sources,
 )
-from gpustack_delivery.decisions.node.slow_sources import BOTTLENECK_REST_SECONDS, FASTER, is_slow
+from gpustack_delivery.decisions.node.slow_sources import (
+    BOTTLENECK_COOLDOWN_SECONDS,
+    FASTER,
+    is_slow,
+)
 
 LONG_SECONDS: Final = 60.0
 """The least remaining download time for which a trial is worthwhile."""
@@ -142,11 +148,11 @@ def _judge_trial(state: RouteState, view: View, before: _Speeds, during: _Speeds
     # A followed node that merely sped up during the trial matches none of the three terms.
     to_blame = gets_little or passes_little or is_slow(base, before.theirs)
     if to_blame and is_slow(base, during.own, CLEARLY_FASTER if clear else FASTER):
-        passed = state.passed.plus(state.trial_skips, view.now, BOTTLENECK_REST_SECONDS)
+        passed = state.passed.plus(state.trial_skips, view.now, BOTTLENECK_COOLDOWN_SECONDS)
         state = replace(state, passed=passed, steps=0, speed_before_trial=during.own)
         state = with_sources(state, state.trial)
     elif behind:
-        state = replace(state, slow_until=view.now + BOTTLENECK_REST_SECONDS)
+        state = replace(state, slow_until=view.now + BOTTLENECK_COOLDOWN_SECONDS)
     return replace(state, trial=Sources(), trial_skips=(), counts=state.counts[-1:])
 
 

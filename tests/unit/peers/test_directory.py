@@ -8,7 +8,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from gpustack_delivery.decisions.node.slow_sources import FAILED_REST_SECONDS
+from gpustack_delivery.decisions.node.slow_sources import FAILED_COOLDOWN_SECONDS
 from gpustack_delivery.download.cancellation import Cancellation
 from gpustack_delivery.errors import AttemptFault, FailureReason, Unreachable
 from gpustack_delivery.peers.client import PeerClient
@@ -113,7 +113,7 @@ def test_a_cancelled_lookup_blames_no_lister(cluster: Cluster) -> None:
     with cancellation.aborts_requests(), pytest.raises(AttemptFault) as caught:
         directory.look_up(DIGEST)
     assert caught.value.reason is FailureReason.CANCELED
-    assert not directory.is_resting(f"{lister.url}/nodes")
+    assert not directory.in_cooldown(f"{lister.url}/nodes")
     assert cluster.kube.count(f"list {NODE_MODEL_STORES.plural}") == 0
 
 
@@ -127,10 +127,10 @@ def test_a_roster_gives_away_no_digest(cluster: Cluster) -> None:
     assert roster == Roster(roster.urls)
 
 
-def test_a_failed_peer_rests_for_a_minute(cluster: Cluster) -> None:
+def test_a_failed_peer_is_skipped_for_a_minute(cluster: Cluster) -> None:
     """Only that one."""
     directory = directory_of(cluster)
-    directory.rest("a")
-    assert (directory.is_resting("a"), directory.is_resting("b")) == (True, False)
-    cluster.clock.advance(FAILED_REST_SECONDS)
-    assert not directory.is_resting("a")
+    directory.start_cooldown("a")
+    assert (directory.in_cooldown("a"), directory.in_cooldown("b")) == (True, False)
+    cluster.clock.advance(FAILED_COOLDOWN_SECONDS)
+    assert not directory.in_cooldown("a")

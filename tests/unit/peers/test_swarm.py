@@ -288,7 +288,7 @@ def test_cancellation_aborts_a_request_and_blames_nobody(cluster: Cluster) -> No
         node.stop()
     assert node.fault
     assert node.fault.reason is FailureReason.CANCELED
-    assert not node.sync._directory.is_resting(f"https://127.0.0.1:{peer.port}")
+    assert not node.sync._directory.in_cooldown(f"https://127.0.0.1:{peer.port}")
 
 
 class OlderPlugin:

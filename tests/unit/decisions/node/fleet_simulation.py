@@ -181,7 +181,7 @@ class Fleet:
             ring=node.ring,
             ready=[name for name in node.ready if self._alive(self._by_name[name])],
             see=see,
-            turn=node.place,
+            position=node.place,
             knows_ring=lambda: node.looked_up_at == self.now >= node.starts_at + PERIOD_SECONDS,
         )
 

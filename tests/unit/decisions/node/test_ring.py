@@ -13,7 +13,7 @@ import pytest
 
 from gpustack_delivery.decisions.node.line_state import Neighbour, RouteState, Sources, View
 from gpustack_delivery.decisions.node.ring import STALL_SECONDS, choose, reading_order, ring_order
-from gpustack_delivery.decisions.node.slow_sources import Rests
+from gpustack_delivery.decisions.node.slow_sources import Cooldowns
 from tests.unit.decisions.node.fleet_simulation import LINK, TICK, Fleet, Node
 
 COUNT = 100
@@ -186,13 +186,17 @@ def test_who_leads(other: Neighbour, sources: Sources) -> None:
     assert choose(RouteState(0), view(other)).sources == sources
 
 
-@pytest.mark.parametrize("turn", [0, 1, 3])
+@pytest.mark.parametrize("position", [0, 1, 3])
 @pytest.mark.parametrize("why", ["a stuck head", "no API server"])
-def test_nodes_open_the_hub_in_turn_when_nothing_comes(turn: int, why: str) -> None:
+def test_nodes_open_the_hub_in_turn_when_nothing_comes(position: int, why: str) -> None:
     """The stuck head, which comes earlier, does not make the new one step down."""
     stuck = Neighbour("a", precedes=True, held_bytes=100, head=True)
-    seen = view(stuck, turn=turn) if "head" in why else view(turn=turn, knows_ring=lambda: False)
-    state, due = choose(RouteState(0), seen), STALL_SECONDS * max(turn, 1)
+    seen = (
+        view(stuck, position=position)
+        if "head" in why
+        else view(position=position, knows_ring=lambda: False)
+    )
+    state, due = choose(RouteState(0), seen), STALL_SECONDS * max(position, 1)
     assert not choose(state, replace(seen, now=due - 1)).sources.hub
     state = choose(state, replace(seen, now=due))
     assert choose(state, replace(seen, now=due + 1, held_bytes=101)).sources.hub
@@ -200,6 +204,6 @@ def test_nodes_open_the_hub_in_turn_when_nothing_comes(turn: int, why: str) -> N
 
 def test_a_slow_ready_node_is_better_than_none() -> None:
     """For an artifact without a hub, after the faster node has gone."""
-    state = RouteState(0, passed=Rests({"a": STALL_SECONDS}))
+    state = RouteState(0, passed=Cooldowns({"a": STALL_SECONDS}))
     assert choose(state, view(ready=["a"], has_hub=False)).sources == Sources(ready=("a",))
     assert choose(state, view(has_hub=False)).stranded
