@@ -11,9 +11,10 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from emulator.idle import wait_until_idle
 from gpustack_delivery.errors import HostFault
 from gpustack_delivery.ports import FilesystemUsage, Mount
-from spec_tests.waiting import eventually
+from spec_tests.waiting import WAIT_SECONDS, eventually
 
 
 @contextmanager
@@ -93,6 +94,15 @@ class ManualClock:
         # that thread runs.
         return sum(len(getattr(condition, "_waiters", ())) for condition in conditions)
 
+    @property
+    def waking(self) -> bool:
+        """Whether a thread was notified, and does not run yet."""
+        return self.waiting != len(self._waits)
+
+    def wait_idle(self) -> None:
+        """Return when notified threads have run, so that their timers start before an advance."""
+        assert wait_until_idle(lambda: self.waking, timeout_seconds=WAIT_SECONDS)
+
 
 class SteppedClock(ManualClock):
     """A manual clock that can wait for the threads that use it."""
@@ -102,11 +112,6 @@ class SteppedClock(ManualClock):
         before = set(self._waits)
         super().advance(seconds)
         eventually(lambda: not before & set(self._waits), "all threads wake up")
-
-    @property
-    def waking(self) -> bool:
-        """Whether a thread was notified, and does not run yet."""
-        return self.waiting != len(self._waits)
 
     def settle(self, threads: int) -> None:
         """Return when this many threads wait on the clock."""

@@ -66,6 +66,7 @@ def test_a_slow_source_gives_way_to_another_namespaces(node: NodeHarness) -> Non
     node.add_artifact("copy", "team-b", repository="other/copy")
     digest = node.start_blocked_download()
     assert node.publish(digest, "u2", **TEAM_B)[0] == "ABORTED"
+    node.clock.wait_idle()
     node.clock.advance(SOURCE_TURN_SECONDS + 1)
     eventually(lambda: len(node.hub.listed) == 2, "the second source")
     node.hub.gate.set()
