@@ -39,7 +39,7 @@ from gpustack_delivery.decisions.node.reporting import (
 from gpustack_delivery.download.scheduler import Scheduler
 from gpustack_delivery.errors import AttemptFault, FailureReason, HostFault, NotReady, Pending
 from gpustack_delivery.host.threads import lower_priority, start
-from gpustack_delivery.node.attempt import STALLED_SECONDS, Attempt, AttemptProgress
+from gpustack_delivery.node.attempt_state import STALLED_SECONDS, Attempt, AttemptProgress
 from gpustack_delivery.node.collector import Collector
 from gpustack_delivery.node.configuration import NOT_CONFIGURED, Configuration
 from gpustack_delivery.node.delivery import Delivery, deliver

@@ -32,7 +32,7 @@ from gpustack_delivery.errors import (
     HostFault,
     HubFault,
 )
-from gpustack_delivery.node.attempt import Attempt
+from gpustack_delivery.node.attempt_state import Attempt
 from gpustack_delivery.node.collector import Collector
 from gpustack_delivery.node.configuration import Configuration, HubClient
 from gpustack_delivery.node.delivery_faults import (

@@ -18,7 +18,7 @@ import msgspec
 
 from gpustack_delivery.httpd import Request, Response, Server, ServerLimits
 from gpustack_delivery.httpd.certificates import self_signed, server_context
-from gpustack_delivery.node.attempt import AttemptProgress
+from gpustack_delivery.node.attempt_state import AttemptProgress
 from gpustack_delivery.node.metrics import CONTENT_TYPE, Metrics
 
 # Each connection costs a thread; at the limit old ones are closed so that probes get through.

@@ -15,7 +15,7 @@ from typing import Final
 from gpustack_delivery.decisions.authorization import MountRequest
 from gpustack_delivery.decisions.node.reporting import STALL_SECONDS
 from gpustack_delivery.errors import Pending
-from gpustack_delivery.node.attempt import AttemptProgress
+from gpustack_delivery.node.attempt_state import AttemptProgress
 from gpustack_delivery.ports import Clock
 
 _REPEATED_WITHIN_SECONDS: Final = 200.0

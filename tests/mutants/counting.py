@@ -7,7 +7,7 @@ from typing import Any
 from prometheus_client import Counter
 
 from gpustack_delivery.errors import FailureReason
-from gpustack_delivery.node.attempt import Attempt
+from gpustack_delivery.node.attempt_state import Attempt
 from gpustack_delivery.node.csi.mounting import Mounter
 from gpustack_delivery.node.endpoints import Endpoints
 from gpustack_delivery.node.metrics import Metrics

@@ -16,7 +16,7 @@ from gpustack_delivery.host.hashing import Hashing
 from gpustack_delivery.net import redirects
 from gpustack_delivery.net.proxies import ProxyRule
 from gpustack_delivery.node import attempts, delivery
-from gpustack_delivery.node.attempt import Attempt
+from gpustack_delivery.node.attempt_state import Attempt
 from gpustack_delivery.node.collector import CollectionResult, Collector
 from gpustack_delivery.node.csi.mounting import Mounter
 from gpustack_delivery.sources import huggingface

@@ -11,7 +11,7 @@ from gpustack_delivery.download.origin import Origin
 from gpustack_delivery.errors import FailureReason, HubFault, NotReady, ResolutionReason
 from gpustack_delivery.net.http import Http
 from gpustack_delivery.node import attempts, collector
-from gpustack_delivery.node.attempt import Attempt
+from gpustack_delivery.node.attempt_state import Attempt
 from gpustack_delivery.node.attempts import Attempts
 from gpustack_delivery.sources import huggingface, huggingface_entries
 from gpustack_delivery.store.ingest import Ingest

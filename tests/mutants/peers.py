@@ -13,7 +13,7 @@ from gpustack_delivery.download.transfer import Transfer
 from gpustack_delivery.errors import AttemptFault, FailureReason
 from gpustack_delivery.net.http import Http
 from gpustack_delivery.node import delivery
-from gpustack_delivery.node.attempt import Attempt
+from gpustack_delivery.node.attempt_state import Attempt
 from gpustack_delivery.peers import client, server, sync, tokens
 from gpustack_delivery.peers.neighbours import Neighbours
 from gpustack_delivery.peers.server import ServingSlots

@@ -8,7 +8,7 @@ from typing import Any
 from gpustack_delivery.decisions.node import reporting
 from gpustack_delivery.errors import AttemptFault, NotReady
 from gpustack_delivery.node import configuration, reporter
-from gpustack_delivery.node.attempt import Attempt
+from gpustack_delivery.node.attempt_state import Attempt
 from gpustack_delivery.node.csi.mounting import Mounter
 from gpustack_delivery.store.ledger.references import References
 from gpustack_delivery.store.markers import Marker

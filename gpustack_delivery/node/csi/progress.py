@@ -12,7 +12,7 @@ from typing import Final
 from gpustack_delivery.decisions.authorization import MountRequest
 from gpustack_delivery.decisions.node.reporting import format_size
 from gpustack_delivery.kube.events import NORMAL, WARNING
-from gpustack_delivery.node.attempt import AttemptProgress
+from gpustack_delivery.node.attempt_state import AttemptProgress
 from gpustack_delivery.node.attempts import Attempts
 from gpustack_delivery.node.csi.pod_events import PodEvents
 from gpustack_delivery.ports import Clock

@@ -10,7 +10,7 @@ import pytest
 
 from gpustack_delivery.errors import AttemptFault, FailureReason, HubFault, ResolutionReason
 from gpustack_delivery.node import attempts
-from gpustack_delivery.node.attempt import SOURCE_TURN_SECONDS
+from gpustack_delivery.node.attempt_state import SOURCE_TURN_SECONDS
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.vocabulary.manifest import ManifestEntry
 from spec_tests.waiting import eventually

@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from gpustack_delivery.node.attempt import Attempt
+from gpustack_delivery.node.attempt_state import Attempt
 from gpustack_delivery.vocabulary.node_store import ByteSource
 from gpustack_delivery.vocabulary.resources import EVENTS, Json
 from spec_tests.waiting import eventually

@@ -11,7 +11,7 @@ from unittest.mock import Mock
 import pytest
 
 from gpustack_delivery.errors import AttemptFault, FailureReason
-from gpustack_delivery.node.attempt import Attempt
+from gpustack_delivery.node.attempt_state import Attempt
 from gpustack_delivery.node.csi.mounting import Mounter
 from gpustack_delivery.node.csi.socket_server import WORKERS
 from spec_tests.waiting import eventually
