@@ -8,7 +8,7 @@ from pathlib import Path
 
 from gpustack_delivery.decisions.addresses import object_name_fault
 from gpustack_delivery.errors import ConfigurationFault
-from gpustack_delivery.kube.client import SERVICE_ACCOUNT, KubeClient, connect
+from gpustack_delivery.kube.client import KubeClient, connect
 
 
 def add_cluster_arguments(
@@ -51,4 +51,5 @@ def kubeconfig_of(args: argparse.Namespace) -> str:
     if named := args.kubeconfig or os.environ.get("KUBECONFIG", ""):
         return named
     home = Path.home() / ".kube" / "config"
-    return "" if SERVICE_ACCOUNT.exists() or not home.exists() else str(home)
+    # Unlike Path.exists, this does not raise in a Pod whose user may not read its home folder.
+    return str(home) if os.path.exists(home) else ""  # noqa: PTH110
