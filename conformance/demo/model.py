@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Self
 
-from gpustack_delivery.decisions.addresses import guess_repository, is_repository, unserved_fault
+from gpustack_delivery.decisions.addresses import guess_repository, is_repository, unserved_problem
 from gpustack_delivery.decisions.admission import validate_artifact
 from gpustack_delivery.decisions.artifacts.needed_files import describe_patterns
 from gpustack_delivery.errors import ConfigurationFault, HubFault, ResolutionReason
@@ -164,8 +164,8 @@ def open_folder(path: Path, patterns: Patterns) -> Model:
 
 
 def _advice(text: str) -> str:
-    if fault := unserved_fault(text):
-        return f"it {fault.partition(': ')[0]}"
+    if problem := unserved_problem(text):
+        return f"it {problem.partition(': ')[0]}"
     name, revision = guess_repository(text)
     if name and not text.startswith(("/", ".", "~")):
         return f"write {name}@{revision}" if revision else f"write {name}"

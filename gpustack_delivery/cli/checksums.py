@@ -18,7 +18,7 @@ from typing import Final
 
 from gpustack_delivery.cli.revisions import add_pattern_arguments, patterns_of, warn
 from gpustack_delivery.cli.source_urls import UrlSource, read_ca_file, read_source_url
-from gpustack_delivery.decisions.addresses import unserved_fault
+from gpustack_delivery.decisions.addresses import unserved_problem
 from gpustack_delivery.decisions.artifacts.contents import (
     describe_contents,
     describe_omitted,
@@ -71,8 +71,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(args: argparse.Namespace) -> int:
     """Print a line for each file."""
     found = read_source_url(args.source, args.endpoint, os.environ)
-    if found is None and "://" in args.source and (fault := unserved_fault(args.source)):
-        raise ConfigurationFault(f"the source {fault}")
+    if found is None and "://" in args.source and (problem := unserved_problem(args.source)):
+        raise ConfigurationFault(f"the source {problem}")
     if found is None and (args.endpoint or args.ca_file):
         flag = "--endpoint" if args.endpoint else "--ca-file"
         raise ConfigurationFault(f"{flag} is for s3://BUCKET/PREFIX, not for a folder")

@@ -6,7 +6,7 @@ import argparse
 import os
 from pathlib import Path
 
-from gpustack_delivery.decisions.addresses import object_name_fault
+from gpustack_delivery.decisions.addresses import object_name_problem
 from gpustack_delivery.errors import ConfigurationFault
 from gpustack_delivery.kube.client import KubeClient, connect
 
@@ -37,8 +37,8 @@ def open_cluster(args: argparse.Namespace) -> tuple[KubeClient, str]:
     Raises:
         ConfigurationFault: a flag or the kubeconfig cannot be used.
     """
-    if args.namespace is not None and (fault := object_name_fault(args.namespace)):
-        raise ConfigurationFault(f"--namespace {fault}")
+    if args.namespace is not None and (problem := object_name_problem(args.namespace)):
+        raise ConfigurationFault(f"--namespace {problem}")
     kubeconfig = kubeconfig_of(args)
     if args.context and not kubeconfig:
         raise ConfigurationFault("--context needs a kubeconfig: name one with --kubeconfig")

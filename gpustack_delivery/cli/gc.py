@@ -15,7 +15,7 @@ from typing import Final
 
 from gpustack_delivery.cli.cluster_flags import add_kubeconfig_argument, kubeconfig_of
 from gpustack_delivery.cli.locations import add_cache_root, add_kubelet_dir
-from gpustack_delivery.decisions.addresses import object_name_fault
+from gpustack_delivery.decisions.addresses import object_name_problem
 from gpustack_delivery.decisions.node.reporting import format_size
 from gpustack_delivery.errors import ConfigurationFault, NotFound
 from gpustack_delivery.host.linux import KernelDisk, KernelMounts, SystemClock
@@ -151,8 +151,8 @@ def _watermarks_and_pins(args: argparse.Namespace, disk: Disk) -> tuple[Watermar
 
 
 def _node_spec(args: argparse.Namespace) -> NodeStoreSpec:
-    if fault := object_name_fault(args.node_name):
-        raise ConfigurationFault(f"--node-name {fault}: {args.node_name!r}")
+    if problem := object_name_problem(args.node_name):
+        raise ConfigurationFault(f"--node-name {problem}: {args.node_name!r}")
     kube = connect(kubeconfig_of(args))
     try:
         return NodeModelStore.from_wire(kube.get(NODE_MODEL_STORES, args.node_name)).spec

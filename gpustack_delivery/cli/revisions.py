@@ -16,10 +16,10 @@ from gpustack_delivery.cli.source_urls import (
     read_source_url,
 )
 from gpustack_delivery.decisions.addresses import (
-    endpoint_fault,
+    endpoint_problem,
     guess_repository,
     is_repository,
-    unserved_fault,
+    unserved_problem,
 )
 from gpustack_delivery.decisions.admission import validate_artifact
 from gpustack_delivery.decisions.artifacts.contents import describe_contents, describe_omitted
@@ -251,7 +251,7 @@ def _list_repository(args: argparse.Namespace, *, folders: bool) -> Revision:
             )
         name, of_revision = guess_repository(args.source)
         is_path = args.source.startswith(("/", ".", "~")) or args.source.endswith("/")
-        if ("://" in args.source or not is_path) and (fault := unserved_fault(args.source)):
+        if ("://" in args.source or not is_path) and (fault := unserved_problem(args.source)):
             raise ConfigurationFault(f"the source {fault}")
         if "://" in args.source or (name and not is_path):
             suggestion = f"{name}@{of_revision}" if of_revision else name or "OWNER/NAME"
@@ -300,8 +300,8 @@ def _validate(repository: str, revision: str, args: argparse.Namespace) -> None:
 
 
 def _access(kind: HubKind, endpoint: str) -> HubAccess:
-    if endpoint and (fault := endpoint_fault(endpoint)):
-        raise ConfigurationFault(f"--endpoint {fault}")
+    if endpoint and (problem := endpoint_problem(endpoint)):
+        raise ConfigurationFault(f"--endpoint {problem}")
     endpoint = endpoint or read_endpoint(kind, os.environ)
     named = {kind: endpoint} if endpoint else {}
     return HubAccess(

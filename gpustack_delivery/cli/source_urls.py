@@ -102,7 +102,7 @@ def read_source_url(
         raise ConfigurationFault(f"{text!r} needs one server: give --endpoint [NAME=]URL")
     member = {"endpoint": min(named), "bucket": first, "prefix": rest, "reference": address}
     member |= {"checksums": checksums} if checksums else {}
-    for field, wrong in kind.record.address_faults(member):
+    for field, wrong in kind.record.address_problems(member):
         raise ConfigurationFault(f"the {field} of {text!r} {wrong}")
     source = HubSource.from_wire(kind, member)
     url = named[min(named)].url

@@ -12,7 +12,7 @@ from contextlib import closing
 from typing import Final
 
 from gpustack_delivery.cli.cluster_flags import add_cluster_arguments, open_cluster
-from gpustack_delivery.decisions.addresses import object_name_fault
+from gpustack_delivery.decisions.addresses import object_name_problem
 from gpustack_delivery.decisions.pods.consuming import mounted
 from gpustack_delivery.decisions.pods.volumes import ATTRIBUTE_NAME
 from gpustack_delivery.errors import ConfigurationFault, NotFound
@@ -49,8 +49,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace) -> int:
     """Print the volume, by default as YAML."""
-    if fault := object_name_fault(args.artifact):
-        raise ConfigurationFault(f"ARTIFACT {fault}")
+    if problem := object_name_problem(args.artifact):
+        raise ConfigurationFault(f"ARTIFACT {problem}")
     if not _LABEL.fullmatch(args.name):
         raise ConfigurationFault(
             "--name must be a volume's name: at most 63 lowercase letters, digits and '-'"

@@ -105,22 +105,22 @@ _IMAGE: Final = re.compile(
 _OBJECT_NAME: Final = re.compile(r"[a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?")
 
 
-def endpoint_fault(url: str) -> str:
+def endpoint_problem(url: str) -> str:
     """Validate a hub's endpoint."""
-    fault = _url_fault(url, "https://mirror.example")
-    if fault:
-        return fault
+    problem = _url_problem(url, "https://mirror.example")
+    if problem:
+        return problem
     if "?" in url or "#" in url:
         return "must not have a query or a fragment"
     return ""
 
 
-def proxy_fault(url: str) -> str:
+def proxy_problem(url: str) -> str:
     """Validate a proxy's URL."""
-    return _url_fault(url, "http://proxy.example:3128")
+    return _url_problem(url, "http://proxy.example:3128")
 
 
-def _url_fault(url: str, example: str) -> str:
+def _url_problem(url: str, example: str) -> str:
     if len(url) > _MAX_LENGTH or not url.isprintable() or " " in url or "\\" in url:
         return "must be a URL without spaces, backslashes or control characters"
     try:
@@ -137,14 +137,14 @@ def _url_fault(url: str, example: str) -> str:
     return ""
 
 
-def object_name_fault(name: str) -> str:
+def object_name_problem(name: str) -> str:
     """Validate a Kubernetes object name."""
     if _OBJECT_NAME.fullmatch(name) and ".." not in name:
         return ""
     return "must be an object's name: lowercase letters, digits, '-' and '.'"
 
 
-def listening_fault(host: str) -> str:
+def listening_problem(host: str) -> str:
     """Validate a listen address."""
     try:
         ipaddress.ip_address(host)
@@ -167,16 +167,16 @@ def is_repository(name: str) -> bool:
     )
 
 
-def unserved_fault(text: str, source: str = "") -> str:
+def unserved_problem(text: str, source: str = "") -> str:
     """Return an error that says what a text refers to, if that is not a model at a model hub.
 
     Examples are a dataset, a bucket and a Git host. The result is "" if the text is not recognized,
     or if it is a URL for the member of `spec.source` that `source` names.
     """
     plain = text[:_MAX_LENGTH].strip(_STRIP_CHARS).lower()
-    for place, fault in _OTHER_PLACES.items():
+    for place, problem in _OTHER_PLACES.items():
         if re.match(place, plain):
-            return "" if place == _OWN_URLS.get(source) else fault
+            return "" if place == _OWN_URLS.get(source) else problem
     if found := _OTHER_KIND.match(plain):
         return f"names {_OTHER_KINDS[found[1] or found[2]]}, but only models are delivered"
     if found := _OTHER_SCHEME.match(plain):
@@ -219,7 +219,7 @@ def is_image(reference: str, *, pinned: bool = False) -> bool:
     return found is not None and (found["digest"] is not None or not pinned)
 
 
-def plain_text_fault(text: str) -> str:
+def plain_text_problem(text: str) -> str:
     """Validate that a text is one printable line."""
     if len(text) > _MAX_LENGTH or not text.isprintable() or "\N{REPLACEMENT CHARACTER}" in text:
         return "must be one line of plain text"

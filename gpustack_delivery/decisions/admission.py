@@ -18,8 +18,8 @@ from gpustack_delivery.decisions.addresses import (
     guess_repository,
     is_image,
     is_repository,
-    object_name_fault,
-    unserved_fault,
+    object_name_problem,
+    unserved_problem,
 )
 from gpustack_delivery.vocabulary.artifact import ArtifactSpec, ClaimSource, ImageSource, Source
 from gpustack_delivery.vocabulary.manifest import is_digest
@@ -150,19 +150,21 @@ def _validate_hub(source: HubSource, member: Json) -> list[Denial]:
     where, record = f"spec.source.{source.hub}", source.hub.record
     denials = [
         Denial(f"{where}.{name}", _other_place(source.hub, name, member) or text)
-        for name, text in record.address_faults(member)
+        for name, text in record.address_problems(member)
     ]
     if record.is_model_hub:
         denials += _validate_repository(source, where)
-    if source.secret_name and (fault := object_name_fault(source.secret_name)):
-        denials.append(Denial(f"{where}.secretRef.name", fault))
+    if source.secret_name and (problem := object_name_problem(source.secret_name)):
+        denials.append(Denial(f"{where}.secretRef.name", problem))
     return denials
 
 
 def _other_place(hub: HubKind, name: str, member: Json) -> str:
     """Return a specific error if a bucket or reference field holds another service's URL, or ""."""
     value = str(member.get(name, ""))
-    return unserved_fault(value, hub) if name in {"bucket", "reference"} and "://" in value else ""
+    return (
+        unserved_problem(value, hub) if name in {"bucket", "reference"} and "://" in value else ""
+    )
 
 
 def _validate_repository(source: HubSource, where: str) -> list[Denial]:
@@ -179,7 +181,9 @@ def _validate_repository(source: HubSource, where: str) -> list[Denial]:
         name, revision = guess_repository(source.repository)
         if name:
             message += f"; write {name}" + (f" and the revision {revision}" if revision else "")
-        denials.append(Denial(f"{where}.repository", unserved_fault(source.repository) or message))
+        denials.append(
+            Denial(f"{where}.repository", unserved_problem(source.repository) or message)
+        )
     revision = source.revision
     named = _is_one_word(revision) and not _INVALID_REF_CHARS.search(revision)
     if not revision or len(revision) > _MAX_REVISION_LENGTH or not named:
@@ -194,8 +198,8 @@ def _validate_repository(source: HubSource, where: str) -> list[Denial]:
 def _validate_claim(source: ClaimSource) -> list[Denial]:
     where = "spec.source.persistentVolumeClaim"
     denials = []
-    if fault := object_name_fault(source.claim_name):
-        denials.append(Denial(f"{where}.claimName", fault))
+    if problem := object_name_problem(source.claim_name):
+        denials.append(Denial(f"{where}.claimName", problem))
     path = source.path
     if len(path) > _MAX_CLAIM_PATH_LENGTH or path.startswith("/") or ".." in path.split("/"):
         message = "must be a path of at most 1024 characters below the claim's root, without '..'"

@@ -14,7 +14,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from urllib.parse import urlsplit
 
-from gpustack_delivery.decisions.addresses import endpoint_fault
+from gpustack_delivery.decisions.addresses import endpoint_problem
 from gpustack_delivery.vocabulary.sources.buckets import ENDPOINT_NAME
 
 
@@ -58,8 +58,8 @@ def read_endpoints(text: str, options: Mapping[str, str]) -> dict[str, NamedEndp
 def _read_entry(entry: str, options: Mapping[str, str]) -> NamedEndpoint:
     first, *words = entry.split()
     name, _, url = first.rpartition("=") if first.count("=") == 1 else ("", "", first)
-    if fault := endpoint_fault(url):
-        raise ValueError(fault)
+    if problem := endpoint_problem(url):
+        raise ValueError(problem)
     parts = urlsplit(url)
     if parts.path.strip("/"):
         raise ValueError("must be a server alone, without a path")

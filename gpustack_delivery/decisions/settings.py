@@ -20,11 +20,11 @@ from urllib.parse import urlsplit
 
 from gpustack_delivery.decisions.addresses import (
     PUBLIC_HUBS,
-    endpoint_fault,
+    endpoint_problem,
     is_image,
-    object_name_fault,
-    plain_text_fault,
-    proxy_fault,
+    object_name_problem,
+    plain_text_problem,
+    proxy_problem,
 )
 from gpustack_delivery.decisions.endpoints import read_endpoints
 from gpustack_delivery.errors import ConfigurationFault
@@ -66,7 +66,7 @@ def parse_refused_source(text: str) -> bool:
 
 def parse_endpoint(text: str) -> str:
     """Return a hub's endpoint."""
-    return _checked(text, endpoint_fault)
+    return _checked(text, endpoint_problem)
 
 
 def hub_parser(kind: HubKind) -> Callable[[str], str]:
@@ -79,17 +79,17 @@ def hub_parser(kind: HubKind) -> Callable[[str], str]:
 
 def parse_proxy(text: str) -> str:
     """Return the proxy's URL, or ""."""
-    return _checked(text, proxy_fault) if text else ""
+    return _checked(text, proxy_problem) if text else ""
 
 
 def parse_no_proxy(text: str) -> str:
     """Return the normalized, comma-separated hosts that bypass the proxy."""
-    return ",".join(filter(None, read_hosts(_checked(" ".join(text.split()), plain_text_fault))))
+    return ",".join(filter(None, read_hosts(_checked(" ".join(text.split()), plain_text_problem))))
 
 
 def parse_config_map(text: str) -> str:
     """Return a ConfigMap's name, or ""."""
-    return _checked(text, object_name_fault) if text else ""
+    return _checked(text, object_name_problem) if text else ""
 
 
 def parse_interval(text: str) -> float:
@@ -142,7 +142,7 @@ def parse_image(text: str) -> str:
     """Return an image reference."""
     if not text or " " in text:
         raise ValueError("must be an image reference")
-    return _checked(text, plain_text_fault)
+    return _checked(text, plain_text_problem)
 
 
 _PARSERS: Final[Mapping[settings.Setting, Callable[[str], object]]] = {
@@ -274,7 +274,7 @@ def edited(stored: Mapping[str, str], name: str, value: str | None) -> dict[str,
     return others if value is None else others | {name: value.strip()}
 
 
-def edit_fault(
+def edit_problem(
     stored: Mapping[str, str], environment: Mapping[str, str], name: str, value: str | None
 ) -> str:
     """Return why an edit of one Setting is invalid, or "".

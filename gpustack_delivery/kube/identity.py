@@ -18,9 +18,9 @@ from kubernetes.config.incluster_config import InClusterConfigLoader
 from kubernetes.config.kube_config import KubeConfigLoader
 from kubernetes.utils.keepalive import tcp_keepalive_socket_options
 
-from gpustack_delivery.decisions.addresses import endpoint_fault
+from gpustack_delivery.decisions.addresses import endpoint_problem
 from gpustack_delivery.errors import ConfigurationFault, Unreachable
-from gpustack_delivery.kube.kubeconfig import kubeconfig_fault, plugin_fault, select_context
+from gpustack_delivery.kube.kubeconfig import kubeconfig_problem, plugin_problem, select_context
 from gpustack_delivery.net.connections import use_tracked_connections
 from gpustack_delivery.redaction import Token
 
@@ -55,17 +55,17 @@ class Kubeconfig:
                     selected.content, config_base_path=selected.folder
                 ).load_and_set(settings)
             pool = _pool(settings)
-            usable = not endpoint_fault(settings.host)
+            usable = not endpoint_problem(settings.host)
         except Exception:  # noqa: BLE001 - the library lets its parsers' errors through
             usable = False
         if not usable:
             raise ConfigurationFault(
-                f"the kubeconfig {kubeconfig_fault(self._path, self._context)}"
+                f"the kubeconfig {kubeconfig_problem(self._path, self._context)}"
             )
         if not (settings.api_key or settings.cert_file):
             why = "; ".join(messages) or "it ended without one"
-            if fault := plugin_fault(self._path, why, self._context):
-                raise ConfigurationFault(f"the kubeconfig {fault}")
+            if problem := plugin_problem(self._path, why, self._context):
+                raise ConfigurationFault(f"the kubeconfig {problem}")
         elif _header(settings) is None:
             raise ConfigurationFault(
                 f"the kubeconfig {self._path} has a token that is not a valid header value: "

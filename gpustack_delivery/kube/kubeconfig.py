@@ -20,7 +20,7 @@ from typing import Any, Final
 
 import yaml
 
-from gpustack_delivery.decisions.addresses import endpoint_fault
+from gpustack_delivery.decisions.addresses import endpoint_problem
 from gpustack_delivery.file_kinds import describe_content
 from gpustack_delivery.httpd.certificates import read_pair
 from gpustack_delivery.httpd.pem import read_certificates
@@ -53,7 +53,7 @@ class _PemField:
     data: bytes = field(repr=False)
 
 
-def kubeconfig_fault(paths: str, context: str = "") -> str:
+def kubeconfig_problem(paths: str, context: str = "") -> str:
     """Return why a kubeconfig is unusable, worded to follow `the kubeconfig`.
 
     Args:
@@ -71,7 +71,7 @@ def kubeconfig_fault(paths: str, context: str = "") -> str:
 
 
 def select_context(paths: str, context: str = "") -> SelectedContext:
-    """Return a context with its cluster and user; `kubeconfig_fault` explains any exception."""
+    """Return a context with its cluster and user; `kubeconfig_problem` explains any exception."""
     _, merged = _read_all(paths, context)
     name = merged["current-context"]
     file, found = merged["contexts"][name]
@@ -148,13 +148,13 @@ def _load(file: str, entry: Mapping[str, Any], name: str) -> _PemField | None:
         ) from None
 
 
-def plugin_fault(paths: str, output: str, context: str = "") -> str:
+def plugin_problem(paths: str, output: str, context: str = "") -> str:
     """Return why the credential plugin gave no credential; "" if there is no plugin.
 
     Args:
-        paths: as for `kubeconfig_fault`.
+        paths: as for `kubeconfig_problem`.
         output: the plugin's error output.
-        context: as for `kubeconfig_fault`.
+        context: as for `kubeconfig_problem`.
     """
     try:
         where, user = _validate(*_read_all(paths, context))
@@ -267,10 +267,10 @@ def _validate(file: str, merged: Mapping[str, Any]) -> tuple[str, Mapping[str, A
             )
     where, cluster = _find(where, merged, "clusters", context["cluster"])
     server = cluster.get("server")
-    fault = endpoint_fault(server) if isinstance(server, str) else "must be a URL"
-    if fault:
+    problem = endpoint_problem(server) if isinstance(server, str) else "must be a URL"
+    if problem:
         raise _KubeconfigError(
-            f"{where} is wrong at `server` of the cluster {context['cluster']!r}: it {fault}"
+            f"{where} is wrong at `server` of the cluster {context['cluster']!r}: it {problem}"
         )
     _validate_files(where, cluster)
     where, user = _find(where, merged, "users", context["user"])

@@ -12,7 +12,7 @@ from urllib3.exceptions import TimeoutError as TransportTimeout
 
 from gpustack_delivery.errors import ReadTimeout, Unreachable
 from gpustack_delivery.kube.responses import parse_watch_event
-from gpustack_delivery.net.tls import certificate_fault
+from gpustack_delivery.net.tls import certificate_problem
 from gpustack_delivery.ports import WatchEvent
 
 # The library's transport lets its own errors through unwrapped.
@@ -103,7 +103,7 @@ def _reason(error: BaseException) -> str:
     while found is not None and found not in seen:
         seen.append(found)
         if isinstance(found, SSLCertVerificationError):
-            return certificate_fault(found)
+            return certificate_problem(found)
         if isinstance(found, OSError) and found.strerror:
             return found.strerror
         inside = (getattr(found, "reason", None), *found.args)

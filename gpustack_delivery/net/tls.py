@@ -34,6 +34,6 @@ def certificate_cause(error: ssl.SSLCertVerificationError) -> Cause:
     return _CAUSES.get(error.verify_code, Cause.UNTRUSTED)
 
 
-def certificate_fault(error: ssl.SSLCertVerificationError) -> str:
+def certificate_problem(error: ssl.SSLCertVerificationError) -> str:
     """Return why a certificate was rejected, without any name or address."""
     return certificate_cause(error) + _OTHER.get(error.verify_code, "")

@@ -19,7 +19,7 @@ from gpustack_delivery.causes import AT_CONTENT_HOST, Cause, with_status_hint
 from gpustack_delivery.errors import ConfigurationFault, Fault
 from gpustack_delivery.httpd.pem import read_certificates
 from gpustack_delivery.net.open_requests import TlsSocket
-from gpustack_delivery.net.tls import certificate_cause, certificate_fault, relax_verification
+from gpustack_delivery.net.tls import certificate_cause, certificate_problem, relax_verification
 
 USER_AGENT: Final = "gpustack-operator"
 
@@ -138,7 +138,7 @@ def transport_fault(error: Exception) -> TransportFault:
     why = next((_SIGNS[sign] for sign in _SIGNS if sign in names + codes), Cause.BROKEN)
     summary: str = why
     if refused is not None:
-        summary, why = certificate_fault(refused), certificate_cause(refused)
+        summary, why = certificate_problem(refused), certificate_cause(refused)
     if "ProxyError" in names:
         refusals = filter(None, (_REFUSED_TUNNEL.match(str(cause)) for cause in causes))
         tunnel = next(refusals, None)

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
 
-from gpustack_delivery.decisions.addresses import listening_fault, object_name_fault
+from gpustack_delivery.decisions.addresses import listening_problem, object_name_problem
 from gpustack_delivery.decisions.authorization import KubeletDirectory
 from gpustack_delivery.download.scheduler import Scheduler
 from gpustack_delivery.errors import ConfigurationFault
@@ -82,13 +82,13 @@ class PluginOptions:
     def __post_init__(self) -> None:
         if not self.node_name:
             raise ConfigurationFault("--node-name is required: the name of the Node this runs on")
-        for flag, text, fault in (
-            ("--node-name", self.node_name, object_name_fault(self.node_name)),
-            ("--namespace", self.namespace, object_name_fault(self.namespace)),
-            ("--host", self.host, listening_fault(self.host)),
+        for flag, text, problem in (
+            ("--node-name", self.node_name, object_name_problem(self.node_name)),
+            ("--namespace", self.namespace, object_name_problem(self.namespace)),
+            ("--host", self.host, listening_problem(self.host)),
         ):
-            if fault:
-                raise ConfigurationFault(f"{flag} {fault}: {text!r}")
+            if problem:
+                raise ConfigurationFault(f"{flag} {problem}: {text!r}")
         for flag, path in (
             ("--kubelet-dir", self.kubelet_dir),
             ("--cache-root", self.cache_root),

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from gpustack_delivery.decisions.addresses import object_name_fault
+from gpustack_delivery.decisions.addresses import object_name_problem
 from gpustack_delivery.errors import ConfigurationFault
 from gpustack_delivery.httpd import wildcard_address
 
@@ -55,9 +55,9 @@ class PeerOptions:
         ):
             if not least <= value <= most:
                 raise ConfigurationFault(f"{flag} must be from {least} to {most}: {value}")
-        if self.service_account and (fault := object_name_fault(self.service_account)):
+        if self.service_account and (problem := object_name_problem(self.service_account)):
             raise ConfigurationFault(
-                f"--peer-sync-service-account {fault}: {self.service_account!r}"
+                f"--peer-sync-service-account {problem}: {self.service_account!r}"
             )
         if not self.token_file.is_absolute():
             raise ConfigurationFault(

@@ -16,7 +16,7 @@ from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric.ec import ECDSA, EllipticCurvePublicKey
 
 from gpustack_delivery.errors import HubFault, ResolutionReason
-from gpustack_delivery.signatures.chains import MOST_CERTIFICATES, chain_fault
+from gpustack_delivery.signatures.chains import MOST_CERTIFICATES, chain_problem
 from gpustack_delivery.signatures.policy import CURVE_HASHES, CertifiedSubject, TrustedSigner
 
 SIGN_AGAIN: Final = (
@@ -78,9 +78,9 @@ def verify_bundle(content: bytes, signers: Iterable[TrustedSigner], now: float) 
         for signer in signers:
             key: object = signer.trust
             if isinstance(signer.trust, CertifiedSubject):
-                fault = chain_fault(chain, signer.trust, now) if chain else None
-                if fault != "":
-                    why = fault or why
+                problem = chain_problem(chain, signer.trust, now) if chain else None
+                if problem != "":
+                    why = problem or why
                     continue
                 key = chain[0].public_key()
             if any(_verifies(key, signature, signed) for signature in signatures):

@@ -27,7 +27,7 @@ _Extension = TypeVar("_Extension", bound=x509.ExtensionType)
 _Chain = Sequence[x509.Certificate]
 
 
-def chain_fault(presented: _Chain, authority: CertifiedSubject, now: float) -> str | None:
+def chain_problem(presented: _Chain, authority: CertifiedSubject, now: float) -> str | None:
     """Return why the first certificate may not sign for this authority and subject.
 
     The result is "" if it may sign, and None if no chain leads from it to the authority.
@@ -36,10 +36,10 @@ def chain_fault(presented: _Chain, authority: CertifiedSubject, now: float) -> s
         presented: the signer's certificate, and then those of its issuers in any order.
     """
     chains = _chains(presented[:1], presented[1:], authority.issuers)
-    faults = [
-        _fault(chain, authority.subject, datetime.fromtimestamp(now, UTC)) for chain in chains
+    problems = [
+        _problem(chain, authority.subject, datetime.fromtimestamp(now, UTC)) for chain in chains
     ]
-    return min(faults, key=len, default=None)
+    return min(problems, key=len, default=None)
 
 
 def _chains(begun: _Chain, others: _Chain, trusted: _Chain) -> Iterator[_Chain]:
@@ -57,7 +57,7 @@ def _has_issued(issuer: x509.Certificate, certificate: x509.Certificate) -> bool
     return True
 
 
-def _fault(chain: _Chain, subject: x509.Name, moment: datetime) -> str:
+def _problem(chain: _Chain, subject: x509.Name, moment: datetime) -> str:
     if chain[0].subject != subject:
         return f"its certificate is for {_name(chain[0])}, which is no signer here"
     for one in chain:

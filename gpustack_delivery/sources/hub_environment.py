@@ -13,7 +13,7 @@ from pathlib import Path
 from string import Template
 from typing import Final
 
-from gpustack_delivery.decisions.addresses import endpoint_fault
+from gpustack_delivery.decisions.addresses import endpoint_problem
 from gpustack_delivery.errors import ConfigurationFault
 from gpustack_delivery.file_kinds import decode_text
 from gpustack_delivery.host.linux import SystemClock
@@ -41,8 +41,8 @@ def read_endpoint(kind: HubKind, environment: Mapping[str, str]) -> str:
         ConfigurationFault: the URL is invalid.
     """
     url = environment.get(_ENDPOINT, "").strip() if kind is HubKind.HUGGING_FACE else ""
-    if url and (fault := endpoint_fault(url)):
-        raise ConfigurationFault(f"${_ENDPOINT} {fault}")
+    if url and (problem := endpoint_problem(url)):
+        raise ConfigurationFault(f"${_ENDPOINT} {problem}")
     return url.rstrip("/")
 
 

@@ -35,7 +35,7 @@ def ca_bundle_of(config_map: Mapping[str, Any]) -> str:
     return next((str(part[CA_BUNDLE_KEY]) for part in parts if part.get(CA_BUNDLE_KEY)), "")
 
 
-def ca_bundle_fault(name: str, config_map: Mapping[str, Any] | None) -> str:
+def ca_bundle_problem(name: str, config_map: Mapping[str, Any] | None) -> str:
     """Return why the ConfigMap that a Setting names cannot be used as a CA bundle, or ""."""
     if config_map is None:
         return f"the CA bundle's ConfigMap {name} does not exist"

@@ -20,8 +20,8 @@ from gpustack_delivery.sources.hub_api import named_endpoint
 from gpustack_delivery.sources.hubs import new_hub
 from gpustack_delivery.vocabulary.node_store import (
     HubAccess,
-    ca_bundle_fault,
     ca_bundle_of,
+    ca_bundle_problem,
 )
 from gpustack_delivery.vocabulary.resources import CONFIG_MAPS
 from gpustack_delivery.vocabulary.sources import HubKind, HubSource
@@ -114,6 +114,6 @@ class Hubs:
         if not name:
             return ""
         config_map = get_or_none(self._kube, CONFIG_MAPS, name, self._namespace)
-        if fault := ca_bundle_fault(name, config_map):
-            raise ConfigurationFault(fault)
+        if problem := ca_bundle_problem(name, config_map):
+            raise ConfigurationFault(problem)
         return ca_bundle_of(config_map or {})

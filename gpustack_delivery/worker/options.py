@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from gpustack_delivery.decisions.addresses import listening_fault, object_name_fault
+from gpustack_delivery.decisions.addresses import listening_problem, object_name_problem
 from gpustack_delivery.decisions.pods.rendering import NO_ADDITIONS, PodAdditions
 from gpustack_delivery.decisions.settings import check_seeds
 from gpustack_delivery.errors import ConfigurationFault
@@ -86,15 +86,15 @@ class WorkerOptions:
             ("--pod-webhook-configuration", self.pod_webhook_configuration or "unset"),
             ("--public-api-service", self.public_api_service or "unset"),
         ):
-            if fault := object_name_fault(value):
-                raise ConfigurationFault(f"{flag} {fault}: {value!r}")
+            if problem := object_name_problem(value):
+                raise ConfigurationFault(f"{flag} {problem}: {value!r}")
         if self.startup_taint and not KEY.fullmatch(self.startup_taint):
             raise ConfigurationFault(
                 f"--startup-taint must be a taint's key, such as {DRIVER_NAME}/agent-not-ready: "
                 f"{self.startup_taint!r}"
             )
-        if fault := listening_fault(self.host):
-            raise ConfigurationFault(f"--host {fault}: {self.host!r}")
+        if problem := listening_problem(self.host):
+            raise ConfigurationFault(f"--host {problem}: {self.host!r}")
         if not 0 <= self.webhook_port <= 65535:
             raise ConfigurationFault("--webhook-port must be a whole number from 0 to 65535")
         if not 0 <= (self.public_api_port or 0) <= 65535:

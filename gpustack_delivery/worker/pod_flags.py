@@ -7,7 +7,7 @@ import re
 from collections.abc import Callable
 from typing import Final
 
-from gpustack_delivery.decisions.addresses import object_name_fault
+from gpustack_delivery.decisions.addresses import object_name_problem
 from gpustack_delivery.decisions.pods.rendering import PodAdditions
 
 KEY: Final = re.compile(
@@ -68,6 +68,6 @@ def _pair(values: re.Pattern[str]) -> Callable[[str], tuple[str, str]]:
 
 
 def _name(text: str) -> str:
-    if fault := object_name_fault(text):
-        raise argparse.ArgumentTypeError(f"{fault}: {text!r}")
+    if problem := object_name_problem(text):
+        raise argparse.ArgumentTypeError(f"{problem}: {text!r}")
     return text

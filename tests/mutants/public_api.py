@@ -95,7 +95,7 @@ def ignores_live_progress(patch: Patch) -> None:
 
 @breaks("OP-SET-01")
 def accepts_every_setting(patch: Patch) -> None:
-    patch.setattr(settings_store, "edit_fault", lambda *_: "")
+    patch.setattr(settings_store, "edit_problem", lambda *_: "")
 
 
 @breaks("OP-SET-01")

@@ -26,7 +26,7 @@ from gpustack_delivery.cli.doctor.finding import Finding
 from gpustack_delivery.cli.doctor.node import check_machine, check_node
 from gpustack_delivery.cli.doctor.printing import print_finding
 from gpustack_delivery.cli.locations import add_cache_root, add_kubelet_dir, operator_namespace
-from gpustack_delivery.decisions.addresses import object_name_fault
+from gpustack_delivery.decisions.addresses import object_name_problem
 from gpustack_delivery.errors import ConfigurationFault
 from gpustack_delivery.host.linux import SystemClock
 from gpustack_delivery.ports import Clock
@@ -54,8 +54,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace, clock: Clock | None = None) -> int:
     """Print the findings; return 1 if any is a problem, or with --strict a warning, else 0."""
-    if args.node_name and (fault := object_name_fault(args.node_name)):
-        raise ConfigurationFault(f"--node-name {fault}: {args.node_name!r}")
+    if args.node_name and (problem := object_name_problem(args.node_name)):
+        raise ConfigurationFault(f"--node-name {problem}: {args.node_name!r}")
     findings = []
     for found in _findings(args, clock or SystemClock()):
         finding = replace(found, commands=tuple(_aimed(one, args) for one in found.commands))

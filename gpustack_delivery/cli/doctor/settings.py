@@ -27,7 +27,7 @@ from gpustack_delivery.decisions.messages import abbreviate
 from gpustack_delivery.errors import ResolutionReason
 from gpustack_delivery.kube.objects import get_or_none
 from gpustack_delivery.ports import Kube, ListSelection
-from gpustack_delivery.vocabulary.node_store import ca_bundle_fault
+from gpustack_delivery.vocabulary.node_store import ca_bundle_problem
 from gpustack_delivery.vocabulary.resources import CONFIG_MAPS, SECRETS, VALIDATING_WEBHOOKS, Json
 from gpustack_delivery.vocabulary.settings import (
     CA_BUNDLE,
@@ -61,7 +61,7 @@ def check_settings(
         *_lost(objects, worker, kept.lost_values, values, has_secret=secret is not None),
         *_invalid(secret, values, variables),
     ]
-    if CA_BUNDLE.name not in kept.lost and (fault := _ca_fault(kube, namespace, values)):
+    if CA_BUNDLE.name not in kept.lost and (fault := _ca_problem(kube, namespace, values)):
         problems.append(
             Problem(
                 f"{fault}, so nothing is resolved, downloaded or collected",
@@ -107,11 +107,11 @@ def _invalid(
         yield Problem(abbreviate(unknown, separator="; "), "correct the chart's value worker.env")
 
 
-def _ca_fault(kube: Kube, namespace: str, values: Mapping[str, str]) -> str:
+def _ca_problem(kube: Kube, namespace: str, values: Mapping[str, str]) -> str:
     name = values[CA_BUNDLE.name]
     if not name or CA_BUNDLE.name in settings.check(values):
         return ""
-    return ca_bundle_fault(name, get_or_none(kube, CONFIG_MAPS, name, namespace))
+    return ca_bundle_problem(name, get_or_none(kube, CONFIG_MAPS, name, namespace))
 
 
 def _lost(
@@ -132,8 +132,8 @@ def _lost(
         name: "artifacts fail to reach their source" for name in lost if _fails(objects, name)
     }
     broken |= {name: f"it {why}" for name, why in settings.implausible_values(values).items()}
-    if CA_BUNDLE.name in lost and (fault := _ca_fault(objects.kube, namespace, values)):
-        broken[CA_BUNDLE.name] = fault
+    if CA_BUNDLE.name in lost and (problem := _ca_problem(objects.kube, namespace, values)):
+        broken[CA_BUNDLE.name] = problem
     create = [] if has_secret else [f"kubectl create secret generic {SECRET_NAME} -n {namespace}"]
     # If the Secret still exists, someone removed single keys, perhaps to undo a typo. An endpoint,
     # proxy, CA bundle or signer cannot be proved right here, so such a value is not offered again.

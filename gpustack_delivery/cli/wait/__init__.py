@@ -15,7 +15,7 @@ from typing import Final
 from gpustack_delivery.cli.cluster_flags import add_cluster_arguments, open_cluster
 from gpustack_delivery.cli.wait.display import open_display
 from gpustack_delivery.cli.wait.observing import KINDS, Observation, Poller, Target
-from gpustack_delivery.decisions.addresses import object_name_fault
+from gpustack_delivery.decisions.addresses import object_name_problem
 from gpustack_delivery.decisions.readiness import Stage
 from gpustack_delivery.errors import ConfigurationFault, DeliveryError
 from gpustack_delivery.host.linux import SystemClock
@@ -78,8 +78,8 @@ def _target(text: str) -> Target:
         raise argparse.ArgumentTypeError(
             f"must be artifact/NAME, prefetch/NAME or pod/NAME: {text!r}"
         )
-    if fault := object_name_fault(name):
-        raise argparse.ArgumentTypeError(f"the name {fault}: {text!r}")
+    if problem := object_name_problem(name):
+        raise argparse.ArgumentTypeError(f"the name {problem}: {text!r}")
     return Target(resource, name)
 
 

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 
 from gpustack_delivery.decisions import settings as rules
-from gpustack_delivery.decisions.addresses import object_name_fault, proxy_fault
+from gpustack_delivery.decisions.addresses import object_name_problem, proxy_problem
 from gpustack_delivery.decisions.node.capacity import DISABLED_SIGNAL
 from gpustack_delivery.errors import ConfigurationFault
 from gpustack_delivery.vocabulary import settings
@@ -127,24 +127,24 @@ def check(spec: NodeStoreSpec) -> tuple[str, ...]:
     Rule: NS-RES-22.
     """
     low, high = spec.watermarks.low_percent, spec.watermarks.high_percent
-    faults = []
+    problems = []
     if not 1 <= low < high <= rules.MAX_HIGH_PERCENT:
-        faults.append(f"watermarks: low {low} and high {high} must keep 1 <= low < high <= 95")
+        problems.append(f"watermarks: low {low} and high {high} must keep 1 <= low < high <= 95")
     if not 1 <= spec.download.concurrency <= rules.MAX_CONCURRENCY:
-        faults.append(f"download.concurrency: {spec.download.concurrency} must be from 1 to 64")
+        problems.append(f"download.concurrency: {spec.download.concurrency} must be from 1 to 64")
     if spec.download.bytes_per_second < 0:
-        faults.append("download.bytesPerSecond: must not be negative")
+        problems.append("download.bytesPerSecond: must not be negative")
     hub = spec.hub
     named = {
-        **{kind.record.access_key: _endpoint_fault(kind, hub.endpoint(kind)) for kind in HubKind},
-        "httpsProxy": hub.https_proxy and proxy_fault(hub.https_proxy),
+        **{kind.record.access_key: _endpoint_problem(kind, hub.endpoint(kind)) for kind in HubKind},
+        "httpsProxy": hub.https_proxy and proxy_problem(hub.https_proxy),
         "caBundleConfigMap": hub.ca_bundle_config_map
-        and object_name_fault(hub.ca_bundle_config_map),
+        and object_name_problem(hub.ca_bundle_config_map),
     }
-    faults += [f"hub.{name}: {fault}" for name, fault in named.items() if fault]
+    problems += [f"hub.{name}: {problem}" for name, problem in named.items() if problem]
     if spec.kubelet is not None:
-        faults += _kubelet_faults(spec.kubelet)
-    return tuple(faults)
+        problems += _kubelet_problems(spec.kubelet)
+    return tuple(problems)
 
 
 def read_thresholds(configz: object, kind: str = "evictionHard") -> KubeletThresholds:
@@ -250,7 +250,7 @@ def _hub_access(parts: _Parts, last: HubAccess | None) -> HubAccess | None:
     return HubAccess(**known) if len(known) == len(fields) else None
 
 
-def _endpoint_fault(kind: HubKind, text: str) -> str:
+def _endpoint_problem(kind: HubKind, text: str) -> str:
     if not text and kind is not HubKind.HUGGING_FACE:  # only this endpoint is required
         return ""
     try:
@@ -268,10 +268,10 @@ def _of(record: object, field: str) -> Any:
 def _threshold(value: object) -> str:
     if value == DISABLED_SIGNAL:
         return "0%"  # means the same to kubelet, and older plugins understand it
-    return value if isinstance(value, str) and not _threshold_fault(value) else ""
+    return value if isinstance(value, str) and not _threshold_problem(value) else ""
 
 
-def _threshold_fault(text: str) -> str:
+def _threshold_problem(text: str) -> str:
     if _PERCENT.fullmatch(text):
         return "" if float(text[:-1]) <= 100 else "must be at most 100%"
     try:
@@ -280,14 +280,15 @@ def _threshold_fault(text: str) -> str:
         return "must be a percentage or a quantity"
 
 
-def _kubelet_faults(kubelet: KubeletThresholds) -> list[str]:
+def _kubelet_problems(kubelet: KubeletThresholds) -> list[str]:
     named = {
-        "nodefsAvailable": kubelet.nodefs_available and _threshold_fault(kubelet.nodefs_available),
+        "nodefsAvailable": kubelet.nodefs_available
+        and _threshold_problem(kubelet.nodefs_available),
         "imagefsAvailable": kubelet.imagefs_available
-        and _threshold_fault(kubelet.imagefs_available),
+        and _threshold_problem(kubelet.imagefs_available),
     }
-    faults = [f"kubelet.{name}: {fault}" for name, fault in named.items() if fault]
+    problems = [f"kubelet.{name}: {problem}" for name, problem in named.items() if problem]
     percent = kubelet.image_gc_high_percent
     if percent is not None and not 0 <= percent <= 100:
-        faults.append(f"kubelet.imageGCHighThresholdPercent: {percent} must be from 0 to 100")
-    return faults
+        problems.append(f"kubelet.imageGCHighThresholdPercent: {percent} must be from 0 to 100")
+    return problems

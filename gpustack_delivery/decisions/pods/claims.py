@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
-from gpustack_delivery.decisions.addresses import object_name_fault
+from gpustack_delivery.decisions.addresses import object_name_problem
 from gpustack_delivery.decisions.authorization import HUB_CACHE
 from gpustack_delivery.decisions.pods.volumes import (
     ATTRIBUTE_LAYOUT,
@@ -40,9 +40,9 @@ def claimed(volume: Mapping[str, Any]) -> VolumeAttributes | None:
     for prefix, layout in PREFIXES.items():
         if name.startswith(prefix):
             artifact = name.removeprefix(prefix)
-            if fault := object_name_fault(artifact):
-                fault = f"the ModelArtifact's name after {prefix} {fault}"
-            return VolumeAttributes(artifact, layout=layout, by_name=True, fault=fault or "")
+            if problem := object_name_problem(artifact):
+                problem = f"the ModelArtifact's name after {prefix} {problem}"
+            return VolumeAttributes(artifact, layout=layout, by_name=True, fault=problem or "")
     return None
 
 

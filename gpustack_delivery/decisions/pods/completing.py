@@ -15,7 +15,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
-from gpustack_delivery.decisions.addresses import object_name_fault
+from gpustack_delivery.decisions.addresses import object_name_problem
 from gpustack_delivery.decisions.admission import Denial
 from gpustack_delivery.decisions.pods.volumes import ATTRIBUTE_NAME, read_attributes
 from gpustack_delivery.vocabulary.artifact import (
@@ -74,14 +74,14 @@ def incomplete_volumes(pod: Mapping[str, Any]) -> tuple[IncompleteVolume, ...]:
     return tuple(found)
 
 
-def name_fault(volume: IncompleteVolume) -> Denial | None:
+def name_denial(volume: IncompleteVolume) -> Denial | None:
     """Return a denial if the volume's artifact name is invalid, or is given in both forms."""
     if volume.fault:
         return Denial(volume.field, volume.fault)
-    fault = object_name_fault(volume.artifact)
-    if not fault:
+    problem = object_name_problem(volume.artifact)
+    if not problem:
         return None
-    message = f"{fault}; name a ModelArtifact of the Pod's own namespace, without the namespace"
+    message = f"{problem}; name a ModelArtifact of the Pod's own namespace, without the namespace"
     return Denial(f"{volume.field}.{ATTRIBUTE_ARTIFACT}", message)
 
 

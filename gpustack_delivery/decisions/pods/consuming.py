@@ -62,7 +62,7 @@ class PodOwner:
     metadata: Metadata
 
 
-def template_fault(template: Json) -> str:
+def template_problem(template: Json) -> str:
     """Return which field of a template has the wrong type, "" if none.
 
     The CRD accepts any template, and the API server validates the Pod. This checks only what
@@ -117,7 +117,7 @@ def render(
     Args:
         owner: controls the Pod.
         name: the Pod's name.
-        template: a Pod template without a `template_fault`.
+        template: a Pod template without a `template_problem`.
         uses: the artifacts to mount.
         hostnames: the hosts to prefer, by digest.
     """

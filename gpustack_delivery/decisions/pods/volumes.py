@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from difflib import get_close_matches
 from typing import Any, Final
 
-from gpustack_delivery.decisions.addresses import object_name_fault
+from gpustack_delivery.decisions.addresses import object_name_problem
 from gpustack_delivery.decisions.messages import abbreviate
 from gpustack_delivery.vocabulary.artifact import (
     ATTRIBUTE_ARTIFACT,
@@ -69,16 +69,16 @@ def read_attributes(attributes: Mapping[str, str]) -> VolumeAttributes:
         key in attributes for key in (ATTRIBUTE_ARTIFACT, ATTRIBUTE_UID, ATTRIBUTE_DIGEST)
     )
     tolerated = complete and not by_name
-    fault = "" if tolerated else unknown
+    problem = "" if tolerated else unknown
     if by_name:
-        fault = fault or _by_name_fault(attributes)
+        problem = problem or _by_name_problem(attributes)
     return VolumeAttributes(
         artifact=attributes.get(ATTRIBUTE_NAME if by_name else ATTRIBUTE_ARTIFACT, ""),
         uid=attributes.get(ATTRIBUTE_UID, ""),
         digest=attributes.get(ATTRIBUTE_DIGEST, ""),
         layout=attributes.get(ATTRIBUTE_LAYOUT, ""),
         by_name=by_name,
-        fault=fault,
+        fault=problem,
         ignored=unknown if tolerated else "",
     )
 
@@ -120,12 +120,12 @@ def _ours(volumes: Iterable[Mapping[str, Any]]) -> Iterator[VolumeAttributes]:
             yield read_attributes(source.get("volumeAttributes") or {})
 
 
-def _by_name_fault(attributes: Mapping[str, str]) -> str:
+def _by_name_problem(attributes: Mapping[str, str]) -> str:
     for other in (ATTRIBUTE_ARTIFACT, ATTRIBUTE_UID):
         if other in attributes:
             return f"{ATTRIBUTE_NAME} replaces {other}, so leave that out"
-    if fault := object_name_fault(attributes[ATTRIBUTE_NAME]):
-        return f"{ATTRIBUTE_NAME} {fault}; the artifact must be in the Pod's own namespace"
+    if problem := object_name_problem(attributes[ATTRIBUTE_NAME]):
+        return f"{ATTRIBUTE_NAME} {problem}; the artifact must be in the Pod's own namespace"
     if ATTRIBUTE_DIGEST in attributes and not _DIGEST.fullmatch(attributes[ATTRIBUTE_DIGEST]):
         return f"{ATTRIBUTE_DIGEST} must be sha256: and 64 lowercase hex digits, or be left out"
     return ""

@@ -82,7 +82,7 @@ def read_address(member: Mapping[str, Any]) -> tuple[str, str | None]:
     return Folder.from_wire(member).repository, member.get("checksums")
 
 
-def address_faults(member: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+def address_problems(member: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
     """Yield each field of `source.s3` that is wrong, and what it must be."""
     yield from Folder.from_wire(member).faults()
     if member.get("checksums") and locate_file("any", member["checksums"]) is None:

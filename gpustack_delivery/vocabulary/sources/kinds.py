@@ -81,7 +81,7 @@ class HubRecord:
         client_files: the files that the official client leaves in a downloaded model's folder.
         endpoint_options: None for a model hub, which has one endpoint. Other kinds have a list of
             servers in their Setting; this maps each option of a server to a regular expression.
-        address_faults: for those other kinds, yields each invalid field of a `spec.source` member
+        address_problems: for those other kinds, yields each invalid field of a `spec.source` member
             with its error message.
         overwritten: set only if the files can change after resolution, as in a bucket. It is the
             message that explains a mismatch and what to do about it.
@@ -97,7 +97,7 @@ class HubRecord:
     token_variable: str = ""
     client_files: frozenset[str] = frozenset()
     endpoint_options: Mapping[str, str] | None = None
-    address_faults: Callable[[Mapping[str, Any]], Iterable[tuple[str, str]]] = lambda _member: ()
+    address_problems: Callable[[Mapping[str, Any]], Iterable[tuple[str, str]]] = lambda _member: ()
     overwritten: str = ""
 
     @property
@@ -147,7 +147,7 @@ _RECORDS: Final = {
             "sts": buckets.STS_URL,
             "audience": buckets.AUDIENCE,
         },
-        address_faults=buckets.address_faults,
+        address_problems=buckets.address_problems,
         overwritten=(
             "an object or its checksum file was overwritten, or that file is wrong; write it anew "
             "and create another ModelArtifact"
@@ -161,7 +161,7 @@ _RECORDS: Final = {
         read_address=registries.read_address,
         default_revision="latest",
         endpoint_options={"host": registries.HOST_PATTERN},
-        address_faults=registries.address_faults,
+        address_problems=registries.address_problems,
     ),
 }
 

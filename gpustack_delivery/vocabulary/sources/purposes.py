@@ -41,7 +41,7 @@ _CLOUD_LOGINS: Final = {
 }
 
 
-def purpose_fault(
+def purpose_problem(
     secret: Mapping[str, Any], source: HubSource, token: Token, server_url: Callable[[], str]
 ) -> str:
     """Return why a Secret must not be sent to a source, and what to do; "" if it may be.
@@ -78,7 +78,7 @@ def purpose_fault(
 def was_already_sent(secret: Mapping[str, Any], status: ArtifactStatus) -> bool:
     """Return whether the source already received this unchanged Secret when the artifact resolved.
 
-    Release 0.2.0 sent any Secret without `purpose_fault`. Sending the same value again reveals
+    Release 0.2.0 sent any Secret without `purpose_problem`. Sending the same value again reveals
     nothing new, so artifacts from that release keep working after an upgrade.
 
     The only evidence that the Secret is unchanged is the times in its `managedFields`, which do not

@@ -28,7 +28,7 @@ def read_address(member: Mapping[str, Any]) -> tuple[str, str | None]:
     return f"{above}{slash}{last}", digest if at else tag if colon else None
 
 
-def address_faults(member: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+def address_problems(member: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
     """Yield the reference if it is wrong, and what it must be."""
     repository, revision = read_address(member)
     if not (

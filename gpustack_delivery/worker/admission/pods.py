@@ -12,7 +12,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from gpustack_delivery.decisions.addresses import object_name_fault
+from gpustack_delivery.decisions.addresses import object_name_problem
 from gpustack_delivery.decisions.admission import Denial
 from gpustack_delivery.decisions.pods.claims import claim_name, claimed, inline_source
 from gpustack_delivery.decisions.pods.client_home import AT_HOME_LABEL, suspects
@@ -167,7 +167,7 @@ class WarmNodes:
         pending = [
             lookups.submit(partial(_artifact, name=name, namespace=review.namespace))
             for name in names
-            if not object_name_fault(name)
+            if not object_name_problem(name)
         ]
         artifacts = filter(None, (result() for result in pending))
         digests = dict.fromkeys(one.status.digest for one in artifacts if one.status.is_resolved)

@@ -35,7 +35,7 @@ from gpustack_delivery.decisions.pods.completing import (
     IncompleteVolume,
     complete,
     incomplete_volumes,
-    name_fault,
+    name_denial,
 )
 from gpustack_delivery.errors import ApiFault
 from gpustack_delivery.httpd import Request, Response
@@ -227,8 +227,8 @@ def _start_completion(
     volume: IncompleteVolume, namespace: str, lookups: LookupGroup
 ) -> PendingResult[list[Json] | Denial]:
     """Start the lookup that completes a volume."""
-    if fault := name_fault(volume):
-        return lambda: fault
+    if denial := name_denial(volume):
+        return lambda: denial
 
     def lookup(kube: Kube) -> list[Json] | Denial:
         body = get_or_none(kube, MODEL_ARTIFACTS, volume.artifact, namespace)

@@ -39,7 +39,7 @@ from gpustack_delivery.vocabulary.resources import MODEL_ARTIFACTS, SECRETS
 from gpustack_delivery.vocabulary.sources import HubKind, HubSource
 from gpustack_delivery.vocabulary.sources.credentials import secret_data
 from gpustack_delivery.vocabulary.sources.expiry import expiry_of
-from gpustack_delivery.vocabulary.sources.purposes import purpose_fault, was_already_sent
+from gpustack_delivery.vocabulary.sources.purposes import purpose_problem, was_already_sent
 from gpustack_delivery.vocabulary.sources.roles import RoleSecret
 from gpustack_delivery.worker.controllers.role_keys import RoleKeys
 from gpustack_delivery.worker.hub_queries import HubQuery
@@ -357,7 +357,7 @@ class ArtifactSources:
         if token is None:
             return _no_token(source.hub.record.secret.lacking.format(name=name)), None
         try:
-            why = purpose_fault(secret, source, token, partial(self._hubs.server_url, source))
+            why = purpose_problem(secret, source, token, partial(self._hubs.server_url, source))
         except (ConfigurationFault, HubFault) as fault:  # the Settings do not name the server
             return _cannot_ask(str(fault)), None
         # `was_already_sent` exempts Secrets from before the send-to annotation existed. It must not

@@ -18,7 +18,7 @@ from gpustack_delivery.decisions.pods.consuming import (
     MountedArtifact,
     PodOwner,
     render,
-    template_fault,
+    template_problem,
 )
 from gpustack_delivery.decisions.pods.preference import HOSTNAME, holders, usable_copies
 from gpustack_delivery.decisions.settings import NODE_DELIVERY
@@ -133,12 +133,12 @@ class Consumers:
     def _is_malformed(self, owner: PodOwner, templates: Iterable[Json]) -> bool:
         """Record an Event if a template is invalid; existing Pods are then left alone."""
         given = list(templates)
-        fault = next(filter(None, map(template_fault, given)), "")
-        if not fault and any(one.get("spec") and not _has_containers(one) for one in given):
-            fault = "spec.containers of the template is missing or empty, so it makes no Pod"
-        if fault:
-            self._warn(owner, "InvalidTemplate", fault)
-        return bool(fault)
+        problem = next(filter(None, map(template_problem, given)), "")
+        if not problem and any(one.get("spec") and not _has_containers(one) for one in given):
+            problem = "spec.containers of the template is missing or empty, so it makes no Pod"
+        if problem:
+            self._warn(owner, "InvalidTemplate", problem)
+        return bool(problem)
 
     def _sync_pods(self, plan: _Plan) -> float | None:
         """Delete surplus and finished Pods, and create missing ones."""

@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from gpustack_delivery.causes import OF_ARTIFACT, with_remedy
-from gpustack_delivery.decisions.addresses import object_name_fault
+from gpustack_delivery.decisions.addresses import object_name_problem
 from gpustack_delivery.decisions.artifacts.outcomes import StepFailure
 from gpustack_delivery.decisions.artifacts.role_grants import bound_roles, is_granted
 from gpustack_delivery.errors import (
@@ -158,7 +158,7 @@ class RoleKeys(Reconciler):
         (namespace, name), request = key, secret.request
         reason, answered = ResolutionReason.ACCESS_DENIED, True
         try:
-            if fault := object_name_fault(request.service_account):
+            if fault := object_name_problem(request.service_account):
                 message = f"its annotation {roles.SERVICE_ACCOUNT} {fault}"
             elif not (request.endpoint and _ROLE.fullmatch(request.role)):
                 message = f"it needs the annotations {roles.ENDPOINT} and {roles.ROLE}, an ARN"

@@ -23,7 +23,7 @@ from gpustack_delivery.decisions.kept_settings import (
 from gpustack_delivery.decisions.settings import (
     NODE_DELIVERY,
     check,
-    edit_fault,
+    edit_problem,
     edited,
     effective,
     implausible_values,
@@ -31,7 +31,7 @@ from gpustack_delivery.decisions.settings import (
 from gpustack_delivery.errors import AlreadyExists, ApiFault, Conflict, NotFound
 from gpustack_delivery.kube.objects import get_or_none
 from gpustack_delivery.ports import Kube, ListSelection
-from gpustack_delivery.vocabulary.node_store import ca_bundle_fault
+from gpustack_delivery.vocabulary.node_store import ca_bundle_problem
 from gpustack_delivery.vocabulary.resources import (
     CONFIG_MAPS,
     CSI_DRIVERS,
@@ -143,12 +143,12 @@ class SettingsStore:
             messages[SIGNATURE_POLICY.name] = warning
         messages |= {name: f"{loss_message([name])}; {LOSS_REMEDY}" for name in current.lost}
         # An invalid Setting shows no value, since only the leader knows the last valid one.
-        faults = check(values)
-        messages |= {name: f"{text}; {_INVALID_VALUE_NOTE}" for name, text in faults.items()}
-        if policy_fault := faults.get(SIGNATURE_POLICY.name):
+        problems = check(values)
+        messages |= {name: f"{text}; {_INVALID_VALUE_NOTE}" for name, text in problems.items()}
+        if policy_fault := problems.get(SIGNATURE_POLICY.name):
             messages[SIGNATURE_POLICY.name] = f"{policy_fault}; no artifact is resolved"
-        if CA_BUNDLE.name not in faults and (fault := self._ca_fault(values[CA_BUNDLE.name])):
-            messages[CA_BUNDLE.name] = f"{fault}; nothing is resolved, downloaded or collected"
+        if CA_BUNDLE.name not in problems and (problem := self._ca_problem(values[CA_BUNDLE.name])):
+            messages[CA_BUNDLE.name] = f"{problem}; nothing is resolved, downloaded or collected"
         return {
             setting.name: {
                 "apiVersion": _RESOURCE.api_version,
@@ -158,7 +158,7 @@ class SettingsStore:
                 "spec": {"value": current.stored[setting.name]}
                 if setting.name in current.stored
                 else {},
-                "status": ({} if setting.name in faults else {"value": values[setting.name]})
+                "status": ({} if setting.name in problems else {"value": values[setting.name]})
                 | {"description": setting.description}
                 | present({"message": messages.get(setting.name)}),
             }
@@ -187,7 +187,7 @@ class SettingsStore:
             return self.objects(SettingsSecret(read_secret(secret), version, version))[edit.name]
         raise _conflict(edit.name)
 
-    def _ca_fault(self, name: str) -> str:
+    def _ca_problem(self, name: str) -> str:
         """Return what is wrong with the CA bundle's ConfigMap, or "".
 
         This is only a warning and never rejects an edit, because a GitOps tool may create the
@@ -196,7 +196,9 @@ class SettingsStore:
         if not name:
             return ""
         try:
-            return ca_bundle_fault(name, get_or_none(self._kube, CONFIG_MAPS, name, self.namespace))
+            return ca_bundle_problem(
+                name, get_or_none(self._kube, CONFIG_MAPS, name, self.namespace)
+            )
         except ApiFault:
             return ""
 
@@ -211,14 +213,14 @@ class SettingsStore:
             raise not_found(_RESOURCE.group, _RESOURCE.plural, edit.name)
         if edit.version and edit.version != current.secret_version:
             raise _conflict(edit.name)
-        fault = edit_fault(current.in_force, self._environment, edit.name, edit.value)
-        if not fault and edit.name == DELIVERY_MODE.name and self._lacks_driver(edit, current):
-            fault = (
+        problem = edit_problem(current.in_force, self._environment, edit.name, edit.value)
+        if not problem and edit.name == DELIVERY_MODE.name and self._lacks_driver(edit, current):
+            problem = (
                 f"{edit.name} can be {NODE_DELIVERY} only where the CSIDriver {DRIVER_NAME} is "
                 "installed"
             )
-        if fault:
-            raise _invalid(edit, fault)
+        if problem:
+            raise _invalid(edit, problem)
 
     def _lacks_driver(self, edit: Edit, current: SettingsSecret) -> bool:
         after = effective(edited(current.stored, edit.name, edit.value), self._environment)

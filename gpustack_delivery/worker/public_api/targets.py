@@ -13,7 +13,7 @@ from enum import Enum
 from typing import Final
 from urllib.parse import parse_qsl, unquote, urlencode
 
-from gpustack_delivery.decisions.addresses import object_name_fault
+from gpustack_delivery.decisions.addresses import object_name_problem
 from gpustack_delivery.httpd import Request
 from gpustack_delivery.vocabulary.resources import GROUP, Resource
 from gpustack_delivery.worker.public_api.access import RequestedAccess
@@ -96,7 +96,7 @@ class RequestTarget:
     def _selected_name(self) -> str:
         """Return the name in a `metadata.name` field selector, as RBAC sees it."""
         key, _, name = self.parameter("fieldSelector").partition("=")
-        plain = key == "metadata.name" and not object_name_fault(name)
+        plain = key == "metadata.name" and not object_name_problem(name)
         return name if plain else ""
 
     @property
@@ -176,7 +176,7 @@ def negotiate_format(accept: str) -> ResponseFormat:
 
 
 def _name(text: str) -> str:
-    if object_name_fault(text):
+    if object_name_problem(text):
         raise no_such_path()
     return text
 

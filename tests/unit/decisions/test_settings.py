@@ -7,7 +7,7 @@ import pytest
 from gpustack_delivery.decisions.settings import (
     check,
     check_seeds,
-    edit_fault,
+    edit_problem,
     effective,
     implausible_values,
     parse_bandwidth,
@@ -131,9 +131,9 @@ def test_implausible_values(setting: settings.Setting, wrong: list[str], expecte
         values = effective({setting.name: value}, {})
         assert check(values) == {}, value
         assert expected in implausible_values(values)[setting.name]
-        assert expected in edit_fault({}, {}, setting.name, value)
-        assert edit_fault({setting.name: value}, {}, setting.name, None) == ""
-        assert edit_fault({setting.name: value}, {}, settings.PEER_SYNC.name, "false") == ""
+        assert expected in edit_problem({}, {}, setting.name, value)
+        assert edit_problem({setting.name: value}, {}, setting.name, None) == ""
+        assert edit_problem({setting.name: value}, {}, settings.PEER_SYNC.name, "false") == ""
     assert implausible_values(effective({}, {})) == {}
 
 

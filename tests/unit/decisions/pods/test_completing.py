@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from gpustack_delivery.decisions.admission import Denial
-from gpustack_delivery.decisions.pods.completing import complete, incomplete_volumes, name_fault
+from gpustack_delivery.decisions.pods.completing import complete, incomplete_volumes, name_denial
 from gpustack_delivery.vocabulary.artifact import ModelArtifact
 from gpustack_delivery.vocabulary.resources import Json
 
@@ -140,17 +140,17 @@ def test_a_missing_artifact_is_refused_with_the_namespace_it_was_looked_for_in()
 
 @pytest.mark.parametrize("name", ["", "team-a/tiny", "../secrets/hub", "Tiny", "tiny\n"])
 def test_an_invalid_name_is_never_looked_up(name: str) -> None:
-    """A path or an empty text in place of a name has a fault of its own."""
+    """A path or an empty text in place of a name has a denial of its own."""
     (volume,) = incomplete_volumes(pod({"artifact": name}))
-    fault = name_fault(volume)
-    assert fault is not None
-    assert "without the namespace" in fault.message
-    assert name_fault(incomplete_volumes(pod(NAME_ONLY))[0]) is None
+    denial = name_denial(volume)
+    assert denial is not None
+    assert "without the namespace" in denial.message
+    assert name_denial(incomplete_volumes(pod(NAME_ONLY))[0]) is None
 
 
 def test_a_name_in_both_forms_is_denied() -> None:
     """The node would refuse the volume however it is completed."""
     (volume,) = incomplete_volumes(pod(NAME_ONLY | {"artifactName": "tiny"}))
-    denial = name_fault(volume)
+    denial = name_denial(volume)
     assert denial is not None
     assert "artifactName replaces artifact" in denial.message

@@ -10,7 +10,7 @@ from gpustack_delivery.decisions.pods.consuming import (
     MountedArtifact,
     PodOwner,
     render,
-    template_fault,
+    template_problem,
 )
 from gpustack_delivery.decisions.pods.preference import (
     TOPOLOGY_ANNOTATION,
@@ -97,13 +97,13 @@ def test_a_template_has_a_fault_or_becomes_a_pod() -> None:
     full["metadata"]["annotations"] = {"a": "b"}
     preferred_terms = {"preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 1}]}
     full["spec"]["affinity"] = {"nodeAffinity": preferred_terms}
-    faults = 0
+    problems = 0
     for path, template in variants(full, WRONG):
-        if fault := template_fault(template):
-            faults += 1
-            assert fault.startswith(f"template.{path[0]}")
+        if problem := template_problem(template):
+            problems += 1
+            assert problem.startswith(f"template.{path[0]}")
         else:
             pod = render(OWNER, "p", template, [HUB, CLAIM], {DIGEST: ["host"]})
             assert pod["spec"]["volumes"][-1]["name"] == "claimed"
-    assert faults > 40
-    assert template_fault(full) == template_fault({}) == ""
+    assert problems > 40
+    assert template_problem(full) == template_problem({}) == ""
