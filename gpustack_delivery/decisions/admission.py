@@ -39,6 +39,8 @@ BOUND_TOKEN: Final = "the plugin's token must be bound to its Pod"  # noqa: S105
 OWN_NODE: Final = "the plugin writes only the status of the node its Pod runs on"
 
 _SOURCES: Final = (*(hub.value for hub in HubKind), "persistentVolumeClaim", "image")
+_FIRST_WITH_IMAGES: Final = (1, 35)
+_LEADING_DIGITS: Final = re.compile(r"[0-9]{1,6}")
 # The limits on allowPatterns and ignorePatterns (AR-RES-05), and on a revision (AR-RES-04).
 _MAX_PATTERNS: Final = 32
 _MAX_PATTERN_LENGTH: Final = 256
@@ -332,3 +334,16 @@ def _is_one_word(text: str) -> bool:
 
 def _has_control(text: str) -> bool:
     return any(character < " " or character == "\x7f" for character in text)
+
+
+def mounts_images(version: object) -> bool:
+    """Return whether a cluster mounts images as volumes.
+
+    Args:
+        version: the decoded response of `/version`; its minor may carry a suffix, such as `35+`.
+    """
+    if not isinstance(version, dict):
+        return False
+    numbers = [_LEADING_DIGITS.match(str(version.get(part, ""))) for part in ("major", "minor")]
+    found = tuple(int(number[0]) for number in numbers if number)
+    return len(found) == 2 and found >= _FIRST_WITH_IMAGES

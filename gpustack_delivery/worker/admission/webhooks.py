@@ -24,13 +24,13 @@ from gpustack_delivery.decisions.admission import (
     Denial,
     PodFacts,
     default_revision,
+    mounts_images,
     validate_artifact,
     validate_artifact_status,
     validate_artifact_update,
     validate_bound_pod,
     validate_store_status,
 )
-from gpustack_delivery.decisions.cluster import mounts_images
 from gpustack_delivery.decisions.pods.completing import (
     IncompleteVolume,
     complete,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from gpustack_delivery.decisions.cluster import mounts_images
+from gpustack_delivery.decisions.admission import mounts_images
 
 
 @pytest.mark.parametrize(
