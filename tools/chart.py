@@ -65,7 +65,7 @@ def draw(stored: Mapping[str, Any]) -> str:
     cores = stored["machine"].partition(" of ")[0]
     shapes += [
         _note("Shorter is better.", top - 6),
-        _note(f"Version {stored['version']}, {cores}, emulated hub.", top + 10),
+        _note(f"Version {stored['version'].partition('+')[0]}, {cores}, emulated hub.", top + 10),
     ]
     head = (
         f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {_WIDTH} {top + 24}" '

@@ -47,7 +47,8 @@ def generated() -> dict[Path, str]:
 def fill(page: str, stored: Json) -> str:
     """Return a page with its blocks made anew."""
     blocks = {name: _table(names, stored["measurements"]) for name, names in TABLES.items()}
-    blocks["run"] = [f"They were measured with version {stored['version']} on {stored['machine']}."]
+    version = stored["version"].partition("+")[0]  # the stored output has the commit
+    blocks["run"] = [f"They were measured with version {version} on {stored['machine']}."]
     blocks["scale"] = _scale(stored["scale"])
     texts = {name: "\n".join(lines).strip() for name, lines in blocks.items()}
     return _BLOCK.sub(lambda old: f"{old[1]}\n{texts[old[2]]}\n\n{old[3]}", page)
