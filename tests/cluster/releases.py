@@ -1,4 +1,4 @@
-"""The released version, for upgrade and rollback tests."""
+"""The released versions, for upgrade and rollback tests."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ from subprocess import run
 
 from tests.cluster.config import ClusterUnavailable
 
-RELEASED = "f2822050661c7c33207933e7bd7e7dc64be347cd"
+RELEASES = ("f282205", "7af8f4f", "8b65e76", "c6f4093")
 
 
-def released(checkout: Path, folder: Path, commit: str = RELEASED) -> Path:
+def released(checkout: Path, folder: Path, commit: str) -> Path:
     """Extract a released version into a folder, and return the folder.
 
     Raises:
@@ -21,7 +21,7 @@ def released(checkout: Path, folder: Path, commit: str = RELEASED) -> Path:
     command = ["git", "-C", str(checkout), "archive", commit]
     done = run(command, capture_output=True, check=False)  # noqa: S603 - fixed args
     if done.returncode:
-        raise ClusterUnavailable(f"the history lacks {commit[:7]}: git fetch --unshallow")
+        raise ClusterUnavailable(f"the history lacks {commit}: git fetch --unshallow")
     with tarfile.open(fileobj=io.BytesIO(done.stdout)) as archive:
         archive.extractall(folder, filter="data")
     return folder

@@ -15,14 +15,13 @@ from spec_tests import contract
 from spec_tests.targets.loopback import free_port
 from spec_tests.targets.manifest import load
 from spec_tests.waiting import eventually
-from tests.cluster.releases import released
+from tests.cluster.releases import RELEASES, released
 from tests.performance import testbed
 from tests.performance.scenarios import random_file
 from tests.performance.testbed import MIB, PluginProcess, ServedModel
 
 ROOT: Final = Path(__file__).parents[2]
 TODAY: Final = ""
-RELEASES: Final = ("f282205", "7af8f4f", "8b65e76", "c6f4093")
 BOTH_WAYS: Final = [pair for old in RELEASES for pair in ((old, TODAY), (TODAY, old))]
 SIZES: Final = {"a/config.json": 900, "b.safetensors": 20 * MIB, "z.safetensors": 100 * MIB}
 STALL_AT: Final = 70 * MIB

@@ -1,26 +1,29 @@
-"""Upgrade from the released version, rollback, and removal, while Pods have their models."""
+"""Upgrade from a release, rollback, and removal, while Pods have their models."""
 
 from __future__ import annotations
 
 import re
 from pathlib import Path
 
+import pytest
+
 from tests.cluster import side_effects
 from tests.cluster.cluster import NAMESPACE, RELEASE, Cluster, install, resolved
 from tests.cluster.conftest import ROOT
 from tests.cluster.images import build
 from tests.cluster.pods import hashes, pod, wait_for_more_reads
-from tests.cluster.releases import released
+from tests.cluster.releases import RELEASES, released
 from tests.cluster.waiting import eventually
 
 _READ = "while sha256sum /model/config.json; do sleep 1; done"
 _BLOCK = re.compile(r"^## Removing\n.*?^```sh\n(.*?)^```", re.MULTILINE | re.DOTALL)
 
 
-def test_upgrade_and_rollback(empty_cluster: Cluster, tmp_path: Path) -> None:
-    """Objects and caches survive an upgrade from the released version and a rollback."""
+@pytest.mark.parametrize("commit", [RELEASES[0], RELEASES[-1]], ids=["first", "latest"])
+def test_upgrade_and_rollback(empty_cluster: Cluster, tmp_path: Path, commit: str) -> None:
+    """Objects and caches survive an upgrade from a release and a rollback."""
     cluster = empty_cluster
-    old = released(ROOT, tmp_path)
+    old = released(ROOT, tmp_path, commit)
     images = build(cluster.config, old)
     cluster.load(images)
     install(cluster, old, images)
