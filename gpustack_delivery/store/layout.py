@@ -187,15 +187,17 @@ class CacheRoot:
     def ensure_layout(self) -> None:
         """Create and sync the directories that are missing, at the first start or after a deletion.
 
+        If the root has been replaced, the new directory is locked first.
+
         Raises:
-            HostFault: a filesystem call failed.
+            HostFault: a filesystem call failed, or another plugin has locked the new root.
+            RestartNeeded: the root was removed, and only a new container can see a new one.
         """
         layout, private = self.path / "layout", self.references.parent
         try:
             self.path.mkdir(mode=0o755, parents=True, exist_ok=True)
             with self._relocking:
                 if self._lock and not os.path.samestat(os.fstat(self._lock), self.path.stat()):
-                    self.close()
                     self._acquire_lock()
             if all(path.exists() for path in (*self._directories(), layout)):
                 return
@@ -233,13 +235,18 @@ class CacheRoot:
 
     def _acquire_lock(self) -> None:
         # Lock the root directory itself: it exists before the first start has written anything.
-        self._lock = os.open(self.path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        unused: int | None
+        unused = lock = os.open(self.path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
-            fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            # After a failure the old descriptor stays, so that `ensure_layout` tries again.
+            unused, self._lock = self._lock, lock
         except BlockingIOError:
-            raise ConfigurationFault(
-                f"the cache root {self.path} is in use by another model manager"
-            ) from None
+            fault = ConfigurationFault if self._lock is None else HostFault
+            raise fault(f"the cache root {self.path} is in use by another model manager") from None
+        finally:
+            if unused is not None:
+                os.close(unused)
 
 
 def is_unavailable(error: OSError | HostFault) -> bool:

@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import shutil
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
-from gpustack_delivery.errors import ConfigurationFault, RestartNeeded
+from gpustack_delivery.errors import ConfigurationFault, HostFault, RestartNeeded
 from gpustack_delivery.node import reporter
-from gpustack_delivery.store.files import delete_tree
+from gpustack_delivery.store.files import delete_tree, try_lock
 from gpustack_delivery.store.layout import CacheRoot
 from spec_tests.waiting import eventually
 from tests.unit.fakes import FakeDisk
@@ -124,3 +126,22 @@ def test_collection_recreates_a_removed_trash_directory(node: NodeHarness) -> No
     node.disk.used_bytes = 900_000_000
     node.configure(generation=2)
     eventually(lambda: not node.tree(digest).exists(), "the collection")
+
+
+@pytest.mark.parametrize("obstacle", ["another plugin", "no descriptor"])
+def test_a_new_root_is_refused_until_it_is_locked(tmp_path, monkeypatch, obstacle):
+    """A failure to lock it is not forgotten by the next call."""
+    with closing(CacheRoot(tmp_path / "cache", FakeDisk())) as root:
+        root.open()
+        delete_tree(root.path)
+        with closing(CacheRoot(root.path, FakeDisk())) as other, monkeypatch.context() as patch:
+            other.open()
+            if obstacle == "no descriptor":
+                patch.setattr(os, "open", Mock(side_effect=OSError(errno.EMFILE, "too many")))
+            with suppress(ConfigurationFault, HostFault):
+                root.ensure_layout()
+            with pytest.raises(HostFault):
+                root.ensure_layout()
+        root.ensure_layout()
+        with pytest.raises(BlockingIOError), try_lock(root.path):
+            pass
