@@ -6,7 +6,9 @@ link is the fallback. Both trees then see a higher link count and the same mode,
 not used for models whose loader rejects them.
 
 `TreeSizes` recognizes shared files by the location of their first block on the device, or by their
-inode if the filesystem does not report locations.
+inode if the filesystem does not report locations. There are two exceptions. A file of up to
+`SMALL_BYTES` counts in each published tree, and not in views or in the trash. A tree with more than
+`MEASURED_FILES` files counts with its listed size, whatever it shares or its views have copied.
 """
 
 from __future__ import annotations
@@ -155,7 +157,7 @@ def _first_block(file: os.DirEntry[str]) -> int:
 
 
 def trashed_blocks(directories: Iterable[Path]) -> set[Blocks]:
-    """Return the files of these trashed trees, whose space stays in use until they are deleted."""
+    """Return the large files among the first `MEASURED_FILES` entries of each trashed tree."""
     found: set[Blocks] = set()
     for directory in directories:
         with suppress(OSError):  # deleted meanwhile
@@ -177,7 +179,7 @@ class TreeSizes:
         self._changes = 0
 
     def changed(self, digest: str) -> None:
-        """Drop the measurement of a tree that was removed or replaced, or that has a new view."""
+        """Drop the measurement of a tree that was published or removed, or that has a new view."""
         with self._lock:
             self._known.pop(digest, None)
             self._changes += 1

@@ -69,6 +69,9 @@ class Trees:
     is enough to read it. A publication adds its digest to `_markers` only after its rename is
     synced. `_damage_count` changes under `_moving`, and is read without a lock.
 
+    These locks do not reach `gc --remove`, which renames a tree from another process. `hold` keeps
+    it out with a shared `flock`, and a tree that it has removed is forgotten at the next check.
+
     Args:
         damaged: is called with the digest of each tree that is found damaged. It must not block.
         is_mounted: returns whether a Pod has a digest mounted. Like `damaged`, it is called while
@@ -234,23 +237,33 @@ class Trees:
         """
         return self.checker.listings.get(digest, keep=keep) if self.has(digest) else None
 
-    def discard_damaged(self, digest: str, damage: str, entry: ManifestEntry | None = None) -> None:
+    def discard_damaged(
+        self,
+        digest: str,
+        damage: str,
+        entry: ManifestEntry | None = None,
+        *,
+        marker: Marker | None = None,
+    ) -> None:
         """Move a damaged tree to the trash; existing mounts keep working.
 
         Args:
             entry: the damaged file. Trees that have a hard link to it are discarded too.
+            marker: the tree's marker from before the damage was found; by default its current one.
+                Nothing is discarded if the tree has had another marker since.
 
         Raises:
             HostFault: a filesystem call failed.
         """
-        digests = {digest}
+        digests, before = {digest}, {each.digest: each for each in self.markers()}
         if entry is not None:
             copies = self.copies([entry]).of(entry, most=None)
             for own in (copy.path for copy in copies if copy.tree == digest):
                 with suppress(OSError):  # removed meanwhile
                     digests.update(copy.tree for copy in copies if copy.path.samefile(own))
-        for marker in filter(None, map(self.marker, digests)):
-            self._trash_damaged(marker.digest, marker, damage)
+        if self.marker(digest) is (marker or before.get(digest)):
+            for each in digests & before.keys():
+                self._trash_damaged(each, before[each], damage)
 
     def record_check(self, marker: Marker, checked: Marker) -> None:
         """Replace `marker` with `checked`, unless the tree has had another marker since.
@@ -432,6 +445,7 @@ class Trees:
                     if target.exists() or digest in self._markers:
                         self._move_out(digest)
                 workspace.rename(target)
+                self._sizes.changed(digest)  # it may have been measured as empty while it was gone
                 try:
                     self._disk.sync_directory(self._root.published)
                 except HostFault:

@@ -40,8 +40,15 @@ class CheckedTrees(Protocol):
     def marker(self, digest: str) -> Marker | None:
         """Return a published tree's marker. A replaced or updated tree has a new marker object."""
 
-    def discard_damaged(self, digest: str, damage: str, entry: ManifestEntry | None = None) -> None:
-        """Move a damaged tree to the trash."""
+    def discard_damaged(
+        self,
+        digest: str,
+        damage: str,
+        entry: ManifestEntry | None = None,
+        *,
+        marker: Marker | None = None,
+    ) -> None:
+        """Move a damaged tree to the trash, unless `marker` is no longer its marker."""
 
     def record_check(self, marker: Marker, checked: Marker) -> None:
         """Replace a tree's marker with `checked` after its files were verified."""
@@ -55,7 +62,8 @@ class Checker:
     during a check, so a result is acted on only if the tree still has the same marker object.
 
     `check` and `check_file` return whether the tree is intact. All checks raise a HostFault if the
-    tree cannot be read, or if a damaged tree cannot be moved to the trash.
+    tree cannot be read, or if a damaged tree cannot be moved to the trash. False does not prove
+    damage: it is also returned after `stop`, and if the marker has changed during the check.
     """
 
     def __init__(self, trees: CheckedTrees, root: CacheRoot, clock: Clock) -> None:
@@ -144,7 +152,9 @@ class Checker:
         in_tree = path is not None and path.is_relative_to(self._directory(marker) / "tree")
         if judgement.state is State.DAMAGED and path and not (in_tree or os.path.lexists(path)):
             return False  # only a view has lost the file, and the next mount rebuilds that view
-        self._trees.discard_damaged(marker.digest, damage, entry if in_tree else None)
+        self._trees.discard_damaged(
+            marker.digest, damage, entry if in_tree else None, marker=marker
+        )
         return False
 
     def _is_current(self, marker: Marker) -> bool:

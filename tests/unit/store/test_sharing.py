@@ -14,7 +14,7 @@ import pytest
 
 from gpustack_delivery.__main__ import main
 from gpustack_delivery.host import kernel
-from gpustack_delivery.store import upgrades
+from gpustack_delivery.store import ingest, upgrades
 from gpustack_delivery.store.files import walk
 from tests.unit.node.harness import NodeHarness, read_files
 from tests.unit.node.mount_namespace import run_in_mount_namespace
@@ -149,6 +149,46 @@ def test_a_deep_tree_works_in_every_command(
     finally:
         sys.setrecursionlimit(limit)
         other.close()
+
+
+def test_a_tree_that_was_measured_while_it_was_gone_is_measured_again(started):
+    """A report lists the trees first, and a collection may remove one before it is measured."""
+    add(started, "old", PLAIN)
+    started.wait_for_attempts()
+    started.unpublish("old")
+    trees = started.plugin._cache.trees
+    (marker,) = trees.markers()
+    assert trees.remove(marker.digest, in_use=lambda _: False)
+    trees._sizes.total_bytes([marker])
+    started.mount(marker.digest, name="old")
+    assert trees.stored_bytes() == marker.size_bytes
+
+
+@pytest.mark.parametrize("finder", ["a check", "a download"])
+def test_damage_in_a_replaced_tree_does_not_discard_its_replacement(started, monkeypatch, finder):
+    """Another thread finds the damage too, and the tree is delivered again meanwhile."""
+    path, trees = add(started, "old", PLAIN) / "data", started.plugin._cache.trees
+    started.wait_for_attempts()
+    started.plugin._reporter.stop()
+    (marker,) = trees.markers()
+    owner, name = (trees, "discard_damaged") if finder == "a check" else (ingest, "compare")
+    original = getattr(owner, name)
+
+    def after_replacement(*args, **options):
+        monkeypatch.setattr(owner, name, original)
+        path.write_bytes(WEIGHTS[::-1])
+        trees.discard_damaged(marker.digest, "a file is wrong")
+        started.mount(marker.digest, "u2", name="old")
+        return original(*args, **options)
+
+    monkeypatch.setattr(owner, name, after_replacement)
+    if finder == "a check":
+        path.write_bytes(WEIGHTS[::-1])
+        trees.checker.check_file(marker, path, trees.manifest(marker.digest).by_path["data"], bool)
+    else:
+        add(started, "new", PLAIN | {"name": b"2"})
+    assert trees.marker(marker.digest) not in (None, marker)
+    assert path.read_bytes() == WEIGHTS
 
 
 def share_by_reflinks(node: NodeHarness) -> None:
