@@ -5,7 +5,9 @@ verdict at a time. They have two callers, so that a dry run predicts what the pl
 
 - The plugin's collector carries out each verdict, and measures the disk again after a removal.
 - `plan`, which `gc --dry-run` prints, adds up the bytes that the removals would free. It only reads
-  the cache and the mount table, so it works whether or not a plugin is running.
+  the cache and the mount table, so it works whether or not a plugin is running. It follows the
+  collector's order, but does not consider inodes, running downloads and their reservations,
+  abandoned imports, or undamaged leftovers in the trash.
 
 `remove_tree` implements `gc --remove`, with which an operator removes a single tree.
 """
@@ -44,7 +46,7 @@ from gpustack_delivery.store.ledger.references import digest_of_mount
 from gpustack_delivery.store.markers import Marker, read_marker
 from gpustack_delivery.store.partials import partial_bytes, partial_digests
 from gpustack_delivery.store.sharing import TreeSizes, trashed_blocks
-from gpustack_delivery.store.trash import damaged_trees, mounted_trash, move_to_trash
+from gpustack_delivery.store.trash import DamagedTree, damaged_trees, mounted_trash, move_to_trash
 from gpustack_delivery.vocabulary.node_store import NodeStoreSpec, Watermarks
 
 TREE: Final = "tree"
@@ -93,7 +95,8 @@ class Uses:
 
 def judge_partials(sizes: Mapping[str, int], uses: Uses) -> Iterator[Verdict]:
     """Yield a verdict for each partial download."""
-    partials = [Partial(digest, uses.record(digest).asked_at or 0.0) for digest in sizes]
+    # A time in the future means that the clock is behind, and a Pod may still be waiting.
+    partials = [Partial(d, min(uses.record(d).asked_at or 0.0, uses.now)) for d in sizes]
     stale = choose_partials(partials, downloading=uses.downloading, now=uses.now)
     for digest, size_bytes in sorted(sizes.items()):
         reason = "a mount has asked for it in the last 24 hours"
@@ -151,14 +154,17 @@ def plan(
         HostFault: the cache cannot be read.
     """
     stored = DigestRecords(root, disk)
-    stored.load()
+    stored.load(inputs.now)
     content = _Content(root, mounts)
     uses = Uses(
         stored.all(), referenced_digests(root, mounts), inputs.pinned, frozenset(), inputs.now
     )
-    verdicts = [*_damaged(root, content, inputs), *_unmarked(content, uses.referenced)]
+    verdicts = list(_unmarked(content, uses.referenced))
+    awaited = [tree for tree in content.damaged if tree.is_awaited(content.markers, inputs.now)]
+    verdicts += (content.judge_damaged(tree) for tree in content.damaged if tree not in awaited)
     verdicts += map(content.apply, judge_partials(content.partials, uses))
     collects = not fits(inputs.usage, -content.freed_bytes, inputs.watermarks.high_percent)
+    verdicts += (content.judge_damaged(tree, keep=not collects) for tree in awaited)
 
     def has_room() -> str:
         if not collects:
@@ -186,7 +192,9 @@ class _Content:
         self.freed_bytes = 0
         self.sizes = TreeSizes(root.published)
         self.mounted_trash = mounted_trash(root.trash, (mount.root for mount in mounts))
-        self._trashed = trashed_blocks(self.mounted_trash)
+        self.damaged = damaged_trees(root.trash)
+        trashed = self.mounted_trash | {tree.directory for tree in self.damaged}
+        self._trashed = {directory: trashed_blocks([directory]) for directory in trashed}
 
     def apply(self, verdict: Verdict) -> Verdict:
         """Simulate a verdict, and return it with the number of bytes that it frees."""
@@ -198,28 +206,21 @@ class _Content:
         self.freed_bytes += freed_bytes
         return replace(verdict, freed_bytes=freed_bytes)
 
-    def _stored_bytes(self) -> int:
-        stored = self.sizes.total_bytes(self.markers.values(), self._trashed)
-        return stored + sum(self.partials.values())
+    def judge_damaged(self, tree: DamagedTree, *, keep: bool = False) -> Verdict:
+        """Simulate the deletion of a damaged tree, unless it is mounted or to be kept for reuse."""
+        own_bytes = self._stored_bytes() - self._stored_bytes(without=tree.directory)
+        verdict = partial(Verdict, tree.digest, DAMAGED, size_bytes=own_bytes)
+        if tree.directory in self.mounted_trash:
+            return verdict("a Pod still mounts it")
+        if keep:
+            return verdict("its intact files will be reused")
+        del self._trashed[tree.directory]
+        self.freed_bytes += own_bytes
+        return verdict("it cannot be mounted", removed=True, freed_bytes=own_bytes)
 
-
-def _damaged(root: CacheRoot, content: _Content, inputs: CollectionInputs) -> Iterator[Verdict]:
-    """Yield a verdict for each damaged tree in the trash."""
-    crowded = not fits(inputs.usage, 0, inputs.watermarks.high_percent)
-    markers = content.markers.values()
-    for tree in damaged_trees(root.trash):
-        own_bytes = content.sizes.total_bytes(markers, trashed_blocks([tree.directory]))
-        own_bytes -= content.sizes.total_bytes(markers)
-        if tree.directory in content.mounted_trash:
-            yield Verdict(tree.digest, DAMAGED, "a Pod still mounts it", own_bytes)
-        elif tree.is_awaited(content.markers, inputs.now) and not crowded:
-            yield Verdict(tree.digest, DAMAGED, "its intact files will be reused", own_bytes)
-        else:
-            content.freed_bytes += own_bytes
-            reason = "it cannot be mounted"
-            yield Verdict(
-                tree.digest, DAMAGED, reason, own_bytes, removed=True, freed_bytes=own_bytes
-            )
+    def _stored_bytes(self, without: Path | None = None) -> int:
+        trashed = {one for path, found in self._trashed.items() if path != without for one in found}
+        return self.sizes.total_bytes(self.markers.values(), trashed) + sum(self.partials.values())
 
 
 def _unmarked(content: _Content, referenced: Set[str]) -> Iterator[Verdict]:

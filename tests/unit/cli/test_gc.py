@@ -222,3 +222,72 @@ def test_a_tree_without_its_marker_is_listed(node: NodeHarness) -> None:
     node.unpublish()
     (unused,) = plan(root, node.disk, (), inputs)
     assert (mounted.removed, unused.removed, unused.freed_bytes) == (False, True, len(WEIGHTS))
+
+
+def leave_partial(node, asked_at):
+    """Leave an idle partial download of 8 KiB, and return its digest."""
+    cache, manifest = node.plugin._cache, manifest_of({"w": bytes(9000)})
+    cache.digest_records.update(manifest.digest, asked_at=asked_at)
+    workspace = cache.partials.begin(manifest.digest, 0)
+    with cache.partials.ingest(workspace, manifest, cancelled=bool) as ingest:
+        put(ingest, manifest.entries[0], 0, bytes(8192))
+    return manifest.digest
+
+
+def preview_and_collect(node, used_bytes):
+    """Check that a collection frees what the dry run says; return the kinds that it removes."""
+
+    def measure():
+        found = [path.stat() for path in node.cache.rglob("*") if path.is_file()]
+        return sum({info.st_ino: info.st_size for info in found if info.st_size > 4096}.values())
+
+    disk, before = node.disk, measure()
+    disk.total_bytes, disk.used_bytes, disk.measure = 1_000_000, used_bytes - before, measure
+    inputs = CollectionInputs(disk.usage(node.cache), Watermarks(75, 70), set(), node.clock.now())
+    verdicts = plan(CacheRoot(node.cache, disk), disk, node.mounts.table(), inputs)
+    node.collect()
+    assert sum(verdict.freed_bytes for verdict in verdicts) == before - measure()
+    return [verdict.kind for verdict in verdicts if verdict.removed]
+
+
+@pytest.mark.parametrize(
+    ("damaged", "stale", "expected"),
+    [
+        ("a", False, ["damaged tree", "tree"]),
+        ("a", True, ["partial download"]),
+        ("ab", False, ["damaged tree", "damaged tree", "tree"]),
+    ],
+)
+def test_the_dry_run_treats_damaged_trees_as_the_plugin_does(node, damaged, stale, expected):
+    """They go only above the high watermark, and a file that they share is freed once."""
+    node.start()
+    node.plugin._reporter.stop()
+    digests = {}
+    for name, content in (dict.fromkeys(damaged, WEIGHTS) | {"intact": WEIGHTS[::-1]}).items():
+        digests[name] = node.add_artifact(name, repository=f"org/{name}", files={name: content})
+        node.mount(digests[name], name, name=name)
+        node.unpublish(name)
+    node.wait_for_attempts()
+    node.clock.advance(700)
+    for name in damaged:
+        node.plugin._cache.trees.discard_damaged(digests[name], "a file is wrong")
+    if stale:
+        leave_partial(node, node.clock.now() - 90_000)
+    assert preview_and_collect(node, 800_000 if damaged == "ab" else 751_000) == expected
+
+
+@pytest.mark.parametrize("record", ["from the future", "unreadable"])
+def test_the_dry_run_keeps_a_partial_of_unknown_age(node, monkeypatch, record):
+    """The plugin counts it as requested now."""
+    node.start()
+    node.plugin._reporter.stop()
+    leave_partial(node, node.clock.now() + (0 if record == "unreadable" else 90_000))
+    content_of = files.content_of
+
+    def failing(path):
+        if record == "unreadable" and path.parent.name == "digests":
+            raise OSError(errno.EIO, os.strerror(errno.EIO))
+        return content_of(path)
+
+    monkeypatch.setattr(files, "content_of", failing)
+    assert preview_and_collect(node, 10_000) == []
