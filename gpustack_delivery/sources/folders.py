@@ -34,7 +34,10 @@ _POINTER: Final = re.compile(
 _MAX_POINTER_BYTES: Final = 1024
 # In the root of a volume, where only root may read it.
 _LOST_AND_FOUND: Final = "lost+found"
-_OF_PULL: Final = re.compile(r"\.pull-(lock|[0-9a-f]{16}\.json|[0-9a-f]{64}(-\d+)?(/.*)?)")
+_OF_PULL: Final = re.compile(
+    r"\.pull-(lock|[0-9a-f]{16}\.json|[0-9a-f]{64}(-\d+)?(/.*)?)"
+    r"|(.*/)?\.pull-[0-9a-f]{16}\.copy"  # a copy lies beside its target, in any subfolder
+)
 _RECORDS: Final = ".cache/huggingface/download"
 _ALGORITHMS: Final = {40: "gitsha1", 64: "sha256"}
 _WEIGHTS: Final = (

@@ -193,3 +193,11 @@ def test_the_clients_records_replace_the_guess(tmp_path: Path) -> None:
     (tmp_path / "model" / "b.bin").write_bytes(b"b")
     (records / "b.bin.metadata").write_text(f"{'0' * 40}\n{git(b'b')[8:]}\n1.5\n")
     assert [entry.digest for entry in read(tmp_path / "model")] == [sha(b"a"), git(b"b")]
+
+
+def test_the_copy_that_a_killed_pull_has_left_is_skipped(tmp_path: Path) -> None:
+    """It lies beside its target, in any subfolder."""
+    (tmp_path / "sub").mkdir()
+    for name in (f".pull-{'a' * 16}.copy", f"sub/.pull-{'a' * 16}.copy", "sub/.pull-mine.copy"):
+        (tmp_path / name).touch()
+    assert [entry.path for entry in read(tmp_path)] == ["sub/.pull-mine.copy"]
