@@ -1,8 +1,8 @@
 """An in-memory cache of the listings (`manifest.json`) of published trees.
 
 A listing of 100,000 files takes about 30 MiB of memory and a second to read. Mount calls and
-requests from peers tend to come in bursts, so a listing stays in memory until it has not been
-requested for a minute.
+requests from peers tend to come in bursts, so they ask to keep the listing in memory. The periodic
+inspection drops it once no such caller has requested it for a minute.
 """
 
 from __future__ import annotations

@@ -7,7 +7,7 @@ and checks it periodically. It handles three kinds of problem:
   because kubelet needs it to unmount volumes, which takes only the mount table. It reports the
   problem, mounts and removes nothing, and opens the cache when the filesystem is back.
 - An administrator must act, for example because the root holds other data. The plugin fails to
-  start.
+  start. If it finds such a problem only later, it keeps running and reports it.
 - The node has mounted or unmounted the disk, and only a new container would see that. The plugin
   exits so that kubelet restarts it.
 """

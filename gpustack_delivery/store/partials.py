@@ -54,7 +54,8 @@ class Partials:
     """The unfinished downloads of one cache. Only a digest's current attempt writes to its files.
 
     `_lock` guards `_sizes`, which maps each digest to a function that returns its size: the live
-    count of a running ingest, or the cached result of scanning an idle directory.
+    count of a running ingest, or the cached result of scanning an idle directory. The lock stays
+    held during such a scan, so the start and the end of an attempt may wait for one.
     """
 
     def __init__(self, root: CacheRoot, workers: Workers) -> None:

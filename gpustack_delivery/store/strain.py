@@ -60,7 +60,8 @@ class DiskPace:
     def conclude(self) -> None:
         """End the measurement. Call this when no download runs, so that all bytes are synced.
 
-        A measurement of less than 256 MiB is ignored, and the previous result stays.
+        A measurement of less than 256 MiB is ignored, and the previous result stays. A larger one
+        that took less than ten seconds never counts as limited by the disk.
         """
         with self._lock:
             size_bytes, self._bytes, seconds = self._bytes, 0, self._last - self._first

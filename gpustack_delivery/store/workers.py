@@ -126,7 +126,8 @@ class Workers:
 
     Args:
         piece_bytes: the maximum size of a piece, the part of a file that is buffered as one unit.
-        checkpoint_bytes: the minimum distance between two periodic checkpoints of a file.
+        checkpoint_bytes: the minimum distance between two periodic checkpoints of a file. In a
+            large file, they are up to four times as far apart.
     """
 
     def __init__(
