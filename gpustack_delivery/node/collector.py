@@ -22,7 +22,7 @@ from math import inf
 from typing import Final, Protocol
 
 from gpustack_delivery.decisions.node.capacity import fits
-from gpustack_delivery.decisions.node.collection import FailureRecord, choose_failures
+from gpustack_delivery.decisions.node.collection import choose_failures
 from gpustack_delivery.decisions.node.reporting import format_size, other_data_note
 from gpustack_delivery.errors import (
     AttemptFault,
@@ -37,7 +37,7 @@ from gpustack_delivery.ports import Clock, Disk, FilesystemUsage, Mounts
 from gpustack_delivery.store.files import log_host_fault
 from gpustack_delivery.store.layout import hex_of
 from gpustack_delivery.store.node_cache import NodeCache
-from gpustack_delivery.store.planning import ENOUGH, Uses, judge_partials, judge_trees
+from gpustack_delivery.store.planning import Uses, judge_partials, judge_trees
 from gpustack_delivery.vocabulary.node_store import Watermarks
 from gpustack_delivery.vocabulary.quantity import format_binary
 
@@ -271,11 +271,11 @@ class Collector:
         cache.partials.tidy_imports()
         published = {marker.digest for marker in cache.trees.markers()}
         present = published | cache.partials.digests() | self._running
-        failures = (
-            FailureRecord(digest, record.failed_at or record.asked_at or record.used_at or 0.0)
+        failed_at = {
+            digest: record.failed_at or record.asked_at or record.used_at or 0.0
             for digest, record in records.items()
-        )
-        for digest in choose_failures(failures, present=present, now=now):
+        }
+        for digest in choose_failures(failed_at, present=present, now=now):
             cache.digest_records.forget(digest)
 
     def _record_pins(self) -> None:
@@ -305,9 +305,6 @@ class Collector:
     ) -> None:
         """Remove the least recently used trees until all downloads fit under the low watermark.
 
-        `store.planning.judge_trees` yields the candidates in that order. Before each one it calls
-        `has_room`, which returns the reason to stop removing, or "" while more space is needed.
-
         Rule: NS-GC-02.
         """
         cache, uses = self._cache, self._uses(mounted)
@@ -317,13 +314,12 @@ class Collector:
             used_since = cache.digest_records.get(digest).used_at != uses.record(digest).used_at
             return used_since or self._is_pinned(digest) or cache.references.is_referenced(digest)
 
-        def has_room() -> str:
-            low = fits(self._usage(), need_bytes + self._reserved(), watermarks.low_percent)
-            return ENOUGH if low and not self._lacks_inodes(inodes) else ""
-
-        for verdict in judge_trees(cache.trees.markers(), uses, has_room):
-            if verdict.removed:
-                self._remove_tree(verdict.digest, in_use)
+        removable, _ = judge_trees(cache.trees.markers(), uses)
+        for tree in removable:
+            has_room = fits(self._usage(), need_bytes + self._reserved(), watermarks.low_percent)
+            if has_room and not self._lacks_inodes(inodes):
+                return
+            self._remove_tree(tree.digest, in_use)
 
     def _remove_tree(self, digest: str, in_use: Callable[[str], bool]) -> None:
         """Remove a tree. If only this tree cannot be moved, log that and let collection go on."""

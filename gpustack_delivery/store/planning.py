@@ -1,9 +1,9 @@
 """Plans garbage collection: whether each partial download and each tree is removed, and why.
 
-`judge_partials` and `judge_trees` apply the policy of `decisions.node.collection` and yield one
-verdict at a time. They have two callers, so that a dry run predicts what the plugin does:
+`judge_partials` and `judge_trees` apply the policy of `decisions.node.collection` to the cache's
+records. They have two callers, so that a dry run predicts what the plugin does:
 
-- The plugin's collector carries out each verdict, and measures the disk again after a removal.
+- The plugin's collector removes one tree at a time, and measures the disk again after each.
 - `plan`, which `gc --dry-run` prints, adds up the bytes that the removals would free. It only reads
   the cache and the mount table, so it works whether or not a plugin is running. It follows the
   collector's order, but does not consider inodes, running downloads and their reservations,
@@ -14,7 +14,7 @@ verdict at a time. They have two callers, so that a dry run predicts what the pl
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set
+from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -22,7 +22,6 @@ from typing import Final
 
 from gpustack_delivery.decisions.node.capacity import effective, fits
 from gpustack_delivery.decisions.node.collection import (
-    Partial,
     StoredTree,
     choose_partials,
     choose_trees,
@@ -53,7 +52,6 @@ TREE: Final = "tree"
 PARTIAL: Final = "partial download"
 DAMAGED: Final = "damaged tree"
 UNMARKED: Final = "tree without a marker"
-ENOUGH: Final = "usage is down to the low watermark without it"
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,9 +93,8 @@ class Uses:
 
 def judge_partials(sizes: Mapping[str, int], uses: Uses) -> Iterator[Verdict]:
     """Yield a verdict for each partial download."""
-    # A time in the future means that the clock is behind, and a Pod may still be waiting.
-    partials = [Partial(d, min(uses.record(d).asked_at or 0.0, uses.now)) for d in sizes]
-    stale = choose_partials(partials, downloading=uses.downloading, now=uses.now)
+    requested_at = {digest: uses.record(digest).asked_at or 0.0 for digest in sizes}
+    stale = choose_partials(requested_at, downloading=uses.downloading, now=uses.now)
     for digest, size_bytes in sorted(sizes.items()):
         reason = "a mount has asked for it in the last 24 hours"
         if digest in stale:
@@ -106,20 +103,10 @@ def judge_partials(sizes: Mapping[str, int], uses: Uses) -> Iterator[Verdict]:
 
 
 def judge_trees(
-    markers: Iterable[Marker], uses: Uses, has_room: Callable[[], str]
-) -> Iterator[Verdict]:
-    """Yield a verdict for each tree: first the candidates for removal, then the protected trees.
-
-    The candidates come least recently used first. Each is marked for removal until `has_room`
-    reports that enough space is free, so the caller must carry out a verdict before it takes the
-    next one.
-
-    Rule: NS-GC-02.
-
-    Args:
-        has_room: returns the reason why no more trees need to be removed, or "" to continue.
-    """
-    now, enough = uses.now, ""
+    markers: Iterable[Marker], uses: Uses
+) -> tuple[Sequence[StoredTree], list[Verdict]]:
+    """Return the removable trees in their order of removal, and a verdict for each other tree."""
+    now = uses.now
     trees = [
         StoredTree(
             m.digest, m.size_bytes, last_use(uses.record(m.digest).used_at, m.published_at, now)
@@ -128,13 +115,12 @@ def judge_trees(
     ]
     pinned = uses.pinned | {d for d, record in uses.records.items() if record.is_pinned(now)}
     protected = {"referenced": uses.referenced, "pinned": pinned, "downloading": uses.downloading}
-    for tree in choose_trees(trees, **protected, now=now):
-        enough = enough or has_room()
-        reason = enough or "usage is above the watermark, and nothing unused is older"
-        yield Verdict(tree.digest, TREE, reason, tree.size_bytes, removed=not enough)
-    for tree in sorted(trees, key=lambda tree: tree.digest):
-        if reason := why_kept(tree, **protected, now=now):
-            yield Verdict(tree.digest, TREE, reason, tree.size_bytes)
+    kept = [
+        Verdict(tree.digest, TREE, reason, tree.size_bytes)
+        for tree in sorted(trees, key=lambda tree: tree.digest)
+        if (reason := why_kept(tree, **protected, now=now))
+    ]
+    return choose_trees(trees, **protected, now=now), kept
 
 
 def effective_watermarks(spec: NodeStoreSpec, disk: Disk, kubelet: Path, cache: Path) -> Watermarks:
@@ -165,15 +151,18 @@ def plan(
     verdicts += map(content.apply, judge_partials(content.partials, uses))
     collects = not fits(inputs.usage, -content.freed_bytes, inputs.watermarks.high_percent)
     verdicts += (content.judge_damaged(tree, keep=not collects) for tree in awaited)
-
-    def has_room() -> str:
-        if not collects:
-            return "usage is not above the high watermark"
-        low = fits(inputs.usage, -content.freed_bytes, inputs.watermarks.low_percent)
-        return ENOUGH if low else ""
-
     markers = [m for digest, m in content.markers.items() if digest not in content.unmarked]
-    return (*verdicts, *map(content.apply, judge_trees(markers, uses, has_room)))
+    removable, kept = judge_trees(markers, uses)
+    for tree in removable:
+        verdict = partial(Verdict, tree.digest, TREE, size_bytes=tree.size_bytes)
+        if not collects:
+            verdicts.append(verdict("usage is not above the high watermark"))
+        elif fits(inputs.usage, -content.freed_bytes, inputs.watermarks.low_percent):
+            verdicts.append(verdict("usage is down to the low watermark without it"))
+        else:
+            reason = "usage is above the watermark, and nothing unused is older"
+            verdicts.append(content.apply(verdict(reason, removed=True)))
+    return (*verdicts, *kept)
 
 
 class _Content:

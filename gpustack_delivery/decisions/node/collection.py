@@ -7,7 +7,7 @@ candidate at a time and measures again.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Set
+from collections.abc import Iterable, Mapping, Set
 from dataclasses import dataclass
 from typing import Final
 
@@ -24,22 +24,6 @@ class StoredTree:
     digest: str
     size_bytes: int
     last_used: float
-
-
-@dataclass(frozen=True, slots=True)
-class Partial:
-    """The unfinished download of a digest, and when a mount last requested it."""
-
-    digest: str
-    last_requested: float
-
-
-@dataclass(frozen=True, slots=True)
-class FailureRecord:
-    """A digest whose download has failed, and the time of the latest failure."""
-
-    digest: str
-    failed_at: float
 
 
 def last_use(used_at: float | None, published_at: float, now: float) -> float:
@@ -94,22 +78,19 @@ def why_kept(
 
 
 def choose_partials(
-    partials: Iterable[Partial], *, downloading: Set[str], now: float
-) -> tuple[str, ...]:
+    requested_at: Mapping[str, float], *, downloading: Set[str], now: float
+) -> set[str]:
     """Return the digests whose partial no attempt writes and no mount has requested in 24 hours.
+
+    A request in the future protects its partial: the clock is behind, and a Pod may still wait.
 
     Rules: NS-GC-04, NS-GC-06.
     """
-    return tuple(
-        partial.digest
-        for partial in partials
-        if partial.digest not in downloading and _age(partial.last_requested, now) >= STALE_SECONDS
-    )
+    stale = {digest for digest, at in requested_at.items() if now - at >= STALE_SECONDS}
+    return stale - downloading
 
 
-def choose_failures(
-    failures: Iterable[FailureRecord], *, present: Set[str], now: float
-) -> tuple[str, ...]:
+def choose_failures(failed_at: Mapping[str, float], *, present: Set[str], now: float) -> set[str]:
     """Return the digests whose failure record has expired, 24 hours after the last failure.
 
     Rule: NS-GC-05.
@@ -118,11 +99,7 @@ def choose_failures(
         present: the digests that are published, partly on disk or being downloaded. Their records
             do not expire.
     """
-    return tuple(
-        failure.digest
-        for failure in failures
-        if failure.digest not in present and _age(failure.failed_at, now) >= STALE_SECONDS
-    )
+    return {digest for digest, at in failed_at.items() if _age(at, now) >= STALE_SECONDS} - present
 
 
 def _age(noted: float, now: float) -> float:

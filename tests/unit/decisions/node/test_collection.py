@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 from gpustack_delivery.decisions.node.collection import (
-    FailureRecord,
-    Partial,
     StoredTree,
     choose_failures,
     choose_partials,
@@ -40,26 +38,20 @@ def test_a_tree_has_ten_minutes_of_grace() -> None:
 
 
 def test_a_partial_expires_a_day_after_the_last_mount_request() -> None:
-    """Unless an attempt is writing it."""
-    partials = [Partial("old", NOW - DAY), Partial("busy", 0.0), Partial("fresh", NOW - DAY + 1)]
-    assert choose_partials(partials, downloading={"busy"}, now=NOW) == ("old",)
+    """Unless an attempt is writing it, or the clock is behind that request."""
+    partials = {"old": NOW - DAY, "busy": 0.0, "fresh": NOW - DAY + 1, "ahead": NOW + 400 * DAY}
+    assert choose_partials(partials, downloading={"busy"}, now=NOW) == {"old"}
 
 
 def test_a_failure_record_expires_after_a_day() -> None:
     """Unless its digest is on the node in any form."""
-    records = [
-        FailureRecord("old", NOW - DAY),
-        FailureRecord("present", 0.0),
-        FailureRecord("fresh", NOW - DAY + 1),
-    ]
-    assert choose_failures(records, present={"present"}, now=NOW) == ("old",)
+    records = {"old": NOW - DAY, "present": 0.0, "fresh": NOW - DAY + 1}
+    assert choose_failures(records, present={"present"}, now=NOW) == {"old"}
 
 
 def test_a_clock_that_was_set_back_protects_nothing_for_ever() -> None:
     """A future time counts by its distance from now: seconds are recent, years are not."""
     slip, ahead = NOW + 60.0, NOW + 400 * DAY
     assert chosen(StoredTree("slip", 1, slip), StoredTree("ahead", 1, ahead)) == ["ahead"]
-    partials = [Partial("slip", slip), Partial("ahead", ahead)]
-    assert choose_partials(partials, downloading=set(), now=NOW) == ("ahead",)
-    records = [FailureRecord("slip", slip), FailureRecord("ahead", ahead)]
-    assert choose_failures(records, present=set(), now=NOW) == ("ahead",)
+    records = {"slip": slip, "ahead": ahead}
+    assert choose_failures(records, present=set(), now=NOW) == {"ahead"}
