@@ -178,7 +178,8 @@ class _TreeImport:
                 self._problem = (
                     f"{len(missing)} of its files are missing from the export, such as "
                     f"{min(entry.path for entry in missing)!r}; links do not count, so copy with "
-                    "`cp -rL` or `tar -h --hard-dereference`"
+                    "`cp -rL` or `tar -h --hard-dereference`; in an archive, each model's files "
+                    "must be together, as with `tar --sort=name`"
                 )
             if not self._problem:
                 try:

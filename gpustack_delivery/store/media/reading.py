@@ -1,9 +1,9 @@
 """Reads an export: a folder or a tar archive, which a user may have repacked or compressed.
 
-The trees may lie in subfolders, and an archive's members may be in any order. The readers hide
-these differences: they yield members under the names of the export format, with each tree's listing
-before its files. If a listing comes too late in an archive, a second pass fetches it. That is
-impossible for a pipe, which must therefore be in order already.
+The trees may lie in subfolders. In an archive, the files of one tree must be together, but may be
+in any order. The readers hide these differences: they yield members under the names of the export
+format, with each tree's listing before its files. If a listing comes too late in an archive, a
+second pass fetches it. That is impossible for a pipe, which must therefore be in order already.
 """
 
 from __future__ import annotations
