@@ -214,9 +214,8 @@ class Directory:
         urls = _urls(_read_all(page.items, PluginPod.from_wire))
         if not page.continue_token:
             return self._fleet(urls).roster(digest)
-        for url in [url for url in urls.values() if not self.in_cooldown(f"{url}/nodes")][
-            :_LISTERS
-        ]:
+        listers = [url for url in urls.values() if not self.in_cooldown(f"{url}/nodes")]
+        for url in listers[:_LISTERS]:
             try:
                 return self._client.roster(url, digest)
             except AttemptFault as fault:
