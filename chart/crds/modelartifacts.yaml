@@ -1,3 +1,4 @@
+# Rules: AR-RES-01, VW-RES-01.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:

@@ -1,3 +1,4 @@
+# Rules: MP-RES-01.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:

@@ -1,5 +1,4 @@
 # The worker's permissions.
-# Rules: NS-OWN-08.
 {{- if .Values.worker.enabled }}
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole

@@ -132,7 +132,7 @@ def authorize(
     `request.pod_namespace`, which kubelet sets and a Pod's author cannot override. The CSI service
     reports `Refused` as PermissionDenied.
 
-    Rules: NS-AUT-09, NS-AUT-12, NS-MNT-03.
+    Rules: NS-AUT-12, NS-MNT-03.
 
     Args:
         request: the NodePublishVolume call.

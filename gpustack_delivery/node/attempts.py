@@ -438,6 +438,8 @@ class Attempts:
 
         `most_bytes` is given if the attempt got further than any before it, which resets the
         backoff.
+
+        Rule: NS-RES-10.
         """
         records, now = self._cache.digest_records, self._clock.now()
         record = records.get(digest)

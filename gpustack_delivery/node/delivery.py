@@ -142,7 +142,7 @@ class Delivery:
 
         The bytes come from the hub, which is `origin`, and from peers if peer sync is on.
 
-        Rule: NS-REQ-05.
+        Rules: NS-REQ-05, NS-DL-06.
         """
         attempt, cancellation = self.attempt, self.attempt.cancellation
         sample, tenant = None, self.grant.namespace

@@ -29,8 +29,6 @@ class TreeGate:
         """Say whether an artifact may have a tree with this audience.
 
         Without a valid spec, the Setting that trusts an `expectedDigest` alone counts as off.
-
-        Rule: NS-AUT-10.
         """
         spec = self.configuration.spec
         trusts = spec is not None and spec.trust_expected_digest

@@ -90,7 +90,7 @@ class Metrics:
     def received(self, source: ByteSource, size_bytes: int) -> None:
         """Count bytes that arrived from the hub or from a peer.
 
-        Rule: NS-MET-02.
+        Rules: NS-MET-02, PS-CLI-03.
         """
         self._received.labels(source=source.value.lower()).inc(size_bytes)
 

@@ -286,6 +286,10 @@ class Plugin:
         self._damaged.add(mounts)
 
     def _new_peer_sync(self) -> PeerSync | None:
+        """Build the peer server and client, unless port 0 switches peer sync off.
+
+        Rule: PS-OFF-01.
+        """
         if not self._options.peer_sync.port:
             return None
         return PeerSync(

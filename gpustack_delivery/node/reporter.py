@@ -178,13 +178,17 @@ class Reporter:
             pause, retry = retry, min(2 * retry, LONGEST_RETRY_SECONDS)
 
     def _interval(self) -> float:
+        """Return the longest pause before the next reconcile, which also collects.
+
+        Rule: NS-GC-01.
+        """
         soon = self._attempts.running() or self._health.problem
         return DOWNLOADING_SECONDS if soon else RESYNC_SECONDS
 
     def _reconcile(self) -> None:
         """Apply the spec, inspect the cache, collect, and report the generation just applied.
 
-        Rules: NS-GC-01, NS-RES-04.
+        Rule: NS-RES-04.
         """
         self._stalls.update(self._attempts.running())
         self._health.check()
@@ -301,6 +305,10 @@ class Reporter:
                 self._trigger.fire()  # the filesystem may have recovered in the meantime
 
     def _facts(self, generation: int, collection: CollectionResult) -> ReportFacts:
+        """Gather what the status reports from the node itself, not from the stored status.
+
+        Rule: NS-RES-15.
+        """
         cache_error = self._health.problem
         markers = () if self._health.away else self._cache.trees.markers()
         cap_note, unknown = "", self._cache.trees.checker.unknown.all()

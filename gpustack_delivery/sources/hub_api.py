@@ -115,6 +115,10 @@ def post_form(http: Http, url: str, form: bytes) -> HttpResponse:
 
 @contextmanager
 def _as_hub_faults(url: str) -> Iterator[None]:
+    """Report network errors as `SourceUnavailable`, and credential faults as `AccessDenied`.
+
+    Rule: AR-HF-02.
+    """
     try:
         yield
     except CredentialFault as fault:
@@ -282,6 +286,8 @@ def check_access(
     A mirror may answer a HEAD from its cache, so a 200 counts only for a GET. A redirect that just
     passes the request on, to a repository's new name or to a mirror's upstream, is followed.
 
+    Rule: AR-REV-01.
+
     Args:
         refusal: turns an error response into a fault.
         head_first: send a HEAD first, and skip the GET if it is refused or redirected to the file.
@@ -351,8 +357,6 @@ def head_on_hub(http: Http, url: str, token: Credential) -> HttpResponse:
 def decode(response: HttpResponse, shape: type) -> Any:
     """Decode a response's JSON, which must be of the type `shape`: list or dict.
 
-    Rule: AR-HF-02.
-
     Raises:
         HubFault: `SourceUnavailable` when it is anything else.
     """
@@ -421,7 +425,7 @@ def refusal_of(
 ) -> HubFault:
     """Return the fault for an unsuccessful response; `decisions.refusals` chooses its reason.
 
-    Rules: AR-HF-02, AR-MS-03, NS-FR-02, NS-FR-03.
+    Rules: AR-MS-03, NS-FR-02, NS-FR-03.
 
     Args:
         code: the server's own error code as the message shows it, if there is one.

@@ -214,10 +214,7 @@ class _Session(Bearer):
 
 
 def _refusal(response: HttpResponse) -> HubFault:
-    """Return the fault for an unsuccessful response, by its status and ModelScope's own code.
-
-    Rule: AR-MS-03.
-    """
+    """Return the fault for an unsuccessful response, by its status and ModelScope's own code."""
     code = model_scope_code(response)
     return refusal_of(response, code=f", code {code}" if code else "")
 

@@ -63,7 +63,10 @@ class ManifestEntry:
         return self.digest.partition("/")[0], self.size_bytes
 
     def encode(self) -> bytes:
-        """Return this file's line."""
+        """Return this file's line.
+
+        Rules: AR-DIG-01, AR-DIG-03.
+        """
         return f"{self.digest} {self.size_bytes} {self.path}\n".encode()
 
 
@@ -76,6 +79,8 @@ class Manifest:
     @classmethod
     def of(cls, entries: Iterable[ManifestEntry]) -> Self:
         """Check every entry and sort them.
+
+        Rule: AR-DIG-01.
 
         Raises:
             HubFault: `InvalidManifest` for any bad path, digest or size, a duplicate, a path that
@@ -91,12 +96,14 @@ class Manifest:
         """Return the canonical encoding: the header line, then one line for each file.
 
         `Manifest.of` has already sorted the entries by the UTF-8 bytes of their paths.
-
-        Rule: AR-DIG-01.
         """
         return b"".join(self._lines())
 
     def _lines(self) -> Iterator[bytes]:
+        """Yield the header line, then one line for each file.
+
+        Rule: AR-DIG-01.
+        """
         yield f"{HEADER}\n".encode()
         yield from (entry.encode() for entry in self.entries)
 

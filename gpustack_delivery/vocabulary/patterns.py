@@ -65,7 +65,10 @@ EVERYTHING: Final = Patterns()
 
 
 def matches(pattern: str, path: str) -> bool:
-    """Return whether one pattern matches a path."""
+    """Return whether one pattern matches a path.
+
+    Rule: AR-RES-05.
+    """
     return fnmatchcase(path, pattern + "*" if pattern.endswith("/") else pattern)
 
 

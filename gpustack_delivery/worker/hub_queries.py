@@ -67,7 +67,7 @@ class HubQuery:
         Revalidating at a model hub normally takes one probe, a HEAD request for a file at the
         resolved commit. A bucket or a registry is listed again.
 
-        Rule: AR-REV-01.
+        Rule: AR-ANC-03.
 
         Raises:
             HubFault: the source refuses a request or fails.

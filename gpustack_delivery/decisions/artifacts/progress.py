@@ -94,7 +94,7 @@ def measure(
     A downloading node without a live reading contributes the bytes in its stored status, and is not
     counted in `live`.
 
-    Rule: VW-PRG-02.
+    Rules: VW-PRG-02, VW-PRG-01.
 
     Args:
         artifact: the artifact as stored.

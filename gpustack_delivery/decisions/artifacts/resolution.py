@@ -360,7 +360,7 @@ def _unavailable(
     The artifact is retried after a minute. If it has an expected digest, and its model hub has been
     unreachable or has answered 5xx for `CONFIRM_SECONDS`, it resolves to that digest.
 
-    Rules: AR-HF-02, AR-ANC-02.
+    Rule: AR-ANC-02.
     """
     if not refusal.from_hub:
         return Conclusion(with_local_failure(status, refusal, now), UNAVAILABLE_SECONDS)
@@ -483,4 +483,8 @@ def _keep(status: ArtifactStatus, refusal: StepFailure, now: float) -> Conclusio
 
 
 def _retry_delay(refusal: StepFailure) -> float:
+    """Return a minute, or the longer pause that the source asks for, up to `REFUSED_SECONDS`.
+
+    Rule: AR-REV-03.
+    """
     return min(max(UNAVAILABLE_SECONDS, refusal.pause_seconds), REFUSED_SECONDS)

@@ -55,7 +55,7 @@ def backoff_after(reason: FailureReason, earlier_failures: int, now: float) -> B
 
     Every reason backs off, including `AccessDenied`, except `InvalidRequest` and `Canceled`.
 
-    Rules: NS-DL-24, NS-DL-27, NS-DL-28.
+    Rules: NS-DL-24, NS-DL-27, NS-DL-28, NS-FR-06.
     """
     if reason in NO_BACKOFF_REASONS:
         return Backoff(earlier_failures, now)

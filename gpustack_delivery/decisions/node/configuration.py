@@ -68,7 +68,7 @@ def merge(
     A field that the ModelStore leaves out keeps the Setting's value. A value that fails its check
     is replaced by the one in the stored spec.
 
-    Rules: MP-RES-01, MP-RES-02, NS-OWN-04, NS-OWN-05.
+    Rules: MP-RES-02, NS-OWN-04, NS-OWN-05.
 
     Args:
         values: every Setting's effective value, unchecked.
@@ -200,6 +200,10 @@ class _Parts:
 
 
 def _watermarks(values: Mapping[str, str], override: Watermarks | None) -> Watermarks:
+    """Return the store's pair of watermarks if it has one, otherwise that of the Settings.
+
+    Rule: MP-RES-01.
+    """
     high_name, low_name = settings.HIGH_WATERMARK.name, settings.LOW_WATERMARK.name
     chosen = override
     if chosen is None:
@@ -219,6 +223,10 @@ def _watermarks(values: Mapping[str, str], override: Watermarks | None) -> Water
 def _limits(
     parts: _Parts, store: ModelStore | None, last: DownloadLimits | None
 ) -> DownloadLimits | None:
+    """Take each download limit from the store if it is set there, even to 0, or from its Setting.
+
+    Rule: MP-RES-01.
+    """
     concurrency = store.spec.concurrency if store else None
     speed = store.spec.bytes_per_second if store else None
     if concurrency is None:

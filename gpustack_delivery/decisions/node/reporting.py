@@ -215,6 +215,10 @@ def _cut(entry: ModelEntry) -> ModelEntry:
 
 
 def _rank(entry: ModelEntry) -> tuple[bool, float, str]:
+    """Sort referenced entries first, then the most recently used.
+
+    Rule: NS-RES-20.
+    """
     return (not entry.referenced, -(entry.last_used_time or 0.0), entry.digest)
 
 
@@ -251,7 +255,7 @@ def is_stalled(status: NodeStoreStatus, digest: str) -> bool:
 def _capacity_low(facts: ReportFacts) -> Condition:
     """Return the CapacityLow condition.
 
-    Rules: NS-RES-24, NS-RES-25.
+    Rules: NS-RES-24, NS-RES-25, MP-PIN-01.
     """
     if facts.nothing_to_remove:
         has_models = any(entry.state is not ModelState.FAILED for entry in facts.models)
@@ -287,7 +291,10 @@ def _joined(parts: Iterable[str]) -> str:
 
 
 def _without_progress(status: NodeStoreStatus) -> NodeStoreStatus:
-    """Return a status with its progress fields set to zero."""
+    """Return a status with its progress fields set to zero.
+
+    Rule: NS-RES-18.
+    """
     models = tuple(replace(entry, downloaded_bytes=0) for entry in status.models)
     capacity = status.capacity
     if any(entry.state is ModelState.DOWNLOADING for entry in models):
@@ -296,7 +303,10 @@ def _without_progress(status: NodeStoreStatus) -> NodeStoreStatus:
 
 
 def _has_progressed(stored: NodeStoreStatus, models: Sequence[ModelEntry]) -> bool:
-    """Return whether some download moved by the threshold since the stored status."""
+    """Return whether some download moved by the threshold since the stored status.
+
+    Rules: NS-RES-16, NS-RES-17.
+    """
     before = {entry.digest: entry.downloaded_bytes for entry in stored.models}
     return any(
         abs(entry.downloaded_bytes - before.get(entry.digest, 0)) * 100

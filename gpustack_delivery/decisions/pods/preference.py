@@ -111,6 +111,9 @@ def breaks_second_apply(pod: Mapping[str, Any]) -> bool:
 
 
 def term(hostnames: Sequence[str]) -> Json:
-    """Return the preferred node-affinity term of one digest."""
+    """Return the preferred node-affinity term of one digest.
+
+    Rule: SC-PRF-01.
+    """
     expression = {"key": HOSTNAME, "operator": "In", "values": list(hostnames)}
     return {"weight": WEIGHT, "preference": {"matchExpressions": [expression]}}

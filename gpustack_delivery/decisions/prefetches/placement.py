@@ -71,7 +71,7 @@ def matcher(
 ) -> Callable[[Labels], bool]:
     """Return a placement as a predicate on node labels.
 
-    Rules: MP-PLC-01, MP-PLC-02, MP-PLC-03.
+    Rules: MP-PLC-01, MP-PLC-02, MP-PLC-03, MP-PLC-05.
 
     Args:
         placement: the prefetch's; an invalid one matches no node.

@@ -35,7 +35,7 @@ def describe(
 
     `decisions.node.configuration` applies the store's overrides to the nodes.
 
-    Rules: MP-RES-01, MP-RES-03.
+    Rule: MP-RES-03.
 
     Args:
         store: the store with the status it has.
@@ -112,6 +112,10 @@ def _ready(store: ModelStore, matched: int, lost: set[str], pending: Sequence[st
 
 
 def _overlap(overlapping: set[str]) -> Condition:
+    """Return the `SelectorOverlap` condition, given the other stores that select the same nodes.
+
+    Rule: MP-RES-03.
+    """
     if not overlapping:
         return Condition(SELECTOR_OVERLAP, FALSE, "Exclusive", "no other store selects its nodes")
     names = abbreviate(sorted(overlapping))

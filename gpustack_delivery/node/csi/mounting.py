@@ -243,6 +243,10 @@ class Mounter:
         return inf if self._pod_is_older_than_plugin(request) else None
 
     def _artifact(self, request: MountRequest) -> ModelArtifact | None:
+        """Look up the volume's artifact in the namespace that kubelet gives for the Pod.
+
+        Rules: NS-AUT-04, NS-AUT-09.
+        """
         return self.artifacts.get(request.artifact, request.pod_namespace)
 
     def _completed(self, request: MountRequest) -> MountRequest:
@@ -399,7 +403,10 @@ class Mounter:
         return [mount for mount in self.mounts.table() if str(mount.target) == text]
 
     def _is_mounted(self, request: MountRequest) -> bool:
-        """Say whether the topmost mount of the target is the tree that is asked for, read-only."""
+        """Say whether the topmost mount of the target is the tree that is asked for, read-only.
+
+        Rule: NS-AUT-13.
+        """
         target, references = Path(request.resolved_target), self.cache.references
         found = [] if _is_missing(target) else self._mounts_at(target)
         if not found:

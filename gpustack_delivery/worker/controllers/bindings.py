@@ -81,6 +81,10 @@ class Bindings(Reconciler):
         self._enqueue_in(affected, REPORT_SECONDS)
 
     def _reconcile(self, key: Key) -> None:
+        """Measure what this namespace's prefetches hold, whoever shares it, and write the status.
+
+        Rule: MP-BUD-02.
+        """
         namespace, name = key
         informers = self._informers
         binding = informers.bindings.get(name, namespace)

@@ -131,7 +131,7 @@ class NodeStores(Reconciler):
         A new object waits for the first attempt to read its kubelet. An existing object keeps its
         stored thresholds until a read succeeds.
 
-        Rules: NS-OWN-04, NS-OWN-06, NS-OWN-07, OP-CAP-02.
+        Rules: NS-OWN-04, NS-OWN-07, OP-CAP-02.
         """
         reading = self._kubelets.reading(name)
         if reading is None:
@@ -169,7 +169,7 @@ class NodeStores(Reconciler):
         The object has the Node's name and is owned by the Node, so Kubernetes deletes it with the
         Node.
 
-        Rules: NS-RES-01, NS-RES-02, NS-OWN-02, NS-OWN-04.
+        Rules: NS-RES-01, NS-RES-02, NS-OWN-02, NS-OWN-04, NS-OWN-06.
         """
         owner = OwnerReference(NODES.api_version, NODES.kind, name, node.uid, controller=True)
         if (

@@ -74,7 +74,7 @@ class Pins(Reconciler):
     def _reconcile(self, key: Key) -> None:
         """Write a node's `spec.pinned` as the union of the digests that all prefetches pin there.
 
-        Rule: MP-PIN-02.
+        Rules: MP-PIN-02, MP-RES-09.
         """
         _, node = key
         stored = self._informers.node_stores.get(node)

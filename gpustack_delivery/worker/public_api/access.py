@@ -46,6 +46,8 @@ class AccessReviewer:
     def allows(self, caller: AuthenticatedUser, action: RequestedAccess) -> bool:
         """Return whether the caller is authorized.
 
+        Rule: VW-AUT-01.
+
         Raises:
             StatusError: the review failed.
         """

@@ -198,7 +198,10 @@ class ProgressApi:
         return {node: received for node, received in readings if received is not None}
 
     def _received(self, plugin: PluginEndpoint, digest: str) -> int | None:
-        """Return the bytes that one node has of a digest, None if unknown."""
+        """Return the bytes that one node has of a digest, None if unknown.
+
+        Rules: VW-PRG-02, NS-MET-09.
+        """
         try:
             raw = self._plugins.read(plugin.address, plugin.port, timeout_seconds=LIVE_SECONDS)
             downloads = msgspec.json.decode(raw, type=_Downloads).downloads

@@ -85,7 +85,10 @@ class RequestTarget:
 
     @property
     def action(self) -> RequestedAccess:
-        """Return the attributes to authorize."""
+        """Return the attributes to authorize.
+
+        Rule: VW-AUT-01.
+        """
         resource = self.served.resource
         name = self.name or (self._selected_name if self.verb in {"list", "watch"} else "")
         return RequestedAccess(
