@@ -190,8 +190,8 @@ def _validate_repository(source: HubSource, where: str) -> list[Denial]:
     named = _is_one_word(revision) and not _INVALID_REF_CHARS.search(revision)
     if not revision or len(revision) > _MAX_REVISION_LENGTH or not named:
         message = (
-            "must be a branch, tag or commit of at most 255 characters, without spaces, control "
-            "characters and : ? * [ \\ ^ ~"
+            f"must be a branch, tag or commit of at most {_MAX_REVISION_LENGTH} characters, "
+            "without spaces, control characters and : ? * [ \\ ^ ~"
         )
         denials.append(Denial(f"{where}.revision", message))
     return denials
@@ -238,7 +238,10 @@ def _validate_hub_only(spec: ArtifactSpec) -> list[Denial]:
         if len(patterns) > _MAX_PATTERNS:
             denials.append(Denial(name, f"must hold at most {_MAX_PATTERNS} patterns"))
         denials += [
-            Denial(f"{name}[{index}]", "must be 1 to 256 characters, without control characters")
+            Denial(
+                f"{name}[{index}]",
+                f"must be 1 to {_MAX_PATTERN_LENGTH} characters, without control characters",
+            )
             for index, pattern in enumerate(patterns)
             if not 1 <= len(pattern) <= _MAX_PATTERN_LENGTH or _has_control(pattern)
         ]

@@ -56,12 +56,13 @@ from gpustack_delivery.sources.listing import (
 from gpustack_delivery.sources.next_page import API, next_page
 from gpustack_delivery.vocabulary.manifest import ManifestEntry
 from gpustack_delivery.vocabulary.patterns import EVERYTHING, FileSelection, Patterns
+from gpustack_delivery.vocabulary.sources.kinds import HubKind
 
 _BAD_REQUEST: Final = frozenset({400, 422})
 _UNIMPLEMENTED: Final = _BAD_REQUEST | {204, 404, 405, 410, 501}
 _SPACE: Final = b"\xef\xbb\xbf \t\r\n"
 _MAX_EMPTY_PAGES: Final = 10
-_DEFAULT_BRANCH: Final = "main"
+_DEFAULT_BRANCH: Final = HubKind.HUGGING_FACE.default_revision
 
 
 class HuggingFace(Hub):

@@ -1,4 +1,4 @@
-"""The fields of a plugin's Pod that peer discovery needs."""
+"""How peers and the worker find and reach a plugin's Pod."""
 
 from __future__ import annotations
 
@@ -8,6 +8,9 @@ from typing import Any, Final, Self
 
 COMPONENT_SELECTOR: Final = "app.kubernetes.io/component=model-manager"
 PEER_PORT_NAME: Final = "peer-sync"
+# The default port of the metrics and probes (NS-MET-01), and its path for progress (NS-MET-09).
+SECURE_PORT: Final = 32444
+DOWNLOADS_PATH: Final = "/model/downloads"
 
 
 @dataclass(frozen=True, slots=True)

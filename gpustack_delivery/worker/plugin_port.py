@@ -13,8 +13,8 @@ from typing import Final
 
 from gpustack_delivery.errors import HostFault
 from gpustack_delivery.net.deadlines import DeadlineResponse, deadline_in
+from gpustack_delivery.vocabulary.plugin_pods import DOWNLOADS_PATH
 
-PATH: Final = "/model/downloads"
 MAX_BYTES: Final = 1 << 20
 _PIECE_BYTES: Final = 1 << 16
 
@@ -39,7 +39,7 @@ class PluginPort:
         connection.response_class = DeadlineResponse
         try:
             with closing(connection), deadline_in(timeout_seconds):
-                connection.request("GET", PATH, headers={"Accept": "application/json"})
+                connection.request("GET", DOWNLOADS_PATH, headers={"Accept": "application/json"})
                 response = connection.getresponse()
                 if response.status != 200:
                     raise HostFault(f"the plugin answered {response.status}")

@@ -11,6 +11,7 @@ from gpustack_delivery.httpd import wildcard_address
 from gpustack_delivery.peers.options import AUTHENTICATIONS, TOKEN_FILE
 from gpustack_delivery.ports import Clock
 from gpustack_delivery.terminal import absolute_path, add_log_argument, whole_number
+from gpustack_delivery.vocabulary.plugin_pods import SECURE_PORT
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -43,7 +44,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add(
         "--secure-port",
         type=whole_number(0, 65535),
-        default=32444,
+        default=SECURE_PORT,
         metavar="PORT",
         help="HTTPS port for metrics, probes and download progress (default: %(default)s)",
     )

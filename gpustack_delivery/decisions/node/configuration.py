@@ -129,9 +129,15 @@ def check(spec: NodeStoreSpec) -> tuple[str, ...]:
     low, high = spec.watermarks.low_percent, spec.watermarks.high_percent
     problems = []
     if not 1 <= low < high <= rules.MAX_HIGH_PERCENT:
-        problems.append(f"watermarks: low {low} and high {high} must keep 1 <= low < high <= 95")
+        problems.append(
+            f"watermarks: low {low} and high {high} must keep "
+            f"1 <= low < high <= {rules.MAX_HIGH_PERCENT}"
+        )
     if not 1 <= spec.download.concurrency <= rules.MAX_CONCURRENCY:
-        problems.append(f"download.concurrency: {spec.download.concurrency} must be from 1 to 64")
+        problems.append(
+            f"download.concurrency: {spec.download.concurrency} must be "
+            f"from 1 to {rules.MAX_CONCURRENCY}"
+        )
     if spec.download.bytes_per_second < 0:
         problems.append("download.bytesPerSecond: must not be negative")
     hub = spec.hub
@@ -216,7 +222,9 @@ def _watermarks(values: Mapping[str, str], override: Watermarks | None) -> Water
         except ValueError as fault:
             raise ValueError(f"Setting {low_name} {fault}") from None
     if not 1 <= chosen.low_percent < chosen.high_percent <= rules.MAX_HIGH_PERCENT:
-        raise ValueError("the low watermark must be below the high one, both from 1 to 95")
+        raise ValueError(
+            f"the low watermark must be below the high one, both from 1 to {rules.MAX_HIGH_PERCENT}"
+        )
     return chosen
 
 

@@ -41,7 +41,8 @@ STALL_SECONDS: Final = 300.0
 _STALLED: Final = "no progress for five minutes: "
 _RESERVED_PERCENT: Final = 7
 """What an empty filesystem may show as used: ext4 reserves 5% for root, and metadata adds some."""
-_HOUR: Final = 3600
+LAST_USED_RESOLUTION_SECONDS: Final = 3600.0
+"""`lastUsedTime` is truncated to the hour (NS-RES-08), which a TTL allows for (MP-PIN-03)."""
 _UNITS: Final = ("KiB", "MiB", "GiB", "TiB", "PiB", "EiB")
 
 REASON_DESCRIPTIONS: Final = {
@@ -209,7 +210,7 @@ def _cut(entry: ModelEntry) -> ModelEntry:
     used, retry = entry.last_used_time, entry.retry_time
     return replace(
         entry,
-        last_used_time=None if used is None else float(used // _HOUR * _HOUR),
+        last_used_time=None if used is None else used - used % LAST_USED_RESOLUTION_SECONDS,
         retry_time=None if retry is None else float(int(retry)),
     )
 

@@ -10,7 +10,6 @@ again after a reboot.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from difflib import get_close_matches
@@ -23,6 +22,7 @@ from gpustack_delivery.vocabulary.artifact import (
     ATTRIBUTE_DIGEST,
     ATTRIBUTE_UID,
 )
+from gpustack_delivery.vocabulary.manifest import is_digest
 from gpustack_delivery.vocabulary.resources import DRIVER_NAME
 
 ATTRIBUTE_NAME: Final = "artifactName"
@@ -38,7 +38,6 @@ _KNOWN: Final = {
     )
 }
 _KUBELET_PREFIX: Final = "csi.storage.k8s.io/"
-_DIGEST: Final = re.compile(r"sha256:[0-9a-f]{64}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,7 +125,7 @@ def _by_name_problem(attributes: Mapping[str, str]) -> str:
             return f"{ATTRIBUTE_NAME} replaces {other}, so leave that out"
     if problem := object_name_problem(attributes[ATTRIBUTE_NAME]):
         return f"{ATTRIBUTE_NAME} {problem}; the artifact must be in the Pod's own namespace"
-    if ATTRIBUTE_DIGEST in attributes and not _DIGEST.fullmatch(attributes[ATTRIBUTE_DIGEST]):
+    if ATTRIBUTE_DIGEST in attributes and not is_digest(attributes[ATTRIBUTE_DIGEST]):
         return f"{ATTRIBUTE_DIGEST} must be sha256: and 64 lowercase hex digits, or be left out"
     return ""
 

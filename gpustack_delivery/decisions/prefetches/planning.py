@@ -20,6 +20,7 @@ from typing import Final, TypeAlias
 
 from gpustack_delivery.decisions.health import NODE_DOWN
 from gpustack_delivery.decisions.node.backoff import FIRST_SECONDS, LONGEST_SECONDS
+from gpustack_delivery.decisions.node.reporting import LAST_USED_RESOLUTION_SECONDS
 from gpustack_delivery.decisions.pods.rendering import WarmUpPod
 from gpustack_delivery.decisions.prefetches.availability import TargetState, TargetSummary, describe
 from gpustack_delivery.vocabulary.artifact import ModelArtifact
@@ -32,8 +33,6 @@ NEXT_BATCH_SECONDS: Final = 5.0
 INITIAL_BACKOFF_SECONDS: Final = 10.0
 MAX_BACKOFF_SECONDS: Final = 1800.0
 STALL_SECONDS: Final = 7200.0
-# Nodes truncate `lastUsedTime` to the hour (MP-PIN-03).
-LAST_USED_RESOLUTION_SECONDS: Final = 3600.0
 RESTART_SECONDS: Final = 60.0
 """How long a plugin may be down, as in a rollout, before its node counts as unavailable."""
 

@@ -29,7 +29,7 @@ from gpustack_delivery.ports import (
 )
 from gpustack_delivery.vocabulary.artifact import ModelArtifact
 from gpustack_delivery.vocabulary.node_store import ModelEntry, ModelState, NodeModelStore
-from gpustack_delivery.vocabulary.plugin_pods import COMPONENT_SELECTOR
+from gpustack_delivery.vocabulary.plugin_pods import COMPONENT_SELECTOR, SECURE_PORT
 from gpustack_delivery.vocabulary.resources import (
     GROUP,
     MODEL_ARTIFACTS,
@@ -47,7 +47,6 @@ LIVE_SECONDS: Final = 2.0
 # The timeout for reading the artifact. With 2 seconds for the SubjectAccessReview and four batches
 # of plugin queries of 2 seconds each, a response takes at most 13 seconds (VW-PRG-02).
 _ARTIFACT_SECONDS: Final = 3.0
-_DEFAULT_PORT: Final = 32444
 
 _log = logging.getLogger(__name__)
 
@@ -77,7 +76,7 @@ class PluginEndpoint:
         return cls(
             spec.get("nodeName", ""),
             status.get("podIP", "") if ready else "",
-            ports[0] if ports else _DEFAULT_PORT,
+            ports[0] if ports else SECURE_PORT,
         )
 
 
