@@ -17,6 +17,7 @@ from gpustack_delivery.cli.cluster_flags import add_kubeconfig_argument, kubecon
 from gpustack_delivery.cli.locations import add_cache_root, add_kubelet_dir
 from gpustack_delivery.decisions.addresses import object_name_problem
 from gpustack_delivery.decisions.node.reporting import format_size
+from gpustack_delivery.decisions.settings import MAX_HIGH_PERCENT
 from gpustack_delivery.errors import ConfigurationFault, NotFound
 from gpustack_delivery.host.linux import KernelDisk, KernelMounts, SystemClock
 from gpustack_delivery.kube.client import connect
@@ -65,7 +66,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_kubelet_dir(parser)
     add("--node-name", default=node, metavar="NAME", help="default: $KUBERNETES_NODE_NAME")
     add_kubeconfig_argument(parser)
-    percent = whole_number(1, 95)
+    percent = whole_number(1, MAX_HIGH_PERCENT)
     add("--high", type=percent, metavar="PERCENT", help="simulate this high watermark")
     add("--low", type=percent, metavar="PERCENT", help="simulate this low watermark")
     add("-o", "--output", choices=("text", "json", "yaml"), default="text", help="default: text")

@@ -218,7 +218,7 @@ class Collector:
         references say which trees are in use. The result says whether usage is still above the high
         watermark.
 
-        Rules: NS-GC-01, NS-GC-06, NS-GC-08, NS-RES-24, NS-RES-25.
+        Rules: NS-GC-01, NS-GC-06, NS-GC-08, NS-GC-09, NS-RES-24, NS-RES-25.
         """
         if problem := self._configuration.fault:
             return CollectionResult(skipped=problem if problem == NOT_CONFIGURED else INVALID)
@@ -279,10 +279,7 @@ class Collector:
             cache.digest_records.forget(digest)
 
     def _record_pins(self) -> None:
-        """Record which trees are pinned, and when a pin was removed; `_remove_trees` reads that.
-
-        Rule: NS-GC-07.
-        """
+        """Record which trees are pinned, and when a pin was removed, for `_remove_trees`."""
         records = self._cache.digest_records
         for marker in self._cache.trees.markers():
             pinned = self._is_pinned(marker.digest)
@@ -292,6 +289,10 @@ class Collector:
                     records.update(marker.digest, pinned=pinned, unpinned_at=unpinned_at)
 
     def _is_pinned(self, digest: str) -> bool:
+        """Say whether the applied spec or a newer one pins a digest.
+
+        Rule: NS-GC-07.
+        """
         spec = self._configuration.spec
         return digest in self._latest_pins or (spec is not None and digest in spec.pinned)
 
@@ -322,7 +323,10 @@ class Collector:
             self._remove_tree(tree.digest, in_use)
 
     def _remove_tree(self, digest: str, in_use: Callable[[str], bool]) -> None:
-        """Remove a tree. If only this tree cannot be moved, log that and let collection go on."""
+        """Remove a tree. If only this tree cannot be moved, log that and let collection go on.
+
+        Rule: NS-MET-06.
+        """
         cache = self._cache
         freed_bytes = cache.trees.own_bytes(digest)
         try:
@@ -354,6 +358,10 @@ class Collector:
         return other_data_note(usage, self._cache.trees.stored_bytes() + partial_bytes)
 
     def _reserved(self) -> int:
+        """Return the bytes that the running downloads have yet to write.
+
+        Rule: NS-DL-06.
+        """
         running = self._reservations.copy()  # `end` may drop one meanwhile
         return sum(need.unwritten_bytes() for need in running.values())
 

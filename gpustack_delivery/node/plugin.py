@@ -187,7 +187,7 @@ class Plugin:
         `CacheHealth.start` removes orphaned partial downloads and rebuilds the references before
         the CSI socket opens. The reporter then rewrites the status.
 
-        Rules: NS-REF-05, NS-REF-06.
+        Rule: NS-REF-06.
 
         Raises:
             ConfigurationFault: kubelet's directory, the cache, the socket or the port cannot be

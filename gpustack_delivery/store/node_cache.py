@@ -214,7 +214,10 @@ class CacheHealth:
         self._opened = True
 
     def _rebuild(self) -> None:
-        """Rebuild the references from the mounts; delete unused trash and unmarked trees."""
+        """Rebuild the references from the mounts; delete unused trash and unmarked trees.
+
+        Rule: NS-REF-05.
+        """
         cache = self._cache
         try:
             table = self._mounts.table()

@@ -260,7 +260,11 @@ def _capacity_low(facts: ReportFacts) -> Condition:
     """
     if facts.nothing_to_remove:
         has_models = any(entry.state is not ModelState.FAILED for entry in facts.models)
-        models = "every model here is in use or pinned" if has_models else "no model is here"
+        models = (
+            "every model here is in use, recently used or pinned"
+            if has_models
+            else "no model is here"
+        )
         full = f"usage is above the high watermark and {models}"
         if facts.other_data:
             full += f"; {facts.other_data}"
