@@ -8,7 +8,7 @@ from pathlib import Path
 
 from gpustack_delivery.decisions.addresses import object_name_problem
 from gpustack_delivery.errors import ConfigurationFault
-from gpustack_delivery.kube.client import KubeClient, connect
+from gpustack_delivery.kube.client import SERVICE_ACCOUNT, KubeClient, connect
 
 
 def add_cluster_arguments(
@@ -27,7 +27,7 @@ def add_kubeconfig_argument(parser: argparse.ArgumentParser) -> None:
         "--kubeconfig",
         default="",
         metavar="FILE",
-        help="default: $KUBECONFIG, then ~/.kube/config, then the Pod's service account",
+        help="default: $KUBECONFIG, then the Pod's service account, then ~/.kube/config",
     )
 
 
@@ -51,5 +51,4 @@ def kubeconfig_of(args: argparse.Namespace) -> str:
     if named := args.kubeconfig or os.environ.get("KUBECONFIG", ""):
         return named
     home = Path.home() / ".kube" / "config"
-    # Unlike Path.exists, this does not raise in a Pod whose user may not read its home folder.
-    return str(home) if os.path.exists(home) else ""  # noqa: PTH110
+    return "" if SERVICE_ACCOUNT.exists() or not home.exists() else str(home)
