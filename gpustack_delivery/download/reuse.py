@@ -159,15 +159,16 @@ class _Reuse:
 
     def copy(self, entry: ManifestEntry, copy: Copy) -> None:
         """Copy a file that could not be shared, and discard its tree if the file is damaged."""
+        marker = self.trees.marker(copy.tree)
         try:
             with os.fdopen(open_nofollow(copy.path), "rb", buffering=0) as file:
                 intact = self.ingest.copy(entry, partial(self._read, file))
         except OSError as error:  # its tree was collected, or cannot be read
             _log.info("not copied, will be downloaded: path=%a error=%s", entry.path, error)
             return
-        if not intact and copy.tree != self.ingest.manifest.digest:
+        if not intact and marker and copy.tree != self.ingest.manifest.digest:
             damage = f"{entry.path!r}: it does not have its digest"
-            self.trees.discard_damaged(copy.tree, damage, entry)
+            self.trees.discard_damaged(marker, damage, entry)
 
     def _read(self, file: RawIOBase, view: memoryview) -> int:
         count = file.readinto(view) or 0
@@ -175,10 +176,12 @@ class _Reuse:
         return count
 
     def _take(self, entry: ManifestEntry, copy: Copy) -> bool:
+        marker = self.trees.marker(copy.tree)
         try:
             return self.ingest.reuse(entry, copy, self.hashed, self.saw_damage)
         except DamagedCopy as damage:
-            self.trees.discard_damaged(copy.tree, str(damage), entry)
+            if marker:
+                self.trees.discard_damaged(marker, str(damage), entry)
             return False
 
 

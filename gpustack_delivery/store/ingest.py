@@ -169,8 +169,6 @@ class Ingest(Pipeline):
             # page cache, which may still hold bytes that the disk has lost.
             damaged = copy.tree == self.manifest.digest
             if damage := self._difference(path, entry, hashed, uncached=damaged):
-                if _identity(copy.path) != identity:  # the damaged file has been replaced meanwhile
-                    return False
                 raise DamagedCopy(f"{entry.path!r}: {damage}")
             if file := self._files.get(entry.path):
                 with self._failing():

@@ -14,7 +14,7 @@ import os
 import re
 import zlib
 from collections.abc import Set
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
@@ -51,6 +51,8 @@ class Marker:
             filesystem's clock; 0 in a marker that is older than this field.
         times_checksum: the sum of `time_checksum` over all files at that moment; 0 in a marker that
             is older than this field.
+        identity: tells a tree from its replacement, which has the same digest. An updated marker
+            keeps it. It exists only in memory.
     """
 
     digest: str
@@ -63,6 +65,7 @@ class Marker:
     writer: int = WRITER
     sealed_ns: int = 0
     times_checksum: int = 0
+    identity: object = field(default_factory=object, compare=False, repr=False)
 
     @classmethod
     def from_wire(cls, wire: Json) -> Marker:
@@ -110,6 +113,11 @@ def time_checksum(entry: ManifestEntry, info: os.stat_result) -> int:
     It reveals a time that has moved backwards, which a comparison with `sealed_ns` would miss.
     """
     return zlib.crc32(f"{info.st_mtime_ns} {entry.path}".encode()) if entry.size_bytes else 0
+
+
+def is_same_tree(one: Marker | None, other: Marker | None) -> bool:
+    """Return whether two markers are of one tree; None stands for a tree without a marker."""
+    return one.identity is other.identity if one and other else one is other
 
 
 def read_marker(directory: Path, digest: str) -> Marker | None:

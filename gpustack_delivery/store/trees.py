@@ -39,6 +39,7 @@ from gpustack_delivery.store.layout import CacheRoot, digest_of, hex_of
 from gpustack_delivery.store.markers import (
     NO_MARKER,
     Marker,
+    is_same_tree,
     may_list,
     read_listing,
     read_marker,
@@ -238,32 +239,26 @@ class Trees:
         return self.checker.listings.get(digest, keep=keep) if self.has(digest) else None
 
     def discard_damaged(
-        self,
-        digest: str,
-        damage: str,
-        entry: ManifestEntry | None = None,
-        *,
-        marker: Marker | None = None,
+        self, marker: Marker, damage: str, entry: ManifestEntry | None = None
     ) -> None:
-        """Move a damaged tree to the trash; existing mounts keep working.
+        """Move a damaged tree to the trash, unless it has been replaced. Its mounts keep working.
 
         Args:
+            marker: the tree's marker, taken before its files were read.
             entry: the damaged file. Trees that have a hard link to it are discarded too.
-            marker: the tree's marker from before the damage was found; by default its current one.
-                Nothing is discarded if the tree has had another marker since.
 
         Raises:
             HostFault: a filesystem call failed.
         """
-        digests, before = {digest}, {each.digest: each for each in self.markers()}
+        digests, before = {marker.digest}, self.markers()
         if entry is not None:
             copies = self.copies([entry]).of(entry, most=None)
-            for own in (copy.path for copy in copies if copy.tree == digest):
+            for own in (copy.path for copy in copies if copy.tree == marker.digest):
                 with suppress(OSError):  # removed meanwhile
                     digests.update(copy.tree for copy in copies if copy.path.samefile(own))
-        if self.marker(digest) is (marker or before.get(digest)):
-            for each in digests & before.keys():
-                self._trash_damaged(each, before[each], damage)
+        if is_same_tree(self.marker(marker.digest), marker):
+            for damaged in (each for each in before if each.digest in digests):
+                self._trash_damaged(damaged.digest, damaged, damage)
 
     def record_check(self, marker: Marker, checked: Marker) -> None:
         """Replace `marker` with `checked`, unless the tree has had another marker since.
@@ -404,10 +399,10 @@ class Trees:
         return self.marker(digest)
 
     def _trash_damaged(self, digest: str, marker: Marker | None, damage: str) -> None:
-        """Report and remove a damaged tree, unless `marker` is no longer its current marker."""
+        """Report and remove a damaged tree, unless a replacement was published meanwhile."""
         directory = self._path(digest)
         with self._moving, as_host_fault("a damaged tree cannot be moved to the trash"):
-            if self._markers.get(digest) is not marker:  # a replacement was published meanwhile
+            if not is_same_tree(self._markers.get(digest), marker):
                 return
             present = directory.exists()
             if present or self._is_mounted(digest) or self.damaged_copy(digest):

@@ -339,7 +339,8 @@ class Mounter:
     def _view(self, tree: Path, grant: MountGrant, caller: Caller) -> Path:
         """Return a directory with a held tree's files in the layout of the hub client's cache."""
         trees = self.cache.trees
-        if (manifest := trees.manifest(grant.digest)) is None:
+        marker, manifest = trees.marker(grant.digest), trees.manifest(grant.digest)
+        if marker is None or manifest is None:
             raise NotReady("the published tree was damaged; it is delivered again")
         view = HubCacheView.of(tree, manifest, grant.source, grant.resolved.revision)
         if manifest.file_count > MANY_FILES or not view.is_intact():
@@ -347,7 +348,7 @@ class Mounter:
                 with caller.waiting():  # its files may have to be copied
                     view.build(self.cache.workers, self.room_for)
             except DamagedCopy as damage:
-                trees.discard_damaged(grant.digest, str(damage))
+                trees.discard_damaged(marker, str(damage))
                 raise NotReady("the published tree was damaged; it is delivered again") from None
             trees.view_added(grant.digest)
         return view.path

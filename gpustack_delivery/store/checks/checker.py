@@ -41,14 +41,9 @@ class CheckedTrees(Protocol):
         """Return a published tree's marker. A replaced or updated tree has a new marker object."""
 
     def discard_damaged(
-        self,
-        digest: str,
-        damage: str,
-        entry: ManifestEntry | None = None,
-        *,
-        marker: Marker | None = None,
+        self, marker: Marker, damage: str, entry: ManifestEntry | None = None
     ) -> None:
-        """Move a damaged tree to the trash, unless `marker` is no longer its marker."""
+        """Move a damaged tree to the trash, unless it has been replaced."""
 
     def record_check(self, marker: Marker, checked: Marker) -> None:
         """Replace a tree's marker with `checked` after its files were verified."""
@@ -152,9 +147,7 @@ class Checker:
         in_tree = path is not None and path.is_relative_to(self._directory(marker) / "tree")
         if judgement.state is State.DAMAGED and path and not (in_tree or os.path.lexists(path)):
             return False  # only a view has lost the file, and the next mount rebuilds that view
-        self._trees.discard_damaged(
-            marker.digest, damage, entry if in_tree else None, marker=marker
-        )
+        self._trees.discard_damaged(marker, damage, entry if in_tree else None)
         return False
 
     def _is_current(self, marker: Marker) -> bool:

@@ -270,7 +270,9 @@ def test_the_dry_run_treats_damaged_trees_as_the_plugin_does(node, damaged, stal
     node.wait_for_attempts()
     node.clock.advance(700)
     for name in damaged:
-        node.plugin._cache.trees.discard_damaged(digests[name], "a file is wrong")
+        node.plugin._cache.trees.discard_damaged(
+            node.plugin._cache.trees.marker(digests[name]), "a file is wrong"
+        )
     if stale:
         leave_partial(node, node.clock.now() - 90_000)
     assert preview_and_collect(node, 800_000 if damaged == "ab" else 751_000) == expected

@@ -185,7 +185,9 @@ def test_a_file_that_is_found_damaged_during_a_download_is_not_published(
     before = weights.stat()
     weights.write_bytes(WEIGHTS[::-1])
     os.utime(weights, ns=(before.st_atime_ns, before.st_mtime_ns))
-    node.plugin._cache.trees.discard_damaged(first, "as the third revision would")
+    node.plugin._cache.trees.discard_damaged(
+        node.plugin._cache.trees.marker(first), "as the third revision would"
+    )
     node.hub.gate.set()
     node.advance_until(
         lambda: node.publish(digest, "u2", namespace="team-b", name="next")[0] == "OK"
@@ -247,7 +249,9 @@ def test_a_damaged_file_takes_every_tree_that_links_it(node: NodeHarness, first:
         name = f"next-{number}"
         node.mount(node.add_artifact(name, repository=f"org/{name}", files=files), name, name=name)
     trees = node.plugin._cache.trees
-    trees.discard_damaged(first, "a bad sector", manifest_of(FIRST).by_path["w/model.bin"])
+    trees.discard_damaged(
+        trees.marker(first), "a bad sector", manifest_of(FIRST).by_path["w/model.bin"]
+    )
     assert not trees.markers()
 
 

@@ -299,7 +299,9 @@ def test_collection_keeps_a_mounted_tree_that_is_discarded_meanwhile(node, monke
     node.plugin._reporter.stop()
 
     def discard():
-        node.plugin._cache.trees.discard_damaged(digest, "a file is wrong")
+        node.plugin._cache.trees.discard_damaged(
+            node.plugin._cache.trees.marker(digest), "a file is wrong"
+        )
         (trashed,) = node.cache.glob("trash/*/tree")  # the kernel's table follows the rename
         node.mounts.mounts = [replace(mount, root=str(trashed)) for mount in node.mounts.mounts]
 
@@ -314,6 +316,6 @@ def test_collection_keeps_a_discarded_tree_that_a_mount_is_about_to_bind(node):
     digest, trees = published(node), node.plugin._cache.trees
     node.unpublish()
     with trees.hold(digest):
-        trees.discard_damaged(digest, "a file is wrong")
+        trees.discard_damaged(trees.marker(digest), "a file is wrong")
         trees.empty_trash(node.mounts, for_space=True)
         assert list(node.cache.glob("trash/*/tree/other"))

@@ -124,7 +124,7 @@ class History:
             file.write_bytes(WEIGHTS[::-1])
             os.utime(file, ns=(before.st_atime_ns, before.st_mtime_ns))
             for wrong in self.wrong_trees():
-                self.cache.trees.discard_damaged(wrong, "corrupt")
+                self.cache.trees.discard_damaged(self.cache.trees.marker(wrong), "corrupt")
 
     def mount(self, digest: str) -> None:
         """Check a tree as a mount does, and read it through a hub cache view."""

@@ -8,6 +8,7 @@ import shutil
 import stat
 import sys
 import traceback
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -164,7 +165,16 @@ def test_a_tree_that_was_measured_while_it_was_gone_is_measured_again(started):
     assert trees.stored_bytes() == marker.size_bytes
 
 
-@pytest.mark.parametrize("finder", ["a check", "a download"])
+def test_a_tree_is_discarded_although_a_check_has_updated_its_marker(started):
+    add(started, "old", PLAIN)
+    trees = started.plugin._cache.trees
+    (marker,) = trees.markers()
+    trees.record_check(marker, replace(marker, sealed_ns=marker.sealed_ns + 1))
+    trees.discard_damaged(marker, "a file is wrong")
+    assert not trees.has(marker.digest)
+
+
+@pytest.mark.parametrize("finder", ["a check", "a download", "a copy"])
 def test_damage_in_a_replaced_tree_does_not_discard_its_replacement(started, monkeypatch, finder):
     """Another thread finds the damage too, and the tree is delivered again meanwhile."""
     path, trees = add(started, "old", PLAIN) / "data", started.plugin._cache.trees
@@ -172,12 +182,15 @@ def test_damage_in_a_replaced_tree_does_not_discard_its_replacement(started, mon
     started.plugin._reporter.stop()
     (marker,) = trees.markers()
     owner, name = (trees, "discard_damaged") if finder == "a check" else (ingest, "compare")
+    if finder == "a copy":
+        monkeypatch.setattr(ingest, "share", lambda *_, **__: False)
+        owner, name = ingest.Ingest, "copy"
     original = getattr(owner, name)
 
     def after_replacement(*args, **options):
         monkeypatch.setattr(owner, name, original)
         path.write_bytes(WEIGHTS[::-1])
-        trees.discard_damaged(marker.digest, "a file is wrong")
+        trees.discard_damaged(marker, "a file is wrong")
         started.mount(marker.digest, "u2", name="old")
         return original(*args, **options)
 
