@@ -42,9 +42,10 @@ class ClusterFakeNodes:
         self._nodes[name] = node
 
     def sync(self) -> None:
-        """Finalize terminating Pods."""
+        """Finalize terminating Pods, and report those of the plugin's DaemonSet as ready."""
         if self._nodes:
             self._client.finalize_pods(self._nodes)
+            self._report_plugins_ready()
 
     @contextmanager
     def cordoned(self) -> Iterator[None]:
@@ -63,6 +64,25 @@ class ClusterFakeNodes:
                 self._client.delete(contract.API, "NodeModelStore", name)
         if self._nodes:
             self._client.finalize_pods(self._nodes, include_running=True)
+
+    def _report_plugins_ready(self) -> None:
+        """Keep the worker from taking a node for out of service while a test acts as its plugin.
+
+        The Pods stay Pending and get no address, so that nothing tries to reach them.
+        """
+        for pod in self._client.list("v1", "Pod", namespace=contract.OPERATOR_NAMESPACE):
+            owners = {owner["kind"] for owner in pod["metadata"].get("ownerReferences", ())}
+            if pod["spec"].get("nodeName") not in self._nodes or "DaemonSet" not in owners:
+                continue
+            conditions = {each["type"]: each for each in pod["status"].get("conditions", ())}
+            if conditions.get("Ready", {}).get("status") != "True":
+                conditions["Ready"] = {"type": "Ready", "status": "True"}
+                status = {"conditions": list(conditions.values())}
+                try:
+                    self._client.change(pod, {"status": status}, "status")
+                except ApiError as error:
+                    if error.code != 404:
+                        raise
 
     def _renew(self) -> None:
         while not self._closed.wait(_RENEW_SECONDS):
