@@ -219,5 +219,5 @@ def test_a_role_pairs_an_account_of_its_own_namespace(team):
 
 def test_every_row_has_a_test():
     """A new row needs one."""
-    table = (ROOT / "docs/security.md").read_text().partition("### What each right reaches")[2]
+    table = (ROOT / "docs/security.md").read_text().partition("### What each permission allows")[2]
     assert re.findall(r"^\| (.+?) \|", table.partition("\n#")[0], re.MULTILINE)[2:] == ROWS
