@@ -256,6 +256,10 @@ def write_durably(path: Path, content: bytes, disk: Disk, *, mode: int = 0o600) 
     with as_host_fault("a record cannot be written"):
         write_new_file(temporary, content, mode)
         disk.sync_file(temporary)
+        # A faulty filesystem can drop a write without an error. If an incomplete marker replaced
+        # a complete one, its tree would be discarded.
+        if temporary.lstat().st_size != len(content):
+            raise OSError(errno.EIO, os.strerror(errno.EIO), str(temporary))
         temporary.replace(path)
         disk.sync_directory(path.parent)
 

@@ -6,6 +6,7 @@ import pytest
 
 from tests.soak import failing_checks
 from tests.soak.failing_calls import CASES, from_a_hub_in_parts, injections, run
+from tests.soak.failing_disk import Injection
 
 
 def test_no_failure_of_a_call_that_changes_content_publishes_wrong_bytes():
@@ -34,3 +35,9 @@ def test_no_failure_of_a_read_costs_an_intact_tree(check):
     ]
     for injection in chosen + random.Random(1).sample(found, 8):  # noqa: S311 - repeatable
         failing_checks.run(check, injection)
+
+
+def test_a_lost_write_of_a_marker_costs_no_tree():
+    """The first mount of an earlier release's tree rewrites its marker."""
+    calls = failing_checks.run(failing_checks.mount, Injection("os.write", 1, "lost"))
+    assert calls["os.write"] >= 1
