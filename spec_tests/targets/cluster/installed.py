@@ -38,6 +38,12 @@ _CREATED: Final = (
     ("storage.k8s.io/v1", "StorageClass"),
 )
 _TIMEOUT_SECONDS: Final = 300
+_PROBE: Final = {
+    "apiVersion": contract.API,
+    "kind": "ModelArtifact",
+    "metadata": {"generateName": "probe-", "namespace": "default"},
+    "spec": {"source": {"persistentVolumeClaim": {"claimName": "absent"}}},
+}
 
 
 def ports(containers: Iterable[Json]) -> dict[str, int]:
@@ -276,7 +282,10 @@ class Installed:
         ]
         available = ([c["status"] for c in s["status"].get("conditions", ())] for s in services)
         ready = worker["status"].get("readyReplicas", 0) == worker["spec"]["replicas"]
-        return ready and all(statuses == ["True"] for statuses in available)
+        if not ready or any(statuses != ["True"] for statuses in available):
+            return False
+        # A Service refuses connections until kube-proxy has learned that its Pods are ready.
+        return worker["spec"]["replicas"] == 0 or self._client.reaches_webhooks(_PROBE)
 
     def _has_plugins(self) -> bool:
         found = self._workload("DaemonSet", MODEL_MANAGER)

@@ -135,6 +135,12 @@ class KubernetesClient:
             self._created.append((api_version, kind, space, made["metadata"]["name"]))
         return made
 
+    def reaches_webhooks(self, object_: Json) -> bool:
+        """Return whether the webhooks answer a dry run of a creation. A refusal is an answer."""
+        path = self._path(object_["apiVersion"], object_["kind"], object_["metadata"]["namespace"])
+        _, answer = self._api.request("POST", f"{path}?dryRun=All", object_)
+        return "failed calling webhook" not in answer.get("message", "")
+
     def update(self, object_: Json, *, subresource: str = "") -> Json:
         """Replace an object by its metadata's name and namespace."""
         self._check_object(object_)
