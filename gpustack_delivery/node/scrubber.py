@@ -30,7 +30,7 @@ from gpustack_delivery.ports import Clock
 from gpustack_delivery.store.checks.checker import MANY_FILES
 from gpustack_delivery.store.checks.comparing import READ_BYTES
 from gpustack_delivery.store.files import is_absent, log_host_fault, try_read_record, write_unsynced
-from gpustack_delivery.store.markers import SCRUB_RECORD, Marker
+from gpustack_delivery.store.markers import SCRUB_RECORD, Marker, is_same_tree
 from gpustack_delivery.store.node_cache import NodeCache
 from gpustack_delivery.store.views import view_snapshots
 from gpustack_delivery.vocabulary.manifest import ManifestEntry
@@ -220,8 +220,7 @@ class Scrubber(BackgroundThread):
             with log_host_fault(f"{marker.digest} not checked"):
                 for check in self._checks_of(marker.digest, due_only=True):
                     known = self._due.get(check.folder)
-                    # A different marker means that the tree has been replaced.
-                    if known is None or known.marker is not check.marker:
+                    if known is None or not is_same_tree(known.marker, check.marker):
                         self._due[check.folder] = check
 
     def _has_long_check(self) -> bool:

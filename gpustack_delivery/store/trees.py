@@ -18,7 +18,7 @@ import os
 import threading
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Set
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -257,8 +257,9 @@ class Trees:
                 with suppress(OSError):  # removed meanwhile
                     digests.update(copy.tree for copy in copies if copy.path.samefile(own))
         if is_same_tree(self.marker(marker.digest), marker):
-            for damaged in (each for each in before if each.digest in digests):
-                self._trash_damaged(damaged.digest, damaged, damage)
+            with ExitStack() as discards:  # runs every callback, even if one of them fails
+                for damaged in (each for each in before if each.digest in digests):
+                    discards.callback(self._trash_damaged, damaged.digest, damaged, damage)
 
     def record_check(self, marker: Marker, checked: Marker) -> None:
         """Replace `marker` with `checked`, unless the tree has had another marker since.

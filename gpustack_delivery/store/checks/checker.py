@@ -26,7 +26,7 @@ from gpustack_delivery.store.checks.judging import Judgement, State, UnknownTree
 from gpustack_delivery.store.checks.tree_check import TreeCheck
 from gpustack_delivery.store.layout import CacheRoot, hex_of
 from gpustack_delivery.store.listings import Listings
-from gpustack_delivery.store.markers import Marker
+from gpustack_delivery.store.markers import Marker, is_same_tree
 from gpustack_delivery.store.upgrades import WRITER
 from gpustack_delivery.vocabulary.manifest import ManifestEntry
 
@@ -38,7 +38,7 @@ class CheckedTrees(Protocol):
     """The part of `Trees` that a checker uses."""
 
     def marker(self, digest: str) -> Marker | None:
-        """Return a published tree's marker. A replaced or updated tree has a new marker object."""
+        """Return a published tree's current marker."""
 
     def discard_damaged(
         self, marker: Marker, damage: str, entry: ManifestEntry | None = None
@@ -54,11 +54,11 @@ class Checker:
 
     `_checking` has one lock per digest, which is held during a long check. `_postponed` and
     `_stopping` need no lock, since each access is a single atomic operation. A tree can be replaced
-    during a check, so a result is acted on only if the tree still has the same marker object.
+    during a check, so a result is acted on only if the same tree is still published.
 
     `check` and `check_file` return whether the tree is intact. All checks raise a HostFault if the
     tree cannot be read, or if a damaged tree cannot be moved to the trash. False does not prove
-    damage: it is also returned after `stop`, and if the marker has changed during the check.
+    damage: it is also returned after `stop`, and if the tree was replaced during the check.
     """
 
     def __init__(self, trees: CheckedTrees, root: CacheRoot, clock: Clock) -> None:
@@ -151,7 +151,7 @@ class Checker:
         return False
 
     def _is_current(self, marker: Marker) -> bool:
-        return not self._stopping and self._trees.marker(marker.digest) is marker
+        return not self._stopping and is_same_tree(self._trees.marker(marker.digest), marker)
 
     def _new_check(self, marker: Marker, *, keep: bool = False) -> TreeCheck:
         listing = partial(self.listings.get, marker.digest, keep=keep)

@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from gpustack_delivery.__main__ import main
+from gpustack_delivery.errors import HostFault
 from gpustack_delivery.host import kernel
 from gpustack_delivery.store import ingest, upgrades
 from gpustack_delivery.store.files import walk
@@ -166,12 +167,30 @@ def test_a_tree_that_was_measured_while_it_was_gone_is_measured_again(started):
 
 
 def test_a_tree_is_discarded_although_a_check_has_updated_its_marker(started):
-    add(started, "old", PLAIN)
-    trees = started.plugin._cache.trees
+    path, trees = add(started, "old", PLAIN) / "data", started.plugin._cache.trees
+    started.wait_for_attempts()
+    started.plugin._reporter.stop()
     (marker,) = trees.markers()
+    entry = trees.manifest(marker.digest).by_path["data"]
     trees.record_check(marker, replace(marker, sealed_ns=marker.sealed_ns + 1))
-    trees.discard_damaged(marker, "a file is wrong")
+    assert trees.checker.check_file(marker, path, entry, lambda _: None)
+    path.write_bytes(WEIGHTS[::-1])
+    assert not trees.checker.check_file(marker, path, entry, lambda _: None)
     assert not trees.has(marker.digest)
+
+
+def test_a_disk_error_spares_no_tree_that_shares_a_damaged_file(started, monkeypatch):
+    add(started, "old", PLAIN)
+    add(started, "new", PLAIN | {"name": b"2"})
+    started.wait_for_attempts()
+    started.plugin._reporter.stop()
+    trees = started.plugin._cache.trees
+    _, marker = trees.markers()
+    entry = trees.manifest(marker.digest).by_path["data"]
+    monkeypatch.setattr(trees, "_sync", refuse)
+    with pytest.raises(HostFault):
+        trees.discard_damaged(marker, "a file is wrong", entry)
+    assert not trees.markers()
 
 
 @pytest.mark.parametrize("finder", ["a check", "a download", "a copy"])
