@@ -146,7 +146,8 @@ def install(
     """Install or upgrade a checkout's chart as docs/installing.md says, and wait until it works."""
     definitions = str(checkout / "chart" / "crds")
     cluster.kubectl("apply", "--server-side", "--force-conflicts", "-f", definitions)
-    settings = [f"--set={value}" for value in (f"image.tag={images[0].tag}", *values)]
+    # `--set` would turn a tag that happens to have only digits into a number.
+    settings = [f"--set-string=image.tag={images[0].tag}", *(f"--set={value}" for value in values)]
     where = ("-n", NAMESPACE, "--create-namespace")
     cluster.helm("upgrade", "--install", RELEASE, checkout / "chart", *where, *settings)
     for part in (
@@ -155,6 +156,46 @@ def install(
     ):
         cluster.kubectl("rollout", "status", "-n", NAMESPACE, part, "--timeout=10m")
     eventually(lambda: _is_ready(cluster), "every node reports its store")
+
+
+def restart_node(cluster: Cluster, node: int) -> None:
+    """Start a stopped node, and wait until the chart's containers on it have been replaced.
+
+    Until then, the worker's Service may send a webhook call to a Pod address that no longer exists.
+    """
+
+    def containers() -> dict[str, bool]:
+        return {
+            status.get("containerID", ""): status["ready"]
+            for pod in cluster.get("pods", namespace=NAMESPACE)["items"]
+            if pod["spec"].get("nodeName") == f"node-{node}" and pod["status"]["phase"] == "Running"
+            for status in pod["status"]["containerStatuses"]
+        }
+
+    stopped = containers().keys()
+    nodes.start(cluster.config, node, [])
+
+    def recovered() -> bool:
+        ready = containers()
+        return stopped.isdisjoint(ready) and all(ready.values()) and _is_ready(cluster)
+
+    eventually(recovered, f"the chart's Pods on node-{node} are ready again")
+    # A call can also time out on a connection that the API server has kept open to the old Pod.
+    eventually(lambda: _admits_an_artifact(cluster), "the webhooks answer again")
+
+
+def _admits_an_artifact(cluster: Cluster) -> bool:
+    probe = {
+        "apiVersion": f"{GROUP}/{STORED_VERSION}",
+        "kind": "ModelArtifact",
+        "metadata": {"generateName": "probe-", "namespace": "default"},
+        "spec": {"source": {"huggingFace": {"repository": "demo/model"}}},
+    }
+    try:
+        cluster.kubectl("create", "--dry-run=server", "-f", "-", stdin=json.dumps(probe))
+    except ProgramFailed:
+        return False
+    return True
 
 
 def resolved(

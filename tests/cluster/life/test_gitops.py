@@ -13,7 +13,7 @@ import yaml
 
 from gpustack_delivery.vocabulary.settings import WARMUP_IMAGE
 from tests.cluster import nodes
-from tests.cluster.cluster import Cluster, resolved
+from tests.cluster.cluster import Cluster, resolved, restart_node
 from tests.cluster.config import ProgramFailed
 from tests.cluster.pods import hashes, named_pod, plain_pod, wait_for_more_reads
 from tests.cluster.waiting import eventually
@@ -109,7 +109,7 @@ def test_a_pod_survives_a_new_uid_and_a_reboot(cluster: Cluster) -> None:
     cluster.kubectl("delete", "mart", "model", "-n", namespace)
     resolved(cluster, namespace, "model", "demo/model")
     nodes.stop(cluster.config, 2)
-    nodes.start(cluster.config, 2, [])
+    restart_node(cluster, 2)
 
     def restarted() -> bool:
         (container,) = cluster.get("pod", "reader", namespace)["status"]["containerStatuses"]

@@ -5,14 +5,12 @@ from __future__ import annotations
 import json
 import os
 import signal
-from contextlib import suppress
 from typing import Any
 
 import pytest
 
 from tests.cluster import nodes
-from tests.cluster.cluster import NAMESPACE, Cluster, resolved
-from tests.cluster.config import ProgramFailed
+from tests.cluster.cluster import NAMESPACE, Cluster, resolved, restart_node
 from tests.cluster.pods import hashes, pod, wait_for_more_reads
 from tests.cluster.waiting import eventually
 
@@ -40,7 +38,7 @@ def test_a_node_reboots(cluster: Cluster, artifact: dict[str, Any]) -> None:
     cluster.apply(pod("reader", artifact, "node-2", _READ))
     hashes(cluster, "reader", namespace)
     nodes.stop(cluster.config, 2)
-    nodes.start(cluster.config, 2, [])
+    restart_node(cluster, 2)
     restarted = "{.status.containerStatuses[0].restartCount}"
     where = ("get", "pod", "reader", "-n", namespace, "-o", f"jsonpath={restarted}")
     eventually(
@@ -49,13 +47,7 @@ def test_a_node_reboots(cluster: Cluster, artifact: dict[str, Any]) -> None:
     )
     wait_for_more_reads(cluster, "reader", namespace)
     assert cluster.received("node-2").total() == 0
-
-    def create() -> dict[str, Any] | None:
-        with suppress(ProgramFailed):  # the worker may have run on that node
-            return resolved(cluster, namespace, "later", "demo/model")
-        return None
-
-    eventually(create, "the webhook admits an artifact")
+    resolved(cluster, namespace, "later", "demo/model")
 
 
 def test_a_mount_survives_killing_kubelet_and_plugin(

@@ -19,7 +19,7 @@ from gpustack_delivery.vocabulary.settings import (
 )
 from tests import progress
 from tests.cluster import nodes
-from tests.cluster.cluster import NAMESPACE, RELEASE, Cluster, resolved
+from tests.cluster.cluster import NAMESPACE, RELEASE, Cluster, resolved, restart_node
 from tests.cluster.config import ProgramFailed
 from tests.cluster.life.test_silent_losses import (
     condition,
@@ -190,7 +190,7 @@ def test_a_node_that_is_powered_off(cluster: Cluster, team: str) -> None:
         eventually(lambda: ready_column(cluster) == "Unknown", "the node is not shown as ready")
         assert "node-2: the node is not ready" in doctor(cluster)
     finally:
-        nodes.start(cluster.config, 2, [])
+        restart_node(cluster, 2)
     until_reason(cluster, team, "new", "Available", "MinReadyReached")
 
 
