@@ -1,6 +1,7 @@
 """Cluster fixtures: one cluster per Kubernetes version and session.
 
-If this host cannot run a cluster, the tests are skipped and listed in the summary.
+If this host lacks the programs or the rights for a cluster, the tests are skipped and listed in the
+summary. Anything else that goes wrong fails them, because it may be a fault of our image or chart.
 """
 
 from __future__ import annotations
@@ -9,12 +10,12 @@ import fcntl
 import os
 import sys
 from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import NoReturn
 
 import pytest
 
-from spec_tests.waiting import WaitTimeout
 from tests.cluster import programs
 from tests.cluster.cluster import Cluster, install
 from tests.cluster.config import NEWEST, OLDEST, ClusterUnavailable, Config
@@ -40,20 +41,22 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
         metafunc.parametrize("kubernetes", versions, scope="session")
 
 
-def _start(name: str, kubernetes: str) -> Cluster:
-    """Start an empty cluster.
-
-    Raises:
-        ClusterUnavailable: this host cannot run one.
-    """
-    config = programs.find(Config.from_environment(name=name, kubernetes=kubernetes))
+@contextmanager
+def started(name: str, kubernetes: str) -> Iterator[Cluster | ClusterUnavailable]:
+    """Run an empty cluster, or yield the reason why this host cannot."""
+    try:
+        config = programs.find(Config.from_environment(name=name, kubernetes=kubernetes))
+    except ClusterUnavailable as error:
+        yield error
+        return
     cluster = Cluster(config)
     cluster.stop()
     try:
         cluster.start(2, images(config))
-    except WaitTimeout as error:
-        raise ClusterUnavailable(str(error)) from error
-    return cluster
+        yield cluster
+    finally:
+        if not os.environ.get("CLUSTER_KEEP"):
+            cluster.stop()
 
 
 _built: list[Image] = []
@@ -86,31 +89,20 @@ def _session_lock() -> Iterator[None]:
 
 @pytest.fixture(scope="session")
 def _installed(kubernetes: str) -> Iterator[Cluster | ClusterUnavailable]:
-    """Start a cluster and install the chart; only a failure to start skips the tests.
+    """Start a cluster and install the chart.
 
     If CLUSTER_NAME is set, reuse that cluster from `make cluster`.
     """
     if os.environ.get("CLUSTER_NAME"):
         yield Cluster(programs.find(Config.from_environment()))
         return
-    try:
-        cluster = _start(f"tests-{kubernetes}", kubernetes)
-    except ClusterUnavailable as error:
-        yield error
-        return
-    try:
-        # The newest kubelets serve configz without nodes/proxy.
-        values = ["worker.nodesProxy=false"] if kubernetes == NEWEST else []
-        install(cluster, ROOT, images(cluster.config), values)
-        cluster.serve_models()
+    with started(f"tests-{kubernetes}", kubernetes) as cluster:
+        if isinstance(cluster, Cluster):
+            # The newest kubelets serve configz without nodes/proxy.
+            values = ["worker.nodesProxy=false"] if kubernetes == NEWEST else []
+            install(cluster, ROOT, images(cluster.config), values)
+            cluster.serve_models()
         yield cluster
-    finally:
-        _stop(cluster)
-
-
-def _stop(cluster: Cluster) -> None:
-    if not os.environ.get("CLUSTER_KEEP"):
-        cluster.stop()
 
 
 @pytest.fixture
@@ -124,11 +116,7 @@ def cluster(request: pytest.FixtureRequest, _installed: Cluster | ClusterUnavail
 @pytest.fixture
 def empty_cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
     """A dedicated cluster with nothing installed."""
-    try:
-        cluster = _start("tests-own", NEWEST)
-    except ClusterUnavailable as error:
-        _skip(request, error)
-    try:
+    with started("tests-own", NEWEST) as cluster:
+        if isinstance(cluster, ClusterUnavailable):
+            _skip(request, cluster)
         yield cluster
-    finally:
-        _stop(cluster)

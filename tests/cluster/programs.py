@@ -46,7 +46,7 @@ def find(config: Config) -> Config:
     """Return the configuration with a PATH that has all programs.
 
     Raises:
-        ClusterUnavailable: a program is missing, or this is not root on Linux.
+        ClusterUnavailable: a program is missing, or this process may not create namespaces.
     """
     if sys.platform != "linux" or os.geteuid() != 0:
         raise ClusterUnavailable("a cluster of namespaces needs Linux and root")
@@ -55,6 +55,8 @@ def find(config: Config) -> Config:
         packages = " ".join(_DEBIAN[program] for program in missing)
         raise ClusterUnavailable(f"{', '.join(missing)} not found: apt-get install {packages}")
     found = replace(config, path=path, cni_plugins=_cni_plugins())
+    if not found.succeeds("unshare", "--mount", "--net", "true"):
+        raise ClusterUnavailable("root may not create namespaces here: use a virtual machine")
     if _complete(found):
         return found
     own = config.downloads / f"programs-{config.kubernetes}"
