@@ -2,9 +2,9 @@
 
     python -m tools.measure
 
-A row that misses its limit is stored like any other. A measurement that cannot run or breaks is
-stored as such, and the others go on. The real cluster runs only for the measurements that need it,
-because even an idle one takes CPU from the others.
+A row that misses its limit is stored like any other. If a measurement cannot run or breaks, the
+others go on, but the run is only kept under build/. The real cluster runs only for the measurements
+that need it, because even an idle one takes CPU from the others.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ import re
 import ssl
 import subprocess
 import sys
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Any, Final
 
@@ -24,7 +25,7 @@ from tests.clients import BESIDE
 from tests.cluster.config import CONTROL_PLANE, Config
 from tests.gate.results import clean_commit
 from tests.performance.bench import sha256_bytes_per_second
-from tools import chart, figures
+from tools import figures
 
 _ROUNDS: Final = 3
 _ON_A_CLUSTER: Final = figures.TABLES["pods"]
@@ -40,31 +41,43 @@ def main() -> int:
         sys.exit("this starts and removes a cluster of its own: run `make cluster-down` first")
     run: dict[str, Any] = {"version": build_version(), "machine": _machine()}
     names = [name for table in figures.TABLES.values() for name in table]
-    found = {name: _measurement(name) for name in names if name not in _ON_A_CLUSTER}
+    _measure(run, [name for name in names if name not in _ON_A_CLUSTER])
     run["scale"] = _json("tests.performance.scale")
     try:
         _python("tests.cluster", "up")  # where that fails, the measurements say what they lack
-        run["measurements"] = found | {name: _measurement(name) for name in _ON_A_CLUSTER}
+        _measure(run, _ON_A_CLUSTER)
     finally:
         _python("tests.cluster", "down")
     return publish(run, changed=clean_commit() != commit)
 
 
 def publish(run: dict[str, Any], *, changed: bool) -> int:
-    """Store a run and generate the figures, unless it is of no one version or lacks the chart."""
-    text = json.dumps(run, indent=1) + "\n"
-    lacking = [name for name in chart.PANELS if not run["measurements"][name]["rows"]]
+    """Store a run and generate the figures, unless it is of no one version or is incomplete."""
+    lacking = [name for name, found in run["measurements"].items() if not found["rows"]]
+    if not run["scale"]:
+        lacking.append("scale")
     if changed or lacking:
-        _UNPUBLISHED.parent.mkdir(exist_ok=True)
-        _UNPUBLISHED.write_text(text, "utf-8")
-        why = "the files have changed" if changed else f"the chart needs {', '.join(lacking)}"
+        _write(run, _UNPUBLISHED)
+        why = "the files have changed" if changed else f"it lacks {', '.join(lacking)}"
         sys.stderr.write(f"not published, because {why}; the results are in {_UNPUBLISHED}\n")
         return 1
-    figures.STORED.write_text(text, "utf-8")
+    _write(run, figures.STORED)
     for file, content in figures.generated().items():
         file.write_text(content, "utf-8")
     sys.stdout.write("Commit the changes under docs/, and read performance.md for missed limits.\n")
     return 0
+
+
+def _measure(run: dict[str, Any], names: Iterable[str]) -> None:
+    """Add measurements to a run, and save each at once so that an interruption loses only one."""
+    for name in names:
+        run.setdefault("measurements", {})[name] = _measurement(name)
+        _write(run, _UNPUBLISHED)
+
+
+def _write(run: dict[str, Any], file: Path) -> None:
+    file.parent.mkdir(exist_ok=True)
+    file.write_text(json.dumps(run, indent=1) + "\n", "utf-8")
 
 
 def _measurement(name: str) -> dict[str, Any]:

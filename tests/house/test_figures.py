@@ -65,3 +65,15 @@ def test_a_run_of_changing_files_or_without_the_charts_rows_is_not_published(
     monkeypatch.setattr(measure, "_UNPUBLISHED", tmp_path / "kept")
     assert measure.publish(run, changed=changed) == 1
     assert [file.name for file in tmp_path.iterdir()] == ["kept"]
+
+
+def test_a_run_in_which_a_measurement_broke_is_not_published(tmp_path, monkeypatch, capsys):
+    run = json.loads(figures.STORED.read_text())
+    run["measurements"]["far file"] = {"rows": [], "notRun": ["the benchmark failed"]}
+    run["scale"] = None
+    monkeypatch.setattr(figures, "STORED", tmp_path / "stored")
+    monkeypatch.setattr(figures, "generated", dict)
+    monkeypatch.setattr(measure, "_UNPUBLISHED", tmp_path / "kept")
+    assert measure.publish(run, changed=False) == 1
+    assert "far file, scale" in capsys.readouterr().err
+    assert [file.name for file in tmp_path.iterdir()] == ["kept"]
