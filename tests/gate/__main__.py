@@ -28,7 +28,7 @@ from spec_tests.needs import missing
 from tests.gate import omissions
 from tests.gate.interrupting import interrupt_tree
 from tests.gate.parts import GATE, TEST, Part
-from tests.gate.results import Outcome, Result, clean_commit, load, store
+from tests.gate.results import FOLDER, Outcome, Result, clean_commit, load, store
 
 _INTERRUPTED: Final = 130
 """What a shell reports after Ctrl-C."""
@@ -60,8 +60,10 @@ class Runner:
 
     def run_in_background(self, part: Part) -> Result:
         """Run one part, and print its output only at its end so that it mixes with no other."""
-        _say(f"\n==== make {part.target}, in the background")
-        with tempfile.TemporaryFile("w+", errors="replace") as output:
+        FOLDER.mkdir(exist_ok=True)
+        log = FOLDER / f"{part.target}.log"
+        _say(f"\n==== make {part.target}, in the background; follow it in {log}")
+        with log.open("w+", encoding="utf-8", errors="replace") as output:
             result = self.run(part, output)
             output.seek(0)
             _say(f"{output.read()}==== end of make {part.target}")
@@ -135,7 +137,8 @@ def run_gate() -> int:
         background: list[Future[None]] = []
         for part in GATE:
             before = results.get(part.target, Result(Outcome.NOT_RUN))
-            if part.alone:
+            if part.alone and not all(future.done() for future in background):
+                _say(f"\n==== waiting for the parts in the background; their logs are in {FOLDER}")
                 wait(background)
             done = before.passed and all(map(omissions.persists, before.reasons))
             if runner.interrupted or done:

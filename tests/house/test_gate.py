@@ -160,6 +160,7 @@ def test_the_gate_goes_on_beside_a_part_that_waits(checkout: Checkout) -> None:
     assert (status, checkout.ran[-2:]) == (1, ["ends", "bench-far"])
     assert "\n==== make cluster-life\nends\n" in output
     assert "\ncluster-life FAILED\n" in output
+    assert "\nends\n" in (checkout.folder / ".gate" / "cluster-life.log").read_text()
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
