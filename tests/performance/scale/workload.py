@@ -9,7 +9,6 @@ webhook is removed, because there are no plugin Pods.
 from __future__ import annotations
 
 import base64
-import threading
 from collections.abc import Callable, Iterator
 from typing import Any, Final, Self
 
@@ -30,7 +29,8 @@ NAMESPACES: Final = 10
 ARTIFACTS: Final = 500
 PREFETCHES: Final = 200
 SIZE_BYTES: Final = 64
-_RENEW_SECONDS: Final = 15.0
+_HEARTBEAT_SECONDS: Final = 3600.0
+"""Longer than a run. The emulator would renew thousands of Leases too late, and lose nodes."""
 _OMITTED_KINDS: Final = frozenset(
     ("DaemonSet", "Deployment", "Service", "APIService", "NetworkPolicy")
 )
@@ -45,11 +45,10 @@ class ScaledCluster:
         self.cluster = Cluster()
         self.specs: dict[str, Json] = {}
         self.resolved: dict[str, str] = {}
-        self._stopped = threading.Event()
-        self._kubelets = threading.Thread(target=self._renew_leases, name="kubelets", daemon=True)
 
     def __enter__(self) -> Self:
         """Start the cluster, install the chart, add the nodes."""
+        self.cluster.api.heartbeat_seconds = _HEARTBEAT_SECONDS
         self.cluster.start()
         self.hub: HuggingFaceHub = self.cluster.add_hub()
         for number in range(ARTIFACTS):
@@ -63,15 +62,12 @@ class ScaledCluster:
         )
         for informer in self._informers:
             informer.start()
-        self._kubelets.start()
         for number in range(self.nodes):
             labels = {"pool": f"p{number % POOLS}"}
             self.cluster.fake_nodes.add(f"n{number}", labels=labels, drivers=[DRIVER])
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._stopped.set()
-        self._kubelets.join()
         for informer in self._informers:
             informer.stop()
         self.cluster.stop()
@@ -157,11 +153,6 @@ class ScaledCluster:
     def _wanted(self, pool: int) -> list[str]:
         """Return the digests that a pool's prefetches name."""
         return [self.resolved[f"m{number}"] for number in range(pool, PREFETCHES, POOLS)]
-
-    def _renew_leases(self) -> None:
-        """Renew the kubelets' Leases, without which the nodes would be lost."""
-        while not self._stopped.wait(_RENEW_SECONDS):
-            self.cluster.fake_nodes.renew()
 
     def _on_store(self, kind: str, store: Json) -> None:
         name = store["metadata"]["name"]
