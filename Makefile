@@ -7,7 +7,8 @@ DEMO   := .venv-demo
 ENGINES := .venv-engines
 CHECK_PYTHON = $(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11) and "gpustack-delivery needs Python 3.11 or later: add PYTHON=python3.11")'
 PYTEST := $(BIN)/python -m pytest
-# The tests share two workers; one process reports.
+# The tests share two workers. Those of the specification often wait, so it takes three to fill two cores.
+SPEC_WORKERS := $(or $(WORKERS),3)
 WORKERS ?= 2
 # Tests start hundreds of processes; without cached bytecode each compiles the sources again.
 unexport PYTHONDONTWRITEBYTECODE
@@ -83,7 +84,7 @@ huggingface: $(READY) ## the demo with its real model from Hugging Face
 	$(PYTEST) tests/unit/demo -m online
 
 spec: $(READY) ## the executable specification against our own package, with its report
-	$(PYTEST) spec_tests -n $(WORKERS) --dist worksteal --idle-rights conformance/idle-rights.toml
+	$(PYTEST) spec_tests -n $(SPEC_WORKERS) --dist worksteal --idle-rights conformance/idle-rights.toml
 
 user: $(READY) ## the demo as an ordinary user, even when run by root
 	$(AS_USER) $(BIN)/gpustack-delivery demo --generated
