@@ -2,9 +2,12 @@
 
     python -m tools.measure
 
-A row that misses its limit is stored like any other. If a measurement cannot run or breaks, the
-others go on, but the run is only kept under build/. The real cluster runs only for the measurements
-that need it, because even an idle one takes CPU from the others.
+A row that misses its limit is stored like any other. If a measurement breaks, the others go on, but
+the run is not published. Every run saves its results so far in a file of its own under build/. It
+cannot be resumed, because the published figures come from one run.
+
+The measurements on the real cluster come first, so that a machine that cannot run one fails early.
+The cluster is then removed, because even an idle one takes CPU from the other measurements.
 """
 
 from __future__ import annotations
@@ -13,23 +16,32 @@ import json
 import os
 import platform
 import re
+import shutil
 import ssl
 import subprocess
 import sys
+import time
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any, Final
 
 from gpustack_delivery.version import build_version
 from tests.clients import BESIDE
+from tests.cluster import registry
 from tests.cluster.config import CONTROL_PLANE, Config
 from tests.gate.results import clean_commit
+from tests.performance import buckets
 from tests.performance.bench import sha256_bytes_per_second
+from tests.performance.contenders import CONTENDERS
 from tools import figures
 
 _ROUNDS: Final = 3
 _ON_A_CLUSTER: Final = figures.TABLES["pods"]
-_UNPUBLISHED: Final = figures.DOCS.parent / "build" / figures.STORED.name
+_UNPUBLISHED: Final = figures.DOCS.parent / "build" / time.strftime("figures-%Y%m%d-%H%M%S.json")
+_PROGRAMS: Final = frozenset(
+    (registry.PROGRAM, *buckets.PROGRAMS, *(name for each in CONTENDERS for name in each.needs))
+)
+_PATH: Final = os.pathsep.join([str(BESIDE), *os.get_exec_path()])
 
 
 def main() -> int:
@@ -39,20 +51,23 @@ def main() -> int:
         sys.exit("run this as root, in a checkout without changes: the figures name their commit")
     if Config.from_environment().pid("api-server", CONTROL_PLANE):
         sys.exit("this starts and removes a cluster of its own: run `make cluster-down` first")
+    if missing := sorted(name for name in _PROGRAMS if not shutil.which(name, path=_PATH)):
+        sys.exit(f"the figures need programs that are not on PATH: install {', '.join(missing)}")
     run: dict[str, Any] = {"version": build_version(), "machine": _machine()}
-    names = [name for table in figures.TABLES.values() for name in table]
-    _measure(run, [name for name in names if name not in _ON_A_CLUSTER])
-    run["scale"] = _json("tests.performance.scale")
     try:
-        _python("tests.cluster", "up")  # where that fails, the measurements say what they lack
+        if _python("tests.cluster", "up").returncode:
+            sys.exit("the figures need a real cluster: fix the error above, and run this again")
         _measure(run, _ON_A_CLUSTER)
     finally:
         _python("tests.cluster", "down")
+    names = [name for table in figures.TABLES.values() for name in table]
+    _measure(run, [name for name in names if name not in _ON_A_CLUSTER])
+    run["scale"] = _json("tests.performance.scale")
     return publish(run, changed=clean_commit() != commit)
 
 
 def publish(run: dict[str, Any], *, changed: bool) -> int:
-    """Store a run and generate the figures, unless it is of no one version or is incomplete."""
+    """Store a run and generate the figures, unless it is incomplete or the files changed."""
     lacking = [name for name, found in run["measurements"].items() if not found["rows"]]
     if not run["scale"]:
         lacking.append("scale")
@@ -69,7 +84,7 @@ def publish(run: dict[str, Any], *, changed: bool) -> int:
 
 
 def _measure(run: dict[str, Any], names: Iterable[str]) -> None:
-    """Add measurements to a run, and save each at once so that an interruption loses only one."""
+    """Add measurements to a run, and save each so that it can be read after an interruption."""
     for name in names:
         run.setdefault("measurements", {})[name] = _measurement(name)
         _write(run, _UNPUBLISHED)
@@ -89,16 +104,17 @@ def _measurement(name: str) -> dict[str, Any]:
 
 def _json(module: str, *arguments: str) -> dict[str, Any] | None:
     """Return the object that a benchmark prints at its end, None if it did not get there."""
-    output = _python(module, "--json", *arguments, stdout=subprocess.PIPE)
+    output = _python(module, "--json", *arguments, stdout=subprocess.PIPE).stdout
     last = output.rstrip().rpartition("\n")[2]
     return json.loads(last) if last.startswith("{") else None
 
 
-def _python(module: str, *arguments: str, stdout: int | None = None) -> str:
-    environment = os.environ | {"PATH": os.pathsep.join([str(BESIDE), *os.get_exec_path()])}
+def _python(
+    module: str, *arguments: str, stdout: int | None = None
+) -> subprocess.CompletedProcess[str]:
+    environment = os.environ | {"PATH": _PATH}
     command = [sys.executable, "-m", module, *arguments]
-    done = subprocess.run(command, env=environment, stdout=stdout, text=True, check=False)  # noqa: S603 - our own modules
-    return done.stdout or ""
+    return subprocess.run(command, env=environment, stdout=stdout, text=True, check=False)  # noqa: S603 - our own modules
 
 
 def _machine() -> str:

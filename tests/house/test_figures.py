@@ -77,3 +77,30 @@ def test_a_run_in_which_a_measurement_broke_is_not_published(tmp_path, monkeypat
     assert measure.publish(run, changed=False) == 1
     assert "far file, scale" in capsys.readouterr().err
     assert [file.name for file in tmp_path.iterdir()] == ["kept"]
+
+
+@pytest.fixture
+def started(tmp_path, monkeypatch):
+    """Act as root in a clean checkout where every module fails; return the mock that runs them."""
+    run = Mock(return_value=Mock(returncode=2, stdout=""))
+    monkeypatch.setattr(measure, "subprocess", Mock(run=run))
+    monkeypatch.setattr(measure, "clean_commit", lambda: "abc")
+    monkeypatch.setattr(measure, "_machine", lambda: "a machine")
+    monkeypatch.setattr(measure, "_UNPUBLISHED", tmp_path / "kept")
+    monkeypatch.setattr(measure.Config, "pid", lambda *_: None)
+    monkeypatch.setattr("os.geteuid", lambda: 0)
+    return run
+
+
+def test_missing_programs_are_named_before_anything_is_measured(started, monkeypatch):
+    monkeypatch.setattr("shutil.which", lambda name, **_: name not in ("minio", "aria2c"))
+    with pytest.raises(SystemExit, match=r"install aria2c, minio$"):
+        measure.main()
+    started.assert_not_called()
+
+
+def test_a_cluster_that_does_not_start_is_removed_before_anything_is_measured(started, monkeypatch):
+    monkeypatch.setattr("shutil.which", lambda name, **_: name)
+    with pytest.raises(SystemExit, match="need a real cluster"):
+        measure.main()
+    assert [call.args[0][-1] for call in started.call_args_list] == ["up", "down"]

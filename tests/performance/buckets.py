@@ -29,12 +29,13 @@ _CLIENTS: Final = {
     "s5cmd": ("s5cmd", "cp", "s3://bench/model/*"),
     "rclone": ("rclone", "copy", "-q", "--ignore-checksum", "lake:bench/model"),
 }
+PROGRAMS: Final = ("minio", *_CLIENTS)
 
 
 def from_minio(bench: Bench) -> list[MeasuredRow]:
     """Deliver to one node, and download with each client in that node's network."""
     clients = [name for name in _CLIENTS if shutil.which(name)]
-    if missing := [name for name in ("minio", *_CLIENTS) if not shutil.which(name)]:
+    if missing := [name for name in PROGRAMS if not shutil.which(name)]:
         bench.not_run(f"not installed: {', '.join(missing)}")
     if "minio" in missing or not clients:
         return []

@@ -30,7 +30,10 @@ ARTIFACTS: Final = 500
 PREFETCHES: Final = 200
 SIZE_BYTES: Final = 64
 _HEARTBEAT_SECONDS: Final = 3600.0
-"""Longer than a run. The emulator would renew thousands of Leases too late, and lose nodes."""
+"""This is longer than a run, so no Lease is renewed.
+
+The emulator cannot renew thousands of Leases in time, and would mark their nodes as not ready.
+"""
 _OMITTED_KINDS: Final = frozenset(
     ("DaemonSet", "Deployment", "Service", "APIService", "NetworkPolicy")
 )
