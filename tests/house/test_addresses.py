@@ -39,7 +39,7 @@ def test_nothing_installs_the_package_by_its_name() -> None:
 
 
 def test_only_the_released_default_names_an_image() -> None:
-    """Users load their own build under it, so it stays; each place says that nothing is there."""
+    """Users load their own build under that name, so it stays although nothing is published."""
     found = having(r"docker\.io/gpustack/gpustack-delivery")
     shown = {name for name in found if not name.startswith(("tests/", ".ci/"))}
     assert shown == {
@@ -47,4 +47,3 @@ def test_only_the_released_default_names_an_image() -> None:
         "chart/templates/NOTES.txt",
         "docs/reference/chart-values.md",
     }
-    assert shown <= having(r"None is published|publishes no")

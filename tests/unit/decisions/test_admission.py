@@ -8,7 +8,6 @@ import pytest
 
 from gpustack_delivery.decisions.admission import (
     BOUND_TOKEN,
-    IDENTITY,
     PLUGIN_ONLY,
     WORKER_ONLY,
     BoundPod,
@@ -175,8 +174,7 @@ def test_the_spec_is_immutable() -> None:
     assert validate_artifact_update(bad, bad) == ()
     (denial,) = validate_artifact_update({"source": {"huggingFace": HUB}}, bad)
     assert denial.field == "spec"
-    assert denial.message.startswith(IDENTITY)
-    assert IDENTITY == "a ModelArtifact is an identity"
+    assert denial.message.startswith("a ModelArtifact is an identity")
 
 
 def test_only_the_worker_writes_artifact_status() -> None:
