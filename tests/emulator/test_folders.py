@@ -3,28 +3,28 @@
 from __future__ import annotations
 
 import os
-import tempfile
 from pathlib import Path
 
 from emulator.folders import remove_folder
 
 
-def test_an_ordinary_user_removes_read_only_folders() -> None:
+def test_an_ordinary_user_removes_read_only_folders(tmp_path, monkeypatch):
     """Published trees are read-only; a link out of the folder is removed, not followed."""
+    # Root acts as another user here, who may not enter the parents and so needs relative paths.
+    monkeypatch.chdir(tmp_path)
+    tmp_path.chmod(0o777)
+    root, elsewhere = Path("cluster"), Path("elsewhere")
     own = os.geteuid()
     os.seteuid(own or 65534)
     try:
-        with tempfile.TemporaryDirectory(dir="/tmp") as other:
-            elsewhere = Path(other)
-            elsewhere.chmod(0o500)
-            root = Path(tempfile.mkdtemp(dir="/tmp"))
-            (root / "tree" / "onnx").mkdir(parents=True)
-            (root / "tree" / "onnx" / "model.onnx").touch(mode=0o444)
-            (root / "tree" / "link").symlink_to(elsewhere)
-            for folder, mode in (("tree/onnx", 0o000), ("tree", 0o555), (".", 0o555)):
-                (root / folder).chmod(mode)
-            remove_folder(root)
-            assert not root.exists()
-            assert elsewhere.stat().st_mode & 0o777 == 0o500
+        elsewhere.mkdir(mode=0o500)
+        (root / "tree" / "onnx").mkdir(parents=True)
+        (root / "tree" / "onnx" / "model.onnx").touch(mode=0o444)
+        (root / "tree" / "link").symlink_to("../../elsewhere")
+        for folder, mode in (("tree/onnx", 0o000), ("tree", 0o555), (".", 0o555)):
+            (root / folder).chmod(mode)
+        remove_folder(root)
+        assert not root.exists()
+        assert elsewhere.stat().st_mode & 0o777 == 0o500
     finally:
         os.seteuid(own)

@@ -48,7 +48,7 @@ class NodeHarness:
     """One node and its plugin."""
 
     def __init__(self) -> None:
-        self.root = Path(tempfile.mkdtemp(prefix="node-", dir="/tmp"))
+        self.root = Path(tempfile.mkdtemp(prefix="node-"))
         self.kubelet = self.root / "kubelet"
         self.cache = self.root / "cache"
         self.pods = self.kubelet / "pods"
