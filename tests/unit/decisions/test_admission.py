@@ -8,14 +8,17 @@ import pytest
 
 from gpustack_delivery.decisions.admission import (
     BOUND_TOKEN,
+    OWN_NODE,
     PLUGIN_ONLY,
     WORKER_ONLY,
     BoundPod,
+    PodFacts,
     Requester,
     default_revision,
     validate_artifact,
     validate_artifact_status,
     validate_artifact_update,
+    validate_bound_pod,
     validate_store_status,
 )
 
@@ -216,3 +219,20 @@ def test_other_users_and_unbound_tokens_are_denied(requester: Requester, begins:
     assert isinstance(verdict, tuple)
     (denial,) = verdict
     assert (denial.field, denial.message.startswith(begins)) == ("status", True)
+
+
+@pytest.mark.parametrize(
+    ("found", "allowed"),
+    [
+        (PodFacts("uid-1", "node-a"), True),
+        (None, False),
+        (PodFacts("uid-2", "node-a"), False),
+        (PodFacts("uid-1", "node-b"), False),
+        (PodFacts("uid-1", ""), False),
+    ],
+)
+def test_bound_pod(found: PodFacts | None, *, allowed: bool) -> None:
+    """The Pod exists, is that very one, and runs on the object's node."""
+    denials = validate_bound_pod(BoundPod("plugin-x", "uid-1"), found, "node-a")
+    assert (denials == ()) is allowed
+    assert all(denial.message.startswith(OWN_NODE) for denial in denials)

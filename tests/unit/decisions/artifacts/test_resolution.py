@@ -24,6 +24,7 @@ from tests.unit.decisions.lifecycle import (
     HEALTHY,
     HUB,
     LISTING,
+    NO_SECRET,
     UNREADABLE,
     ArtifactLifecycle,
     settled,
@@ -116,6 +117,24 @@ def test_a_refused_source_with_a_secret_is_revoked_all_the_same() -> None:
         assert lifecycle.condition_summary.startswith("False/"), refusal
 
 
+def test_another_reason_starts_its_own_minute() -> None:
+    """A refusal of another kind must be confirmed by itself."""
+    lifecycle = settled()
+    lifecycle.conclude(DENIED)
+    lifecycle.now += 61
+    lifecycle.conclude(StepFailure(ResolutionReason.REVISION_NOT_FOUND, "gone"))
+    assert lifecycle.condition_summary == "True/Resolved True/RevisionNotFound"
+    lifecycle.now += 10
+    assert (
+        lifecycle.conclude(StepFailure(ResolutionReason.REVISION_NOT_FOUND, "gone")).requeue_seconds
+        == 50
+    )
+    assert lifecycle.condition_summary == "True/Resolved True/RevisionNotFound"
+    lifecycle.now += 50
+    lifecycle.conclude(StepFailure(ResolutionReason.REVISION_NOT_FOUND, "gone"))
+    assert lifecycle.condition_summary == "False/RevisionNotFound True/RevisionNotFound"
+
+
 @pytest.mark.parametrize(
     "refusal", [DOWN, UNREADABLE, StepFailure(ResolutionReason.INVALID_MANIFEST, "odd tree")]
 )
@@ -126,6 +145,19 @@ def test_outages_never_revoke(refusal: StepFailure) -> None:
         assert lifecycle.conclude(refusal).requeue_seconds == 60
         assert lifecycle.condition_summary == f"True/Resolved True/{refusal.reason}"
         lifecycle.now += 3600
+    lifecycle.conclude(StepSuccess())
+    assert lifecycle.condition_summary == HEALTHY
+
+
+def test_missing_secret_revokes_at_once() -> None:
+    """A Secret that is gone needs no confirmation; its return is noticed at once."""
+    lifecycle = settled(credential=SecretLookup("7"))
+    lifecycle.credential = SecretLookup(refusal=NO_SECRET)
+    assert lifecycle.plan() == Step(ResolutionAction.CONCLUDE, NO_SECRET)
+    assert lifecycle.conclude(NO_SECRET).requeue_seconds == 600
+    assert lifecycle.condition_summary == "False/SecretNotFound True/SecretNotFound"
+    lifecycle.credential = SecretLookup("9")
+    assert lifecycle.plan().action is ResolutionAction.PROBE
     lifecycle.conclude(StepSuccess())
     assert lifecycle.condition_summary == HEALTHY
 

@@ -50,3 +50,8 @@ def test_a_clock_that_was_set_back_makes_no_backoff_longer(earlier: int, back: f
     last = backoff_after(FailureReason.SOURCE_UNAVAILABLE, earlier, now=2e9)
     assert is_backing_off(FailureReason.SOURCE_UNAVAILABLE, last, 2e9 - 59)
     assert not is_backing_off(FailureReason.SOURCE_UNAVAILABLE, last, 2e9 - back)
+
+
+def test_no_backoff_without_a_failure() -> None:
+    """Without a recorded failure there is no backoff."""
+    assert not is_backing_off(None, Backoff(9, 5000.0), 4990.0)

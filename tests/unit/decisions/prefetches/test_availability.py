@@ -77,6 +77,27 @@ def test_progressing(found: TargetSummary, progressing: tuple[str, str, str]) ->
     assert condition(describe(prefetch(), found, NOW), "Progressing") == progressing
 
 
+@pytest.mark.parametrize(
+    ("min_ready", "states", "reached"),
+    [
+        (0, (READY, READY), True),
+        (0, (READY, WAITING), False),
+        (1, (READY, WAITING), True),
+        (2, (READY, WAITING), False),
+        (9, (READY, READY), True),
+        (0, (), False),
+    ],
+)
+def test_available(min_ready: int, states: tuple[TargetState, ...], *, reached: bool) -> None:
+    """A minReady of 0 or above the target count means all; without targets it is unavailable."""
+    status, reason, _ = condition(
+        describe(prefetch(minReady=min_ready), summary(*states), NOW), "Available"
+    )
+    assert (status, reason) == (
+        ("True", "MinReadyReached") if reached else ("False", "NotEnoughNodes")
+    )
+
+
 def test_a_missing_artifact_shows_in_three_conditions() -> None:
     """No node counts as downloading."""
     missing = TargetSummary(None, {"n0": WAITING}, {})

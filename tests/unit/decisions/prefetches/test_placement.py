@@ -46,6 +46,20 @@ def test_flavors(kind: InstanceType, labels: dict[str, str], *, covered: bool) -
     assert covers(kind, labels) is covered
 
 
+def test_every_form_expands_to_names_in_order() -> None:
+    """By type, unknown names adding nothing; by selector; by what deployments say."""
+    kinds = {"a100": ACCELERATED}
+
+    def targets(placement: Placement, *derived: str) -> tuple[str, ...]:
+        return expand(matcher(placement, kinds, derived), NODES)
+
+    assert targets(Placement(("unknown", "a100"))) == ("gpu-1", "gpu-2")
+    assert targets(Placement(("unknown",)), "a100") == ()
+    assert targets(Placement(node_selector=Selector())) == ("cpu", "gpu-1", "gpu-2", "turin")
+    assert targets(Placement(), "a100") == ("gpu-1", "gpu-2")
+    assert targets(Placement()) == ()
+
+
 @pytest.mark.parametrize(
     ("placement", "words"),
     [

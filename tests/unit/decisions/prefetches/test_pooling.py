@@ -48,6 +48,17 @@ def message(status: StoreStatus, kind: str) -> str:
     return found.message
 
 
+def test_node_count_and_capacity() -> None:
+    """Only matching nodes count, and only those that reported have a capacity."""
+    nodes = {"a": node("p", total=10), "b": node("p"), "c": PoolNode({}, has_plugin=True)}
+    status = describe(store("p", GPU), [store("q", {"pool": "cpu"})], nodes, NOW)
+    assert (status.nodes, status.total_bytes, status.stored_bytes) == (2, 10, 5)
+    assert reasons(status) == {
+        "Ready": ("True", "Applied"),
+        "SelectorOverlap": ("False", "Exclusive"),
+    }
+
+
 def test_a_pool_without_nodes_is_ready_and_has_no_capacity() -> None:
     """The reason is NoNodes."""
     status = describe(store("p", GPU), [], {"c": PoolNode({}, has_plugin=True)}, NOW)
