@@ -98,22 +98,33 @@ def walk(top: Path) -> Iterator[os.DirEntry[str]]:
 def delete_tree(path: Path) -> None:
     """Delete a directory and everything below it, write-protected directories included.
 
+    An entry that is already gone counts as deleted, because the plugin and a command may delete the
+    same directory in the trash at the same time.
+
     Raises:
         OSError: an entry could not be deleted. The remaining entries are left in place.
     """
     if path.is_symlink() or not path.is_dir():
-        path.unlink()
+        path.unlink(missing_ok=True)
         return
-    set_mode(path, 0o700)
-    folders = [path]
-    for entry in walk(path):
-        if entry.is_dir(follow_symlinks=False):
-            folders.append(Path(entry.path))
-            set_mode(folders[-1], 0o700)
-        else:
-            Path(entry.path).unlink()
+    pending, folders = [path], []
+    while pending:
+        folder = pending.pop()
+        try:
+            set_mode(folder, 0o700)
+            with os.scandir(folder) as listing:
+                entries = list(listing)
+        except FileNotFoundError:
+            continue
+        folders.append(folder)
+        for entry in entries:
+            if entry.is_dir(follow_symlinks=False):
+                pending.append(Path(entry.path))
+            else:
+                Path(entry.path).unlink(missing_ok=True)
     for folder in reversed(folders):
-        folder.rmdir()
+        with suppress(FileNotFoundError):
+            folder.rmdir()
 
 
 def try_delete_tree(path: Path) -> None:

@@ -105,6 +105,7 @@ def test_a_partial_that_blocks_the_disk_is_named_and_removed(
 def test_one_unused_model_is_removed(node, capsys, monkeypatch):
     """A model in use is kept with the reason, and a removal on purpose raises no alert."""
     digest = node.start_with_mount()
+    node.wait_for_attempts()
     monkeypatch.setattr(gc_command, "connect", lambda _: node.kube)
     monkeypatch.setattr(node.kube, "close", lambda: None)
     words = ["gc", "--cache-root", str(node.cache), "--node-name", "node-a", "--remove", digest]
@@ -123,7 +124,7 @@ def test_one_unused_model_is_removed(node, capsys, monkeypatch):
     node.configure(generation=3)
     assert main(words) == 0
     assert capsys.readouterr().out.endswith("4.0 KiB freed\n")
-    assert not list(node.cache.rglob("model.bin"))
+    assert not node.cache_holds("model.bin")
     assert main(words) == 2
     node.advance_until(lambda: not node.model(digest), "the report")
     assert node.metric("gpustack_model_manager_damaged_trees_total") == 0
@@ -152,7 +153,7 @@ def test_a_model_whose_marker_cannot_be_read_is_removed(node, monkeypatch, resta
         patch.setattr(node.kube, "close", lambda: None)
         flags = ["--cache-root", str(node.cache), "--node-name", "node-a"]
         assert main(["gc", *flags, "--remove", digest]) == 0
-    assert not list(node.cache.rglob("model.bin"))
+    assert not node.cache_holds("model.bin")
     node.advance_until(lambda: not node.condition("ModelsDamaged"), "the end of the report")
     node.mount(digest)
 

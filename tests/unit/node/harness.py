@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import http.client
+import os
 import ssl
 import tempfile
 from collections.abc import Callable
@@ -278,6 +279,11 @@ class NodeHarness:
     def wait_for_attempts(self) -> None:
         """Wait until no attempt runs: one records a last use after its tree can be mounted."""
         eventually(lambda: not self.plugin._attempts.running(), "the end of all attempts")
+
+    def cache_holds(self, name: str) -> bool:
+        """Say whether a file or folder of this name is anywhere in the cache."""
+        # `Path.rglob` fails on Python 3.11 if the plugin deletes a folder during the search.
+        return any(name in folders + files for _, folders, files in os.walk(self.cache))
 
     def collect(self) -> CollectionResult:
         """Run a collection now."""

@@ -268,7 +268,7 @@ def test_a_tree_without_its_marker_goes_once_no_pod_mounts_it(node: NodeHarness)
     assert tree.exists()
     node.unpublish()
     node.collect()
-    assert not list(node.cache.rglob("model.bin"))
+    assert not node.cache_holds("model.bin")
 
 
 def test_a_tree_that_is_pinned_after_it_was_chosen_stays(node: NodeHarness) -> None:

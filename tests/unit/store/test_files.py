@@ -1,12 +1,14 @@
 """Records on a full disk, and folders that a user without privileges may not write to.
 
-The filesystem is pyfakefs: it can be full and can refuse root's tests, without a mount or a second
+Most tests use pyfakefs: it can be full and can refuse root's tests, without a mount or a second
 user.
 """
 
 from __future__ import annotations
 
 import errno
+import os
+import shutil
 from collections.abc import Callable
 from pathlib import Path
 
@@ -68,6 +70,26 @@ def test_a_write_protected_tree_is_deleted(protected: Path) -> None:
     protected.chmod(0o555)
     delete_tree(protected)
     assert not protected.exists()
+
+
+@pytest.mark.parametrize("call", ["chmod", "scandir", "unlink", "rmdir"])
+def test_a_deletion_finishes_when_another_process_is_ahead(tmp_path, monkeypatch, call):
+    """The plugin empties the trash while `gc --remove` deletes what it has moved there."""
+    tree, real, overtaken = tmp_path / "tree", getattr(os, call), []
+    for name in "ab":
+        (tree / name).mkdir(parents=True)
+        (tree / name / "weights").touch()
+
+    def after_the_other_process(path, *arguments, **keywords):
+        if not overtaken and str(path).startswith(f"{tree}/"):
+            overtaken.append(tree / Path(path).relative_to(tree).parts[0])
+            shutil.rmtree(overtaken[0])
+        return real(path, *arguments, **keywords)
+
+    monkeypatch.setattr(os, call, after_the_other_process)
+    delete_tree(tree)
+    assert overtaken
+    assert not tree.exists()
 
 
 def test_a_write_protected_partial_is_taken_in(protected: Path) -> None:

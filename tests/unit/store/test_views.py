@@ -91,7 +91,7 @@ def test_a_mounted_view_keeps_its_tree_across_a_restart_and_is_removed_with_it(
     node.clock.advance(700)
     node.advance_until(lambda: not node.tree(digest).exists(), "the tree is collected")
     eventually(lambda: not list((node.cache / "trash").iterdir()), "the trash is empty")
-    assert not list(node.cache.rglob("model.bin"))
+    assert not node.cache_holds("model.bin")
 
 
 def test_a_modified_view_is_rebuilt(node: NodeHarness) -> None:
@@ -132,4 +132,4 @@ def test_only_safe_revisions_become_refs(node: NodeHarness, revision: str) -> No
     references = set(read_files(cache / "models--org--name/refs"))
     plain = revision in {"v1.0", "refs/pr/1", "main"}
     assert references == ({"main", revision} if plain else {"main"})
-    assert not list(node.cache.rglob("out"))
+    assert not node.cache_holds("out")

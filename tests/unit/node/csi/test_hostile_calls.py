@@ -91,6 +91,7 @@ def digest(node: NodeHarness) -> str:
     digest = node.add_artifact()
     node.start()
     node.mount(digest, "kept")
+    node.wait_for_attempts()
     (node.pods / "loop").symlink_to("loop")
     (node.pods / "out").symlink_to(node.root)
     (node.pods / "file").touch()
