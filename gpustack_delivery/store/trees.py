@@ -323,7 +323,8 @@ class Trees:
                         digest,
                         damage,
                     )
-                    try_delete_tree(directory)
+                    # Move it away first, because a new import may take its name at any moment.
+                    try_delete_tree(self._discard(directory))
         return False
 
     def remove(self, digest: str, *, in_use: Callable[[str], bool]) -> bool:

@@ -16,6 +16,7 @@ from unittest.mock import Mock, patch
 import pytest
 
 from gpustack_delivery.__main__ import main
+from gpustack_delivery.store.files import try_delete_tree
 from gpustack_delivery.store.markers import Marker, read_listing
 from gpustack_delivery.store.media import importing
 from gpustack_delivery.store.planning import remove_tree
@@ -155,6 +156,26 @@ def test_an_import_is_hashed_again_only_if_it_has_changed(
     assert trees.publish_imported(most_bytes=0) != changed
     assert not trees.publish_imported()
     assert (trees.has(digests[0]), path.exists()) == (not changed, False)
+
+
+def test_deleting_a_damaged_import_spares_its_replacement(node, digests, offline, tmp_path):
+    """A second import may finish while the plugin is still deleting the first one's files."""
+    offline.plugin._reporter.stop()
+    offline.plugin._scrubber.stop()
+    assert run("export", node, tmp_path, digests[0]) == 0
+    assert run("import", offline, tmp_path) == 0
+    next(offline.cache.glob("imported/*/tree/config.json")).unlink()
+
+    def delete_slowly(directory):
+        (directory / "marker").unlink()
+        assert run("import", offline, tmp_path) == 0
+        try_delete_tree(directory)
+
+    trees = offline.plugin._cache.trees
+    with patch("gpustack_delivery.store.trees.try_delete_tree", delete_slowly):
+        assert not trees.publish_imported()
+    assert trees.publish_imported()
+    assert read_files(offline.tree(digests[0])) == FILES
 
 
 def test_a_mount_checks_only_its_own_import_and_frees_its_thread(
