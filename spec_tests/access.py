@@ -9,6 +9,7 @@ from functools import cached_property
 from typing import Any, Final
 
 from emulator.contracts import Json
+from emulator.errors import ApiError
 from spec_tests import contract
 from spec_tests.observe import UserClient
 from spec_tests.targets import Unsupported
@@ -50,8 +51,8 @@ class AccessWorld:
                 break
         assert code == 200, f"the status of {node}, written as its plugin: {message}"
 
-    def allow(self, user: str, resource: str, verb: str) -> None:
-        """Grant a user a verb on a resource of the contract, cluster-wide."""
+    def allow(self, user: str, resource: str, verb: str, namespace: str = "") -> None:
+        """Grant a user a verb on a resource of the contract, in a namespace or cluster-wide."""
         if not user:
             return
         name = f"test-{resource.replace('/', '-')}-{verb}-{zlib.crc32(user.encode()):x}"
@@ -62,10 +63,10 @@ class AccessWorld:
         self.api.create(
             {
                 "apiVersion": version,
-                "kind": "ClusterRoleBinding",
+                "kind": "RoleBinding" if namespace else "ClusterRoleBinding",
                 "roleRef": {"apiGroup": _RBAC, "kind": "ClusterRole", "name": name},
                 "subjects": [{"apiGroup": _RBAC, "kind": "User", "name": user}],
-                **metadata,
+                "metadata": {"name": name} | ({"namespace": namespace} if namespace else {}),
             }
         )
 
@@ -97,6 +98,21 @@ class AccessWorld:
                 kept = {key: binding["metadata"].get(key) for key in ("name", "namespace")}
                 metadata = {key: value for key, value in kept.items() if value}
                 self.api.create({**binding, "metadata": metadata})
+
+
+@contextmanager
+def expect_refusal(what: str, saying: str = "") -> Iterator[None]:
+    """Expect admission to refuse the write in the block, which `what` describes."""
+    try:
+        yield
+    except ApiError as error:
+        message = str(error.message)
+    else:
+        raise AssertionError(f"{what} must be refused, but was admitted")
+    assert "failed calling webhook" not in message, (
+        f"{what} must be refused, but the webhook gave no answer: {message}"
+    )
+    assert saying in message, f"{what} must be refused with {saying!r}, but got {message!r}"
 
 
 def _user(subject: Mapping[str, str]) -> str:

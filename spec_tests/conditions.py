@@ -5,7 +5,10 @@ from __future__ import annotations
 from datetime import datetime
 
 from emulator.contracts import Json
+from spec_tests.assertions import comparison
+from spec_tests.contract import ExpectedTree
 from spec_tests.nodes import SpecNode
+from spec_tests.observe import UserClient
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World
 
@@ -19,11 +22,13 @@ def failed(world: World, artifact: Artifact, *, retry_after: float = 0.0) -> Jso
 
     def probe() -> Json | None:
         entry = world.node.entry(artifact.digest)
-        assert entry.get("state") != "Ready", "published, though the attempt had to fail"
+        assert entry.get("state") != "Ready", (
+            f"the download of {artifact.name} had to fail, but the node lists it as Ready"
+        )
         ended = entry.get("state") == "Failed"
         return entry if ended and (not retry_after or retry_at(entry) > retry_after) else None
 
-    return world.until(probe, "the attempt has failed", within_seconds=120)
+    return world.until(probe, f"the node lists {artifact.name} as Failed", within_seconds=120)
 
 
 def ready(world: World, artifact: Artifact, node: SpecNode | None = None) -> Json:
@@ -33,7 +38,7 @@ def ready(world: World, artifact: Artifact, node: SpecNode | None = None) -> Jso
         entry = (node or world.node).entry(artifact.digest)
         return entry if entry.get("state") == "Ready" else None
 
-    return world.until(probe, "the tree is published", within_seconds=60)
+    return world.until(probe, f"the node lists {artifact.name} as Ready", within_seconds=60)
 
 
 def invalid_request(world: World, artifact: Artifact) -> bool:
@@ -52,13 +57,24 @@ def invalid_request(world: World, artifact: Artifact) -> bool:
 
 def stalled(world: World) -> None:
     """Wait until a download has reached a `Stall` fault of the hub."""
-    world.until(lambda: world.hub.faults.gate.waiting, "the download stalls", within_seconds=5)
+    world.until(
+        lambda: world.hub.faults.gate.waiting,
+        "a download reaches the byte at which the hub stalls",
+        within_seconds=5,
+    )
 
 
 def served(world: World, path: str) -> World:
     """Wait until the API server serves a path of an aggregated API; return the world."""
     world.expect(f"the status of GET {path}", lambda: world.admin.request("GET", path)[0], 200)
     return world
+
+
+def permitted(world: World, user: UserClient, path: str, grant: str) -> None:
+    """Wait until a user may GET a path. An API server learns of a new grant by a watch."""
+    world.expect(
+        f"the HTTP status of GET {path} with {grant}", lambda: user.request("GET", path)[0], 200
+    )
 
 
 def retry_at(entry: Json) -> float:
@@ -70,18 +86,105 @@ def wait_for_resolution(world: World, artifact: Artifact) -> tuple[str, str]:
     """Wait until a resolution is decided, and return status and reason of Resolved."""
     return world.until(
         lambda: found if (found := world.resolution(artifact))[0] in {"True", "False"} else None,
-        "the resolution is decided",
+        f"the condition Resolved of {_named(artifact)} is True or False",
         within_seconds=60,
     )
 
 
-def healthy(world: World, artifact: Artifact, *, within_seconds: int = 60) -> None:
-    """Wait until an artifact is resolved and nothing is wrong with it."""
-    world.until(
-        lambda: (
-            (world.resolution(artifact), world.resolution(artifact, "Degraded"))
-            == (("True", "Resolved"), ("False", "Healthy"))
-        ),
-        f"{artifact.name} is healthy",
+def resolves(world: World, artifact: Artifact, when: str = "") -> Json:
+    """Expect an artifact's first resolution to succeed, and return status.resolved.
+
+    Here and below, `when` tells the reader of a failure what the test had done.
+    """
+    found = wait_for_resolution(world, artifact)
+    _check(f"the condition Resolved of {_named(artifact, when)}", found, ("True", "Resolved"))
+    return world.resolved(artifact)
+
+
+def resolves_to(world: World, artifact: Artifact, tree: ExpectedTree, when: str = "") -> Json:
+    """Like `resolves`, and check that status.resolved describes exactly these files."""
+    resolved = resolves(world, artifact, when)
+    expected = {
+        "fileCount": len(tree.files),
+        "sizeBytes": tree.size_bytes,
+        "manifestDigest": tree.digest,
+        "digestSource": "Hub",
+    }
+    found = {field: resolved.get(field) for field in expected}
+    _check(f"status.resolved of {_named(artifact, when)}", found, expected)
+    return resolved
+
+
+def fails_to_resolve(world: World, artifact: Artifact, reason: str, when: str) -> None:
+    """Expect the first resolution to fail for a reason, to set Degraded and to record nothing."""
+    named = _named(artifact, when)
+    found = wait_for_resolution(world, artifact)
+    _check(f"the condition Resolved of {named}", found, ("False", reason))
+    _check(f"status.resolved of {named}", world.resolved(artifact), {})
+    world.expect(
+        f"Degraded of {named}",
+        lambda: world.resolution(artifact, "Degraded")[0],
+        "True",
+        within_seconds=0,
+    )
+
+
+def assert_resolution(world: World, artifact: Artifact, reason: str, when: str) -> None:
+    """Check that Resolved has a reason now. Its status must be True only for "Resolved"."""
+    expected = str(reason == "Resolved"), reason
+    _check(
+        f"the condition Resolved of {_named(artifact, when)}", world.resolution(artifact), expected
+    )
+
+
+def assert_revalidated(world: World, artifact: Artifact, before: Json, when: str) -> None:
+    """Check that lastValidatedTime has moved on, and that nothing else in status.resolved has."""
+    after, named = world.resolved(artifact), _named(artifact, when)
+    old, new = before["lastValidatedTime"], after["lastValidatedTime"]
+    assert new > old, f"lastValidatedTime of {named} must be later than {old}, but is {new}"
+    _check(f"status.resolved of {named}", after, {**before, "lastValidatedTime": new})
+
+
+def revoked(
+    world: World, artifact: Artifact, reason: str, when: str, *, within_seconds: int = 0
+) -> None:
+    """Wait until an artifact has Resolved=False for a reason, and Degraded=True."""
+    world.expect(
+        f"the conditions of {_named(artifact, when)}",
+        lambda: {
+            "Resolved": world.resolution(artifact),
+            "Degraded": world.resolution(artifact, "Degraded")[0],
+        },
+        {"Resolved": ("False", reason), "Degraded": "True"},
         within_seconds=within_seconds,
     )
+
+
+def degraded(world: World, artifact: Artifact, when: str, *, within_seconds: int = 0) -> None:
+    """Wait until an artifact is Degraded, and check that it is still resolved."""
+    world.expect(
+        f"Degraded of {_named(artifact, when)}",
+        lambda: world.resolution(artifact, "Degraded")[0],
+        "True",
+        within_seconds=within_seconds,
+    )
+    assert_resolution(world, artifact, "Resolved", when)
+
+
+def healthy(world: World, artifact: Artifact, when: str = "", *, within_seconds: int = 60) -> None:
+    """Wait until an artifact is resolved and nothing is wrong with it."""
+    world.expect(
+        f"the conditions of {_named(artifact, when)}",
+        lambda: {kind: world.resolution(artifact, kind) for kind in ("Resolved", "Degraded")},
+        {"Resolved": ("True", "Resolved"), "Degraded": ("False", "Healthy")},
+        within_seconds=within_seconds,
+    )
+
+
+def _named(artifact: Artifact, when: str = "") -> str:
+    return f"ModelArtifact {artifact.namespace}/{artifact.name} {when}".rstrip()
+
+
+def _check(what: str, found: object, expected: object) -> None:
+    """Compare two values and show both, which pytest does by itself only in test modules."""
+    assert found == expected, f"{what}: {comparison('==', found, expected)}"

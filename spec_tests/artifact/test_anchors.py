@@ -6,8 +6,19 @@ from typing import Any, Final
 
 import pytest
 
+from emulator.hubs.broken_bodies import HubHangup
+from emulator.hubs.faults import Fault
 from emulator.hubs.wrong_answers import Rewrite, Status
-from spec_tests.conditions import healthy, wait_for_resolution
+from spec_tests.conditions import (
+    assert_resolution,
+    assert_revalidated,
+    degraded,
+    fails_to_resolve,
+    healthy,
+    resolves,
+    resolves_to,
+    revoked,
+)
 from spec_tests.judging import WITH_ADDITION
 from spec_tests.model_scope import ModelScopeWorld
 from spec_tests.pods import Artifact
@@ -28,158 +39,214 @@ def world(world: World) -> World:
 
 
 def with_expected_digest(
-    world: World, digest: str = TINY.digest, repository: HubRepository | None = None
+    world: World,
+    digest: str = TINY.digest,
+    repository: HubRepository | None = None,
+    name: str = "a",
 ) -> Artifact:
     """Create an artifact that names its digest, without waiting."""
     source = repository or world.default_repository()
-    return world.unresolved("a", source, spec={"expectedDigest": digest})
+    return world.unresolved(name, source, spec={"expectedDigest": digest})
 
 
-def message(world: World, artifact: Artifact) -> str:
-    """Return what the Resolved condition says."""
+def expect_mismatch(world: World, artifact: Artifact, expected: str) -> None:
+    """Expect DigestMismatch, with a message that names the listed and the expected digest."""
+    fails_to_resolve(world, artifact, "DigestMismatch", "whose expectedDigest is not the hub's")
     conditions = world.stored(artifact)["status"]["conditions"]
-    found: str = next(c["message"] for c in conditions if c["type"] == "Resolved")
-    return found
+    message = next(each["message"] for each in conditions if each["type"] == "Resolved")
+    for digest in (artifact.digest, expected):
+        assert digest in message, f"the message of Resolved must name {digest}, but is {message!r}"
+
+
+def expect_fallback(world: World, artifact: Artifact, *, within_seconds: int) -> None:
+    """Wait until an artifact has resolved to its expected digest, and to nothing else."""
+    when = "after a minute of outage"
+    healthy(world, artifact, when, within_seconds=within_seconds)
+    resolved = world.resolved(artifact)
+    fields = (
+        "manifestDigest",
+        "digestSource",
+        "revision",
+        "fileCount",
+        "sizeBytes",
+        "lastValidatedTime",
+    )
+    found = {field: resolved[field] for field in fields if resolved.get(field)}
+    expected = {"manifestDigest": TINY.digest, "digestSource": "Expected"}
+    assert found == expected, f"status.resolved of {artifact.name} {when}"
 
 
 @pytest.mark.rule("AR-ANC-01")
 def test_an_unexpected_digest_is_a_mismatch(world: World) -> None:
-    """The artifact is not resolved, and its message names both digests."""
-    artifact = with_expected_digest(world, OTHER)
-    assert wait_for_resolution(world, artifact) == ("False", "DigestMismatch")
-    assert world.resolved(artifact) == {}
-    assert TINY.digest in message(world, artifact)
-    assert OTHER in message(world, artifact)
+    """One artifact of a repository has resolved, and a second expects a digest that differs in its
+    last digit. The second must fail with DigestMismatch and name both digests.
+    """
+    world.artifact()
+    almost = TINY.digest[:-1] + ("1" if TINY.digest.endswith("0") else "0")
+    expect_mismatch(world, with_expected_digest(world, almost), almost)
 
 
 @pytest.mark.rule("AR-ANC-01")
 @pytest.mark.feature("modelscope")
 def test_an_unexpected_digest_on_model_scope_is_a_mismatch(world: World) -> None:
-    """On ModelScope too, a mismatch names both digests."""
+    """An artifact expects another digest than ModelScope lists. It must fail with DigestMismatch
+    and name both digests.
+    """
     scope = ModelScopeWorld(world)
-    repository = scope.repository()
-    artifact = scope.unresolved("a", repository, spec={"expectedDigest": TINY.digest})
-    assert wait_for_resolution(world, artifact) == ("False", "DigestMismatch")
-    assert repository.tree.digest in message(world, artifact)
-    assert TINY.digest in message(world, artifact)
+    artifact = scope.unresolved("a", scope.repository(), spec={"expectedDigest": TINY.digest})
+    expect_mismatch(world, artifact, TINY.digest)
 
 
 @pytest.mark.rule("AR-ANC-01")
 def test_a_matching_digest_resolves_from_the_hub(world: World) -> None:
-    """A matching listing resolves with digestSource Hub and a file count."""
+    """An artifact expects the digest that the hub lists. It must resolve with digestSource Hub, a
+    file count and a size.
+    """
     artifact = with_expected_digest(world)
+    resolves_to(world, artifact, TINY)
     healthy(world, artifact)
-    resolved = world.resolved(artifact)
-    assert (resolved["manifestDigest"], resolved["digestSource"]) == (TINY.digest, "Hub")
-    assert resolved["fileCount"] == len(TINY.files)
 
 
 @pytest.mark.rule("AR-ANC-02")
-def test_a_confirmed_outage_resolves_to_the_expected_digest(world: World) -> None:
-    """After a minute of outage it resolves with digestSource Expected, and without a commit."""
-    world.hub.faults.add(DOWN, at="any")
-    artifact = with_expected_digest(world)
-    assert wait_for_resolution(world, artifact) == ("False", "SourceUnavailable")
-    first = world.now()
-    assert world.resolution(artifact, "Degraded")[0] == "True"
-    world.advance(50)
-    assert world.resolution(artifact) == ("False", "SourceUnavailable")
-    healthy(world, artifact, within_seconds=20)
-    assert world.now() - first >= 55
-    resolved = world.resolved(artifact)
-    assert not {"revision", "fileCount", "sizeBytes"} & {key for key in resolved if resolved[key]}
-    assert (resolved["manifestDigest"], resolved["digestSource"]) == (TINY.digest, "Expected")
+@pytest.mark.parametrize("outage", [DOWN, HubHangup()], ids=["503", "closed connections"])
+def test_a_confirmed_outage_resolves_to_the_expected_digest(world: World, outage: Fault) -> None:
+    """Two artifacts with an expected digest are created 45 seconds apart during an outage. Each
+    must resolve to that digest, without a commit, after its own minute and not before.
+    """
+    world.hub.faults.add(outage, at="any")
+    created = {}
+    for name in ("first", "second"):
+        began, artifact = world.now(), with_expected_digest(world, name=name)
+        fails_to_resolve(world, artifact, "SourceUnavailable", "at its first try in an outage")
+        created[artifact] = began
+        if name == "first":
+            world.advance(45)
+    for (artifact, began), within_seconds in zip(created.items(), (25, 55), strict=True):
+        expect_fallback(world, artifact, within_seconds=within_seconds)
+        assert world.now() - began >= 55, f"seconds of outage until {artifact.name} resolved"
 
 
 @pytest.mark.rule("AR-ANC-02")
 def test_an_early_retry_does_not_confirm_an_outage(world: World) -> None:
-    """A reconcile caused by a Secret change does not shorten the minute."""
+    """The Secret of an artifact with an expected digest changes 20 seconds into an outage. The
+    second failure must not resolve the artifact before a minute has passed. Once it has resolved,
+    it must stay so during the outage, until its Secret is deleted.
+    """
     repository = world.repository("acme/private", private=True)
     rule = world.hub.faults.add(DOWN, at="info")
     artifact = with_expected_digest(world, repository=repository)
-    assert wait_for_resolution(world, artifact) == ("False", "SourceUnavailable")
+    fails_to_resolve(world, artifact, "SourceUnavailable", "while the hub answers 503")
     world.advance(20)
     hits = rule.hits
     world.secret("a-token", "another_token", namespace="team-a")
-    world.until(lambda: rule.hits > hits, "it was asked again")
+    world.until(lambda: rule.hits > hits, "the hub is asked again after the Secret has changed")
     world.advance(10)
-    assert world.resolution(artifact) == ("False", "SourceUnavailable")
-    healthy(world, artifact, within_seconds=60)  # the minute may count from either pass
-    assert world.resolved(artifact)["digestSource"] == "Expected"
+    assert_resolution(world, artifact, "SourceUnavailable", "after two failures in 30 s")
+    expect_fallback(world, artifact, within_seconds=60)  # The minute may count from either try.
+    world.secret("a-token", repository.token, namespace="team-a")
+    world.advance(5)
+    assert_resolution(world, artifact, "Resolved", "after its Secret changed again in the outage")
+    world.api.delete("v1", "Secret", "a-token", namespace="team-a")
+    revoked(world, artifact, "SecretNotFound", "after its Secret was deleted")
 
 
 @pytest.mark.rule("AR-ANC-02")
 def test_an_outage_without_an_expected_digest_stays_unresolved(world: World) -> None:
-    """Without an expected digest an artifact stays unresolved during an outage."""
+    """The hub answers 503 for five minutes to an artifact without an expected digest. The artifact
+    must stay unresolved.
+    """
     world.hub.faults.add(DOWN, at="any")
     artifact = world.unresolved("a", world.default_repository())
     world.advance(300)
-    assert world.resolution(artifact) == ("False", "SourceUnavailable")
-    assert world.resolved(artifact) == {}
+    fails_to_resolve(world, artifact, "SourceUnavailable", "after five minutes of outage")
 
 
 @pytest.mark.rule("AR-ANC-02")
 def test_a_short_outage_resolves_from_the_hub(world: World) -> None:
-    """If the hub is back at the second try, the expected digest is not used as the resolution."""
+    """The hub fails the first try of two artifacts, and answers the second. Its listing must
+    decide: the artifact that expects its digest resolves from the hub, and the other one fails.
+    """
     rule = world.hub.faults.add(DOWN, at="any")
-    artifact = with_expected_digest(world)
-    assert wait_for_resolution(world, artifact) == ("False", "SourceUnavailable")
+    right, wrong = with_expected_digest(world), with_expected_digest(world, OTHER, name="wrong")
+    for artifact in (right, wrong):
+        fails_to_resolve(world, artifact, "SourceUnavailable", "while the hub answers 503")
     world.hub.faults.remove(rule)
-    healthy(world, artifact, within_seconds=70)
-    assert world.resolved(artifact)["digestSource"] == "Hub"
+    when = "a minute after the outage ended"
+    healthy(world, right, when, within_seconds=70)
+    resolves_to(world, right, TINY, when)
+    revoked(world, wrong, "DigestMismatch", when, within_seconds=10)
 
 
 @pytest.mark.rule("AR-ANC-02")
 def test_a_refusal_never_falls_back_to_the_expected_digest(world: World) -> None:
-    """An artifact that the hub refuses stays unresolved after retries."""
-    rule = world.hub.faults.add(REFUSED, at="info")
-    artifact = with_expected_digest(world)
-    assert wait_for_resolution(world, artifact) == ("False", "AccessDenied")
+    """The hub answers four artifacts with an expected digest, but each fails for another reason.
+    The hub must be asked again within ten minutes, and all four must stay unresolved.
+    """
+    cases: dict[str, dict[str, Any]] = {
+        "AccessDenied": {"source": {"huggingFace": {"repository": "acme/absent"}}},
+        "RevisionNotFound": {
+            "source": {"huggingFace": {"repository": "acme/tiny", "revision": "absent"}}
+        },
+        "EmptyManifest": {"allowPatterns": ["absent"]},
+        "DigestMismatch": {},
+    }
+    repository = world.default_repository()
+    artifacts = {
+        reason: world.unresolved(reason.lower(), repository, spec={"expectedDigest": OTHER, **spec})
+        for reason, spec in cases.items()
+    }
+    for reason, artifact in artifacts.items():
+        fails_to_resolve(world, artifact, reason, "at its first try")
+    world.hub.requests.clear()
     world.advance(605)
-    world.until(lambda: rule.hits > 1, "it was asked again", within_seconds=60)
-    assert world.resolution(artifact) == ("False", "AccessDenied")
-    assert world.resolved(artifact) == {}
+    world.until(
+        lambda: world.hub_requests("*acme/absent*"),
+        "the hub is asked again, ten minutes after its refusal",
+        within_seconds=60,
+    )
+    world.advance(1)
+    for reason, artifact in artifacts.items():
+        fails_to_resolve(world, artifact, reason, "after ten minutes of the same answer")
 
 
 @pytest.mark.rule("AR-ANC-02")
 def test_a_refusal_resets_the_outage_timer(world: World) -> None:
-    """Two outages with a refusal between them do not count as consecutive."""
+    """The hub answers an artifact with an expected digest with 503, then with 403, and then with
+    503 from there on. The minute until it resolves must count from the second outage.
+    """
     world.hub.faults.add(DOWN, at="info", times=1)
     refusal = world.hub.faults.add(REFUSED, at="info", times=1)
     artifact = with_expected_digest(world)
-    assert wait_for_resolution(world, artifact) == ("False", "SourceUnavailable")
-    world.until(lambda: refusal.hits == 1, "the refusal", within_seconds=70)
+    fails_to_resolve(world, artifact, "SourceUnavailable", "after the hub answered 503")
+    world.until(
+        lambda: refusal.hits == 1,
+        "the hub is asked again a minute after its 503",
+        within_seconds=70,
+    )
     outage = world.hub.faults.add(DOWN, at="any")
     for _ in range(22):  # until the refusal is asked about again
         if outage.hits:
             break
         world.advance(30)
-    assert outage.hits, "the hub was not asked again in eleven minutes"
-    world.advance(20)
-    assert world.resolution(artifact) == ("False", "SourceUnavailable")
-    healthy(world, artifact, within_seconds=50)
-    assert world.resolved(artifact)["digestSource"] == "Expected"
-
-
-@pytest.mark.rule("AR-ANC-02")
-def test_a_mismatch_never_falls_back_to_the_expected_digest(world: World) -> None:
-    """A digest mismatch persists past the minute that would confirm an outage."""
-    artifact = with_expected_digest(world, OTHER)
-    assert wait_for_resolution(world, artifact) == ("False", "DigestMismatch")
-    world.advance(120)
-    assert world.resolution(artifact) == ("False", "DigestMismatch")
+    assert outage.hits, "the hub was not asked again in the eleven minutes after its 403"
+    world.advance(10)
+    assert_resolution(world, artifact, "SourceUnavailable", "after a 503, a 403 and one more 503")
+    expect_fallback(world, artifact, within_seconds=60)
 
 
 @pytest.mark.rule("AR-ANC-02")
 def test_a_later_outage_keeps_what_the_hub_answered(world: World) -> None:
-    """An artifact that the hub has resolved keeps its commit through an outage of minutes."""
+    """An artifact with an expected digest has resolved from the hub, which then fails for minutes.
+    The artifact must stay resolved, with its commit and digestSource Hub.
+    """
     artifact = with_expected_digest(world)
     healthy(world, artifact)
     before = world.resolved(artifact)
     outage = world.hub.faults.add(DOWN, at="any")
     world.advance(450)
-    assert outage.hits >= 2, "requests during the outage"
-    assert world.resolved(artifact) == before
+    assert outage.hits >= 2, "requests to the hub in 450 s of outage, with an interval of 5m"
+    assert world.resolved(artifact) == before, "status.resolved after 450 s of outage"
+    degraded(world, artifact, "after 450 s of outage")
 
 
 def listings(world: World, commit: str) -> list[Any]:
@@ -191,21 +258,27 @@ def listings(world: World, commit: str) -> list[Any]:
 @pytest.mark.rule("AR-ANC-03")
 @WITH_ADDITION
 def test_revalidation_lists_the_resolved_commit(world: World, *, addition: bool) -> None:
-    """Revalidation lists the tree at the resolved commit, even if the branch has moved."""
+    """An artifact with patterns and an expected digest has resolved, and its branch moves. The next
+    check must list the resolved commit, pass, and change only lastValidatedTime.
+    """
     repository = world.default_repository()
-    artifact = with_expected_digest(world)
-    healthy(world, artifact)
-    before = world.resolved(artifact)
+    kept = TINY.only("config.json", "tokenizer/vocab.txt")
+    spec = {
+        "allowPatterns": ["*.json", "*.txt", "*.md"],
+        "ignorePatterns": ["*.md"],
+        "expectedDigest": kept.digest,
+    }
+    artifact = world.unresolved("a", repository, spec=spec)
+    before = resolves_to(world, artifact, kept)
     repository.hub.commit({"config.json": b"something else"})
-    assert len(listings(world, repository.commit)) == 1
+    world.hub.requests.clear()
     world.advance(330)
-    assert len(listings(world, repository.commit)) == 2
+    when = "330 s after the resolution, with an interval of 5m"
+    assert len(listings(world, repository.commit)) == 1, f"new listings of the commit {when}"
     if addition:
-        assert not [entry for entry in world.hub_requests() if entry.method == "HEAD"]
-    after = world.resolved(artifact)
-    assert after.pop("lastValidatedTime") > before.pop("lastValidatedTime")
-    assert after == before
-    healthy(world, artifact)
+        assert len(world.hub.requests.entries(method="HEAD")) == 0, f"HEAD requests {when}"
+    healthy(world, artifact, when)
+    assert_revalidated(world, artifact, before, when)
 
 
 def without_readme(entries: Any) -> Any:
@@ -215,26 +288,30 @@ def without_readme(entries: Any) -> Any:
 
 @pytest.mark.rule("AR-ANC-03")
 def test_a_repeated_digest_mismatch_revokes(world: World) -> None:
-    """A commit that lists other files is a mismatch: degraded, and a minute later revoked."""
+    """The hub begins to list other files for the commit of an artifact with an expected digest. The
+    artifact must become Degraded, be revoked a minute later, and recover with the old listing.
+    """
     artifact = with_expected_digest(world)
-    healthy(world, artifact)
+    before = resolves(world, artifact)
     rule = world.hub.faults.add(Rewrite(without_readme), at="tree")
     world.advance(290)
-    world.until(lambda: rule.hits == 1, "it is listed again", within_seconds=30)
-    world.until(lambda: world.resolution(artifact, "Degraded")[0] == "True", "degraded")
-    assert world.resolution(artifact) == ("True", "Resolved")
+    degraded(world, artifact, "at the first listing that lacks a file", within_seconds=30)
     world.advance(65)
-    world.until(lambda: world.resolution(artifact) == ("False", "DigestMismatch"), "revoked")
+    revoked(world, artifact, "DigestMismatch", "a minute after a listing first lacked a file")
+    assert world.resolved(artifact) == before, "status.resolved after the revocation"
     world.hub.faults.remove(rule)
     world.advance(600)
-    healthy(world, artifact, within_seconds=60)
-    assert world.resolved(artifact)["manifestDigest"] == TINY.digest
+    when = "ten minutes after the file was listed again"
+    healthy(world, artifact, when)
+    assert_revalidated(world, artifact, before, when)
 
 
 @pytest.mark.rule("AR-ANC-03")
 @pytest.mark.feature("modelscope")
 def test_revalidation_lists_the_resolved_commit_on_model_scope(world: World) -> None:
-    """On ModelScope too, revalidation lists the resolved commit and looks up no ref."""
+    """An artifact with an expected digest has resolved on ModelScope. Its next check must list the
+    whole tree of the resolved commit, and look up no branch.
+    """
     scope = ModelScopeWorld(world)
     repository = scope.repository()
     artifact = scope.unresolved("a", repository, spec={"expectedDigest": repository.tree.digest})
@@ -242,7 +319,12 @@ def test_revalidation_lists_the_resolved_commit_on_model_scope(world: World) -> 
     asked = len(scope.requests())
     world.advance(330)
     again = [entry for entry in scope.requests()[asked:] if entry.method != "HEAD"]
-    assert {entry.path for entry in again} == {"/api/v1/models/acme/tiny/repo/files"}
-    assert all(f"Revision={repository.commit}" in entry.query for entry in again)
-    assert any("Recursive=" in entry.query for entry in again), "only the root was listed"
+    assert {entry.path for entry in again} == {"/api/v1/models/acme/tiny/repo/files"}, (
+        "the paths that the check requested"
+    )
+    others = [entry.query for entry in again if f"Revision={repository.commit}" not in entry.query]
+    assert others == [], f"listings of another revision than the commit {repository.commit}"
+    assert any("Recursive=" in entry.query for entry in again), (
+        "the check must list the whole tree, but listed only its root"
+    )
     healthy(world, artifact)

@@ -4,16 +4,23 @@ from __future__ import annotations
 
 import pytest
 
-from spec_tests.conditions import healthy
+from spec_tests.conditions import (
+    assert_resolution,
+    fails_to_resolve,
+    healthy,
+    revoked,
+)
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World
 from spec_tests.worlds import TINY, HubRepository
 
 
-def claim_artifact(world: World) -> Artifact:
+def claim_artifact(world: World, name: str = "a", namespace: str = "team-a") -> Artifact:
     """Create an artifact of the claim `weights`, without waiting."""
     source = {"persistentVolumeClaim": {"claimName": "weights", "path": "models/tiny"}}
-    return world.unresolved("a", HubRepository("", "", TINY, None), spec={"source": source})
+    return world.unresolved(
+        name, HubRepository("", "", TINY, None), namespace=namespace, spec={"source": source}
+    )
 
 
 def make_claim(world: World, name: str = "weights", namespace: str = "team-a") -> None:
@@ -33,42 +40,52 @@ def make_claim(world: World, name: str = "weights", namespace: str = "team-a") -
     world.advance(0)
 
 
-def missing(world: World, artifact: Artifact) -> None:
-    """Wait until the artifact says that its claim is not there."""
-    world.expect("Resolved", lambda: world.resolution(artifact), ("False", "ClaimNotFound"))
-    assert world.resolution(artifact, "Degraded")[0] == "True"
-
-
 @pytest.mark.rule("AR-CLM-01")
 def test_a_claim_that_exists_resolves(world: World) -> None:
-    """It has neither revision nor digest; no hub is asked."""
+    """An artifact names a claim that exists. It must resolve without a revision, a digest or a
+    request to the hub.
+    """
     make_claim(world)
     artifact = claim_artifact(world)
-    healthy(world, artifact)
-    assert not world.resolved(artifact).get("revision")
-    assert not world.resolved(artifact).get("manifestDigest")
-    assert world.hub_requests() == []
+    healthy(world, artifact, "whose claim exists")
+    for field in ("revision", "manifestDigest"):
+        assert world.resolved(artifact).get(field, "") == "", f"status.resolved.{field} of a claim"
+    assert [entry.path for entry in world.hub_requests()] == [], "requests to the hub"
 
 
 @pytest.mark.rule("AR-CLM-01")
 def test_a_claim_that_does_not_exist_is_not_found(world: World) -> None:
-    """Only a claim of that name in the artifact's namespace resolves it."""
+    """An artifact's claim exists only in another namespace. The artifact must report ClaimNotFound
+    until the claim is created in its own.
+    """
     make_claim(world, "other")
     make_claim(world, namespace="team-b")
     artifact = claim_artifact(world)
-    missing(world, artifact)
-    assert world.resolved(artifact) == {}
+    fails_to_resolve(world, artifact, "ClaimNotFound", "whose claim exists only in team-b")
     make_claim(world)
-    healthy(world, artifact)
+    healthy(world, artifact, "after its claim was created")
 
 
 @pytest.mark.rule("AR-CLM-01")
 def test_deleting_the_claim_revokes_the_resolution(world: World) -> None:
-    """The artifact is unresolved until the claim is created again."""
+    """A claim that two artifacts name is deleted and created again. Both must be unresolved in
+    between, while an artifact of another namespace's claim of that name stays resolved.
+    """
     make_claim(world)
-    artifact = claim_artifact(world)
-    healthy(world, artifact)
+    make_claim(world, namespace="team-b")
+    ours = [claim_artifact(world, name) for name in ("a", "b")]
+    theirs = claim_artifact(world, namespace="team-b")
+    for artifact in (*ours, theirs):
+        healthy(world, artifact, "whose claim exists")
     world.api.delete("v1", "PersistentVolumeClaim", "weights", namespace="team-a")
-    missing(world, artifact)
+    for artifact in ours:
+        revoked(world, artifact, "ClaimNotFound", "after its claim was deleted", within_seconds=60)
+    assert_resolution(world, theirs, "Resolved", "after the claim of team-a was deleted")
+    # A worker may revoke while Kubernetes' finalizer still holds the claim.
+    world.until(
+        lambda: not world.api.list("v1", "PersistentVolumeClaim", namespace="team-a"),
+        "the deleted claim is gone",
+    )
     make_claim(world)
-    healthy(world, artifact)
+    for artifact in ours:
+        healthy(world, artifact, "after its claim was created again")

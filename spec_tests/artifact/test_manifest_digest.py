@@ -9,8 +9,12 @@ from typing import Any, Final
 import pytest
 
 from emulator.hubs.wrong_answers import Rewrite
-from spec_tests.conditions import healthy, wait_for_resolution
-from spec_tests.contract import ExpectedFile, ExpectedTree, pseudo_random
+from spec_tests.conditions import (
+    fails_to_resolve,
+    resolves,
+    resolves_to,
+)
+from spec_tests.contract import ExpectedFile, ExpectedTree
 from spec_tests.judging import ADDITION
 from spec_tests.model_scope import ModelScopeWorld
 from spec_tests.scenario import World
@@ -49,12 +53,21 @@ def listing(lines: str) -> list[dict[str, Any]]:
 
 @pytest.mark.rule("AR-DIG-01")
 def test_the_digest_matches_the_canonical_manifest(world: World) -> None:
-    """Digest, file count and size match the canonical manifest, for LFS and git files."""
-    artifact = world.artifact()
-    resolved = world.resolved(artifact)
-    assert resolved["manifestDigest"] == TINY.digest
-    assert (resolved["fileCount"], resolved["sizeBytes"]) == (len(TINY.files), TINY.size_bytes)
-    assert resolved["digestSource"] == "Hub"
+    """A repository has LFS and git files, and another lists a file of 5 GB. Digest, file count and
+    size must be those of the canonical manifest.
+    """
+    resolves_to(world, world.unresolved("tiny", world.default_repository()), TINY)
+    digest, size = "sha256:" + "ab" * 32, 5_000_000_001
+    world.hub.faults.add(
+        Rewrite(lambda _: listing(f"model.safetensors {size} {digest}")), at="tree"
+    )
+    repository = world.repository("acme/large", TINY.only("model.safetensors"))
+    found = resolves(world, world.unresolved("large", repository))
+    manifest = f"gpustack-manifest v1\n{digest} {size} model.safetensors\n".encode()
+    assert found["sizeBytes"] == size, "sizeBytes of a file that is larger than 4 GiB"
+    assert found["manifestDigest"] == f"sha256:{hashlib.sha256(manifest).hexdigest()}", (
+        "manifestDigest of a file that is larger than 4 GiB"
+    )
 
 
 @pytest.mark.rule("AR-DIG-01")
@@ -74,17 +87,17 @@ def test_the_digest_matches_the_canonical_manifest(world: World) -> None:
 def test_a_real_repository_has_its_published_digest(
     world: World, spec: dict[str, Any], digest: str, count: int, size: int
 ) -> None:
-    """A real model's listing, in any order, has the digest that other implementations publish."""
+    """The hub lists the files of a real model in reverse order. The artifact must have the digest
+    that other implementations publish for it.
+    """
     world.hub.faults.add(Rewrite(lambda _: listing(QWEN)), at="tree")
     artifact = world.unresolved("qwen", world.repository("acme/qwen"), spec=spec)
-    found = world.until(
-        lambda: world.resolved(artifact) or None, "it is resolved", within_seconds=60
-    )
+    found = resolves(world, artifact)
     assert (found["manifestDigest"], found["fileCount"], found["sizeBytes"]) == (
         digest,
         count,
         size,
-    )
+    ), "manifestDigest, fileCount and sizeBytes of Qwen2.5-0.5B-Instruct"
 
 
 SORTING: Final = ExpectedTree(
@@ -97,6 +110,10 @@ SORTING: Final = ExpectedTree(
             "b.json",
             "b-x.json",
             "with space.json",
+            "two..dots",
+            "..leading/.dots",
+            "per%20cent",
+            " padded ",
             "é-nfc.json",
             "é-nfd.json",
             "🦜.json",
@@ -108,25 +125,46 @@ SORTING: Final = ExpectedTree(
 
 @pytest.mark.rule("AR-DIG-01")
 def test_paths_sort_by_their_bytes(world: World) -> None:
-    """Case, slashes, accents and planes sort by UTF-8 bytes, and nothing is normalised."""
-    tree = ExpectedTree((*SORTING.files, ExpectedFile("empty", b"", lfs=False)))
-    artifact = world.artifact(repository=world.repository("acme/sorting", tree))
-    assert world.resolved(artifact)["manifestDigest"] == tree.digest
+    """A repository has paths that differ in case, slashes, dots and Unicode form, empty files, and
+    files of equal content. The manifest must have them all, unchanged and sorted by UTF-8 bytes.
+    """
+    same = (ExpectedFile(path, b"same", lfs=False) for path in ("copy-10", "copy-9", "b/copy-9"))
+    tree = ExpectedTree((*SORTING.files, *same, ExpectedFile("empty", b"", lfs=False)))
+    resolves_to(world, world.unresolved("a", world.repository("acme/sorting", tree)), tree)
 
 
-BAD_PATHS: Final = ("/etc/passwd", "a/../b", "./a", "a//b", "a/", "", "a\nb", "a\x7fb")
+BAD_PATHS: Final = (
+    "/etc/passwd",
+    "../a",
+    "a/../b",
+    "a/..",
+    "./a",
+    "a/./b",
+    "a//b",
+    "a/",
+    "",
+    "a\nb",
+    "a\tb",
+    "a\x00b",
+    "a\x1fb",
+    "a\x7fb",
+)
 
 
 @pytest.mark.rule("AR-DIG-02")
 def test_one_bad_path_invalidates_the_manifest(world: World) -> None:
-    """One invalid path makes the artifact InvalidManifest."""
+    """A listing has one path that is absolute, or has a control character or an empty, . or ..
+    segment. The artifact must fail with InvalidManifest.
+    """
     all_invalid(world, {f"the path {path!r}": with_file(path) for path in BAD_PATHS})
 
 
 @pytest.mark.rule("AR-DIG-02")
 @ADDITION
 def test_a_lone_surrogate_invalidates_the_manifest(world: World) -> None:
-    """Half of a surrogate pair in a path is not replaced, as Go's JSON decoder would replace it."""
+    """A listed path has half of a surrogate pair, which Go's JSON decoder would replace. The
+    artifact must fail with InvalidManifest.
+    """
     all_invalid(world, {"a path with a lone surrogate": with_file("a\ud800b")})
 
 
@@ -141,7 +179,7 @@ def all_invalid(world: World, changes: Mapping[str, Callable[[Any], Any]]) -> No
         world.hub.faults.clear()
         world.hub.faults.add(Rewrite(change), at="tree")
         artifact = world.unresolved(f"a{number}", world.repository(f"acme/r{number}"))
-        assert wait_for_resolution(world, artifact) == ("False", "InvalidManifest"), case
+        fails_to_resolve(world, artifact, "InvalidManifest", f"whose listing has {case}")
 
 
 def digest_of(entry: dict[str, Any], value: str) -> dict[str, Any]:
@@ -151,9 +189,19 @@ def digest_of(entry: dict[str, Any], value: str) -> dict[str, Any]:
 
 MALFORMED: Final[dict[str, Callable[[Any], Any]]] = {
     "a duplicate": lambda entries: [*entries, entries[-1]],
-    "uppercase": lambda entries: [digest_of(entry, "A" * 40) for entry in entries],
-    "too short": lambda entries: [digest_of(entry, "a" * 39) for entry in entries],
-    "an LFS digest that is none": lambda entries: [
+    "one path with two digests": with_file("config.json"),
+    "a negative size": lambda entries: [
+        *entries,
+        {"type": "file", "path": "a", "size": -1, "oid": "0" * 40},
+    ],
+    "a blob id of 64 digits": lambda entries: [digest_of(entry, "a" * 64) for entry in entries],
+    "an LFS digest in uppercase": lambda entries: [
+        entry | {"lfs": entry["lfs"] | {"oid": "A" * 64}} if "lfs" in entry else entry
+        for entry in entries
+    ],
+    "a blob id in uppercase": lambda entries: [digest_of(entry, "A" * 40) for entry in entries],
+    "a blob id of 39 digits": lambda entries: [digest_of(entry, "a" * 39) for entry in entries],
+    "an LFS digest that is not hexadecimal": lambda entries: [
         entry | {"lfs": entry["lfs"] | {"oid": "z" * 64}} if "lfs" in entry else entry
         for entry in entries
     ],
@@ -167,58 +215,63 @@ MALFORMED: Final[dict[str, Callable[[Any], Any]]] = {
 
 @pytest.mark.rule("AR-DIG-02")
 def test_malformed_entries_invalidate_the_manifest(world: World) -> None:
-    """Duplicates and malformed digests are never skipped: the artifact is InvalidManifest."""
+    """A listing has a duplicate path, a malformed digest, an impossible size or an unknown type.
+    The entry must not be skipped: the artifact must fail with InvalidManifest.
+    """
     all_invalid(world, MALFORMED)
 
 
 @pytest.mark.rule("AR-DIG-03")
 def test_the_same_files_have_the_same_digest_anywhere(world: World) -> None:
-    """Another repository, another commit and patterns that keep everything change nothing."""
+    """Four artifacts select the same files through different repositories, commits and patterns.
+    All must have the same digest.
+    """
     first = world.artifact("first", namespace="team-a")
     elsewhere = world.repository("somebody/else")
     moved = world.artifact("second", namespace="team-b", repository=elsewhere)
     commit = elsewhere.hub.commit(TINY.contents(), title="the same once more")
     again = world.artifact("third", namespace="team-b", repository=elsewhere)
     kept = world.artifact("fourth", spec={"allowPatterns": ["*"], "ignorePatterns": ["nothing"]})
-    digests = {
-        world.resolved(artifact)["manifestDigest"] for artifact in (first, moved, again, kept)
-    }
-    assert digests == {TINY.digest}
-    assert world.resolved(again)["revision"] == commit != world.resolved(moved)["revision"]
+    for artifact in (first, moved, again, kept):
+        resolves_to(world, artifact, TINY)
+    assert world.resolved(again)["revision"] == commit, "the revision after a new commit"
 
 
 @pytest.mark.rule("AR-DIG-03")
 @pytest.mark.feature("modelscope")
 def test_the_same_files_have_the_same_digest_on_either_hub(world: World) -> None:
-    """Where both hubs know every file by its SHA-256, both listings make one digest."""
+    """Hugging Face and ModelScope list the same LFS files. The artifacts of both hubs must have the
+    same digest.
+    """
     tree = ExpectedTree(tuple(file for file in TINY.files if file.lfs))
     scope = ModelScopeWorld(world)
     there = scope.unresolved("there", scope.repository("acme/weights", tree))
     here = world.artifact("here", repository=world.repository("acme/weights", tree))
-    healthy(world, there)
-    assert world.resolved(there)["manifestDigest"] == tree.digest
-    assert world.resolved(here)["manifestDigest"] == tree.digest
+    resolves_to(world, there, tree, "on ModelScope")
+    resolves_to(world, here, tree, "on Hugging Face")
 
 
 @pytest.mark.rule("AR-DIG-03")
 def test_one_changed_byte_changes_the_digest(world: World) -> None:
-    """A file that differs in one byte, its size the same, is another digest."""
+    """After an artifact has resolved, a commit changes one byte of a file. A new artifact of that
+    branch must have the digest of the changed files.
+    """
     content = bytearray(TINY.contents()["model.safetensors"])
     content[7] ^= 1
     changed = ExpectedFile("model.safetensors", bytes(content), lfs=True)
     tree = ExpectedTree((*(f for f in TINY.files if f.path != changed.path), changed))
-    artifact = world.artifact(repository=world.repository("acme/changed", tree))
-    assert world.resolved(artifact)["manifestDigest"] == tree.digest != TINY.digest
+    world.artifact("before")
+    world.default_repository().hub.commit(tree.contents())
+    resolves_to(world, world.artifact("after"), tree, "after a commit changed one byte")
 
 
 @pytest.mark.rule("AR-DIG-01")
-def test_the_digest_is_independent_of_page_size(world: World) -> None:
-    """The digest does not depend on the page size of the listing."""
-    files = tuple(
-        ExpectedFile(f"shard-{number:04}.txt", pseudo_random(9, number), lfs=False)
-        for number in range(1500)
-    )
-    tree = ExpectedTree(files)
-    artifact = world.artifact(repository=world.repository("acme/many", tree))
-    assert len(world.hub_requests("/api/models/acme/many/tree/*")) > 1
-    assert world.resolved(artifact)["manifestDigest"] == tree.digest
+def test_the_digest_is_independent_of_page_size(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The hub lists a private repository with one entry a page, so that one page has only a
+    directory. The digest must be that of all files.
+    """
+    monkeypatch.setattr(world.hub, "page_entries", 1)
+    artifact = world.unresolved("a", world.repository("acme/paged", private=True))
+    resolves_to(world, artifact, TINY, "whose listing has one entry a page")

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from typing import Any, Final
-from urllib.parse import unquote
 
 import pytest
 
@@ -12,7 +11,12 @@ from emulator.hubs.broken_bodies import HubHangup
 from emulator.hubs.faults import Fault
 from emulator.hubs.modelscope import ModelScopeQuirks
 from emulator.hubs.wrong_answers import HtmlPage, Rewrite, Status
-from spec_tests.conditions import wait_for_resolution
+from spec_tests.conditions import (
+    fails_to_resolve,
+    healthy,
+    resolves,
+    resolves_to,
+)
 from spec_tests.contract import ExpectedFile, ExpectedTree
 from spec_tests.model_scope import ModelScopeWorld, as_listed
 from spec_tests.scenario import World, Worlds
@@ -31,34 +35,45 @@ def scope(world: World) -> ModelScopeWorld:
 
 
 @pytest.mark.rule("AR-MS-01")
-@pytest.mark.parametrize("revision", ["master", "dev", "v1", "annotated"])
-def test_a_ref_is_resolved_by_both_api_and_git(scope: ModelScopeWorld, revision: str) -> None:
-    """Both the API and git are queried; an annotated tag resolves to its commit."""
+def test_a_ref_is_resolved_by_both_api_and_git(scope: ModelScopeWorld) -> None:
+    """Artifacts name branches with similar names, a tag and an annotated tag, and then a branch
+    that has moved. Each must resolve to its own commit, after a request to the API and to git.
+    """
     repository = scope.repository()
-    commit = repository.hub.commit({"config.json": b"dev"}, branch="dev")
-    repository.hub.point("refs/tags/v1", commit)
-    repository.hub.tag("annotated", commit)
-    expected = repository.commit if revision == "master" else commit
-    artifact = scope.unresolved("a", repository, revision=revision)
-    assert wait_for_resolution(scope.world, artifact) == ("True", "Resolved")
-    assert scope.world.resolved(artifact)["revision"] == expected
-    assert scope.requests(COMMITS), "the commits API was not called"
-    assert scope.requests(GIT), "git's refs were not read"
-    assert all(f"Revision={expected}" in entry.query for entry in scope.requests(FILES))
+    commits = {"master": repository.commit}
+    for branch in ("dev", "a/dev", "z/dev", "dev2", "deadbeef"):
+        commits[branch] = repository.hub.commit({"config.json": branch.encode()}, branch=branch)
+    commits["v1"] = commits["annotated"] = commits["dev"]
+    repository.hub.point("refs/tags/v1", commits["v1"])
+    repository.hub.tag("annotated", commits["annotated"])
+
+    def check(name: str, revision: str, commit: str) -> None:
+        scope.hub.requests.clear()
+        artifact = scope.unresolved(name, repository, revision=revision)
+        found = resolves(scope.world, artifact, f"of the revision {revision}")
+        assert found["revision"] == commit, f"the commit of the revision {revision}"
+        for route in (COMMITS, GIT):
+            assert scope.requests(route), f"{revision} was resolved without a request to {route}"
+        others = [entry.query for entry in scope.requests(FILES) if commit not in entry.query]
+        assert others == [], f"listings for {revision} that do not name its commit {commit}"
+
+    for number, (revision, commit) in enumerate(commits.items()):
+        check(f"a{number}", revision, commit)
+    check("moved", "dev", repository.hub.commit({"config.json": b"later"}, branch="dev"))
 
 
 @pytest.mark.rule("AR-MS-01")
 def test_a_full_commit_needs_no_lookup(scope: ModelScopeWorld) -> None:
-    """A full commit hash needs no lookup, even after the branch has moved."""
+    """An artifact names a full commit from which the branch has moved on. It must resolve to that
+    commit without asking the commits API or git.
+    """
     repository = scope.repository()
     repository.hub.commit({"config.json": b"later"}, branch="master")
     artifact = scope.unresolved("a", repository, revision=repository.commit)
-    assert wait_for_resolution(scope.world, artifact) == ("True", "Resolved")
-    resolved = scope.world.resolved(artifact)
-    assert resolved["revision"] == repository.commit
-    assert resolved["manifestDigest"] == repository.tree.digest
-    assert not scope.requests(COMMITS)
-    assert not scope.requests(GIT)
+    resolved = resolves_to(scope.world, artifact, repository.tree)
+    assert resolved["revision"] == repository.commit, "status.resolved.revision"
+    for route in (COMMITS, GIT):
+        assert len(scope.requests(route)) == 0, f"requests to {route} for a full commit"
 
 
 def wrong_commit(commit: str) -> Rewrite:
@@ -68,51 +83,59 @@ def wrong_commit(commit: str) -> Rewrite:
 
 @pytest.mark.rule("AR-MS-01")
 def test_different_commits_from_api_and_git_are_an_outage(scope: ModelScopeWorld) -> None:
-    """While the API and git name different commits, the source is unavailable."""
-    repository = scope.repository()
+    """The API names another commit than git does for a branch and for a tag. Both artifacts must be
+    SourceUnavailable, and resolve once the two agree.
+    """
+    world, repository = scope.world, scope.repository()
     other = repository.hub.commit({"config.json": b"dev"}, branch="dev")
+    repository.hub.tag("v1", repository.commit)
     rule = scope.hub.faults.add(wrong_commit(other), at="info")
-    artifact = scope.unresolved("a", repository)
-    assert wait_for_resolution(scope.world, artifact) == ("False", "SourceUnavailable")
-    assert scope.world.resolved(artifact) == {}
-    assert not scope.requests(FILES), "the tree was listed"
+    artifacts = [scope.unresolved(ref, repository, revision=ref) for ref in ("master", "v1")]
+    for artifact in artifacts:
+        fails_to_resolve(world, artifact, "SourceUnavailable", "while the API and git disagree")
+    assert len(scope.requests(FILES)) == 0, "listings while the API and git disagree"
     scope.hub.faults.remove(rule)
-    scope.world.until(
-        lambda: scope.world.resolution(artifact) == ("True", "Resolved"),
-        "it resolves once they agree",
-        within_seconds=90,
-    )
-    assert scope.world.resolved(artifact)["revision"] == repository.commit
+    for artifact in artifacts:
+        healthy(world, artifact, "once the API and git agree", within_seconds=90)
+        assert world.resolved(artifact)["revision"] == repository.commit, (
+            f"the commit of {artifact.name}"
+        )
 
 
 @pytest.mark.rule("AR-MS-01")
 def test_an_unknown_ref_is_not_the_default_branch(world: World) -> None:
-    """If the API falls back to the default branch, the cross-check with git detects it."""
+    """The API answers an unknown branch with the default branch's commit. The check against git
+    must notice that, and the artifact must be SourceUnavailable.
+    """
     scope = ModelScopeWorld(world, ModelScopeQuirks(unknown_ref_is_default=True))
     artifact = scope.unresolved("a", scope.repository(), revision="no-such-branch")
-    assert wait_for_resolution(world, artifact) == ("False", "SourceUnavailable")
-    assert world.resolved(artifact) == {}
+    fails_to_resolve(world, artifact, "SourceUnavailable", "of a branch that git does not have")
 
 
 @pytest.mark.rule("AR-MS-01")
 def test_a_git_error_is_an_outage(scope: ModelScopeWorld) -> None:
-    """Any error from git makes the source unavailable."""
+    """The API resolves a branch, but git refuses or fails. The artifact must be SourceUnavailable,
+    whatever git's error is.
+    """
     for number, name in enumerate(("401", "404", "500", "a closed connection", "a sign-in page")):
         scope.hub.faults.clear()
         scope.hub.faults.add(HUB_ERRORS[name][0], at="git")
         artifact = scope.unresolved(f"a{number}", scope.repository(f"acme/r{number}"))
-        found = wait_for_resolution(scope.world, artifact)
-        assert found == ("False", "SourceUnavailable"), f"after {name} from git"
+        fails_to_resolve(scope.world, artifact, "SourceUnavailable", f"after {name} from git")
 
 
 @pytest.mark.rule("AR-MS-01")
 def test_git_gets_the_token_of_a_private_repository(scope: ModelScopeWorld) -> None:
-    """A private repository resolves by its token, which the API and git both get."""
+    """An artifact names a private repository and its token. It must resolve, and the commits API,
+    git and the listing must all get the token.
+    """
     repository = scope.repository(private=True)
     artifact = scope.unresolved("a", repository)
-    assert wait_for_resolution(scope.world, artifact) == ("True", "Resolved")
+    resolves(scope.world, artifact)
     for route in (COMMITS, GIT, FILES):
-        assert any(entry.authorized for entry in scope.requests(route)), f"no token for {route}"
+        assert any(entry.authorized for entry in scope.requests(route)), (
+            f"no request to {route} carried the artifact's token"
+        )
 
 
 def wide_tree(directories: int, files: int, within: str = "") -> ExpectedTree:
@@ -127,17 +150,13 @@ def wide_tree(directories: int, files: int, within: str = "") -> ExpectedTree:
 
 @pytest.mark.rule("AR-MS-02")
 def test_a_truncated_listing_is_completed_per_directory(scope: ModelScopeWorld) -> None:
-    """A truncated listing of 3,600 files is completed directory by directory, at any depth."""
-    tree = wide_tree(3, 1200, within="all/")
-    repository = scope.repository(tree=tree)
-    artifact = scope.unresolved("a", repository)
-    assert wait_for_resolution(scope.world, artifact) == ("True", "Resolved")
-    resolved = scope.world.resolved(artifact)
-    assert resolved["manifestDigest"] == as_listed(tree).digest
-    assert resolved["fileCount"] == 3601
-    logged = [unquote(entry.query) for entry in scope.requests(FILES)]
-    for directory in range(3):
-        assert any(f"Root=all/d{directory}" in query for query in logged), "not listed again"
+    """A private repository has over 3,000 files in nested directories, so two levels of its listing
+    are cut off. The artifact must have every file of every level.
+    """
+    between = (ExpectedFile(path, b"x", lfs=False) for path in ("all/z", "all/d2/sub/z", "z/z/z"))
+    tree = ExpectedTree((*wide_tree(3, 1010, within="all/").files, *between))
+    artifact = scope.unresolved("a", scope.repository(tree=tree, private=True))
+    resolves_to(scope.world, artifact, as_listed(tree), "whose listing is cut off at 3,000 entries")
 
 
 @pytest.mark.rule("AR-MS-02")
@@ -145,58 +164,87 @@ def test_a_truncated_listing_is_completed_per_directory(scope: ModelScopeWorld) 
 def test_a_listing_of_3000_entries_counts_as_truncated(
     scope: ModelScopeWorld, entries: int
 ) -> None:
-    """A listing is complete at 2999 entries and truncated at 3000, directories included."""
+    """A listing has 2,999 or 3,000 entries, directories included. Both must resolve with every
+    file, and that of 3,000 must be repeated per directory.
+    """
     tree = wide_tree(1, entries - 2)  # the root's file and the directory are entries too
     artifact = scope.unresolved("a", scope.repository(tree=tree))
-    assert wait_for_resolution(scope.world, artifact) == ("True", "Resolved")
-    assert scope.world.resolved(artifact)["fileCount"] == entries - 1
+    resolves(scope.world, artifact)
+    assert scope.world.resolved(artifact)["fileCount"] == entries - 1, (
+        f"fileCount of {entries} entries, one of them a directory"
+    )
     if entries == 3000:
-        assert any("Root=d0" in entry.query for entry in scope.requests(FILES)), "not listed again"
+        assert any("Root=d0" in entry.query for entry in scope.requests(FILES)), (
+            "a listing of 3,000 entries may be cut off, but its directory d0 was not listed again"
+        )
 
 
 @pytest.mark.rule("AR-MS-02")
 @pytest.mark.parametrize("directories", [0, 1])
 def test_too_many_direct_children_are_an_outage(scope: ModelScopeWorld, directories: int) -> None:
-    """A directory of 3000 files cannot be listed whole, at the root or below it."""
+    """The root or another directory has 3,000 files, so no listing of it is known to be complete.
+    The artifact must be SourceUnavailable.
+    """
     files = tuple(
         ExpectedFile(f"{'d/' * directories}{n}.txt", b"x", lfs=False) for n in range(3000)
     )
     artifact = scope.unresolved("a", scope.repository(tree=ExpectedTree(files)))
-    assert wait_for_resolution(scope.world, artifact) == ("False", "SourceUnavailable")
-    assert scope.world.resolved(artifact) == {}
+    fails_to_resolve(scope.world, artifact, "SourceUnavailable", "with 3,000 files in a directory")
 
 
-def without_digest(value: Any) -> Callable[[Any], Any]:
-    """Return a change of a listing: one file's SHA-256 is something else."""
+def with_field(field: str, value: object) -> Callable[[Any], Any]:
+    """Return a change of a listing: one file has another value in a field."""
 
     def change(answer: Any) -> Any:
         files = answer["Data"]["Files"]
         odd = next(file for file in files if file["Path"] == "config.json")
-        odd["Sha256"] = value
+        odd[field] = value
         return answer
 
     return change
 
 
 @pytest.mark.rule("AR-MS-02", "AR-DIG-02")
-@pytest.mark.parametrize("value", ["", None, "A" * 64, "a" * 40], ids=str)
-def test_every_file_must_carry_its_sha256(scope: ModelScopeWorld, value: object) -> None:
-    """One file without a SHA-256 makes the artifact InvalidManifest."""
-    scope.hub.faults.add(Rewrite(without_digest(value)), at="tree")
-    artifact = scope.unresolved("a", scope.repository())
-    assert wait_for_resolution(scope.world, artifact) == ("False", "InvalidManifest")
+def test_every_file_must_carry_its_sha256(scope: ModelScopeWorld) -> None:
+    """ModelScope lists one file without a valid SHA-256, with an unknown type or with an invalid
+    path. The artifact must fail with InvalidManifest.
+    """
+    cases: list[tuple[str, object]] = [
+        ("Sha256", value) for value in ("", None, "A" * 64, "a" * 40)
+    ]
+    cases += [("Type", "link"), ("Path", "../config.json")]
+    for number, (field, value) in enumerate(cases):
+        scope.hub.faults.clear()
+        scope.hub.faults.add(Rewrite(with_field(field, value)), at="tree")
+        artifact = scope.unresolved(f"a{number}", scope.repository(f"acme/r{number}"))
+        fails_to_resolve(
+            scope.world, artifact, "InvalidManifest", f"with a file's {field} {value!r}"
+        )
 
 
 @pytest.mark.rule("AR-DIG-01", "AR-DIG-03")
 def test_the_manifest_uses_only_sha256(scope: ModelScopeWorld) -> None:
-    """The canonical manifest has a SHA-256 for every file, wherever the repository is."""
+    """Two repositories on ModelScope have the files of one that has resolved on Hugging Face. Both
+    must have the digest of a manifest with a SHA-256 for every file.
+    """
+    scope.world.artifact()
     first = scope.unresolved("first", scope.repository())
     moved = scope.unresolved("second", scope.repository("somebody/else"), namespace="team-b")
     for artifact in (first, moved):
-        assert wait_for_resolution(scope.world, artifact) == ("True", "Resolved")
-        resolved = scope.world.resolved(artifact)
-        assert resolved["manifestDigest"] == as_listed(TINY).digest != TINY.digest
-        assert (resolved["fileCount"], resolved["sizeBytes"]) == (4, TINY.size_bytes)
+        resolves_to(scope.world, artifact, as_listed(TINY), "on ModelScope")
+
+
+@pytest.mark.rule("AR-RES-05")
+def test_patterns_select_files_on_model_scope(scope: ModelScopeWorld) -> None:
+    """Two artifacts on ModelScope have patterns. One must have just the selected files, and the one
+    that selects none must fail with EmptyManifest.
+    """
+    repository = scope.repository()
+    spec = {"allowPatterns": ["*.txt", "*.md"], "ignorePatterns": ["README*"]}
+    some = scope.unresolved("some", repository, spec=spec)
+    resolves_to(scope.world, some, repository.tree.only("tokenizer/vocab.txt"), f"with {spec}")
+    none = scope.unresolved("none", repository, spec={"ignorePatterns": ["*"]})
+    fails_to_resolve(scope.world, none, "EmptyManifest", "that ignores every file")
 
 
 def envelope(code: int) -> Rewrite:
@@ -231,43 +279,59 @@ HUB_ERRORS: Final[dict[str, tuple[Fault, str]]] = {
 @pytest.mark.rule("AR-MS-03")
 @pytest.mark.parametrize("place", ["info", "tree"])
 def test_hub_errors_map_to_reasons(scope: ModelScopeWorld, place: str) -> None:
-    """The envelope's code counts first, then the status, and all else is SourceUnavailable."""
+    """ModelScope answers the lookup or the listing with each kind of error. The reason must follow
+    the envelope's code first and then the HTTP status, and otherwise be SourceUnavailable.
+    """
     for number, (name, (fault, reason)) in enumerate(HUB_ERRORS.items()):
         scope.hub.faults.clear()
         scope.hub.faults.add(fault, at=place)
         artifact = scope.unresolved(f"a{number}", scope.repository(f"acme/r{number}"))
-        assert wait_for_resolution(scope.world, artifact) == ("False", reason), f"after {name}"
+        fails_to_resolve(scope.world, artifact, reason, f"after the hub's answer {name!r}")
 
 
 @pytest.mark.rule("AR-MS-03")
-@pytest.mark.parametrize("kind", ["missing", "private"])
-def test_an_unreadable_repository_is_access_denied(scope: ModelScopeWorld, kind: str) -> None:
-    """Missing and private both read AccessDenied to somebody without a token."""
-    if kind == "private":
-        scope.repository("acme/closed", private=True)
-    artifact = scope.unresolved("a", HubRepository("acme/closed", "", TINY, None))
-    assert wait_for_resolution(scope.world, artifact) == ("False", "AccessDenied")
+def test_an_unreadable_repository_is_access_denied(scope: ModelScopeWorld) -> None:
+    """Artifacts without a token name a missing repository, and a private one that another namespace
+    has resolved. Both must fail with AccessDenied.
+    """
+    private = scope.repository("acme/private", private=True)
+    resolves(scope.world, scope.unresolved("private", private, namespace="team-b"))
+    for kind in ("missing", "private"):
+        artifact = scope.unresolved(kind, HubRepository(f"acme/{kind}", "", TINY, None))
+        fails_to_resolve(scope.world, artifact, "AccessDenied", "that has no token")
 
 
 @pytest.mark.rule("AR-MS-03")
 def test_an_unknown_revision_is_not_found(scope: ModelScopeWorld) -> None:
-    """The hub's code for an unknown revision is RevisionNotFound."""
-    artifact = scope.unresolved("a", scope.repository(), revision="no-such-branch")
-    assert wait_for_resolution(scope.world, artifact) == ("False", "RevisionNotFound")
+    """ModelScope answers an unknown branch with its error code, or with an empty list of commits.
+    The artifact must fail with RevisionNotFound.
+    """
+    repository = scope.repository()
+    artifact = scope.unresolved("a", repository, revision="no-such-branch")
+    fails_to_resolve(scope.world, artifact, "RevisionNotFound", "of an unknown branch")
+    scope.hub.faults.add(Rewrite(lambda answer: answer | {"Data": {"Commit": []}}), at="info")
+    artifact = scope.unresolved("b", repository)
+    fails_to_resolve(scope.world, artifact, "RevisionNotFound", "after an empty list of commits")
 
 
 @pytest.mark.rule("NS-AUT-06")
 @pytest.mark.parametrize("private", [False, True], ids=["public", "private"])
 def test_a_node_delivers_from_model_scope(worlds: Worlds, *, private: bool) -> None:
-    """A Pod that mounts such an artifact reads its files, small and large, byte by byte."""
+    """A Pod mounts an artifact of ModelScope. It must read every file unchanged, Hugging Face must
+    get no request, and the content host must get no token.
+    """
     world = worlds(worker=True)
     scope = ModelScopeWorld(world)
     artifact = scope.unresolved("a", scope.repository(private=private))
-    assert wait_for_resolution(world, artifact) == ("True", "Resolved")
-    assert artifact.digest == world.resolved(artifact)["manifestDigest"]
-    world.until(lambda: world.node.store() or None, "the node's object", within_seconds=60)
+    resolves_to(world, artifact, artifact.tree)
+    world.until(
+        lambda: world.node.store() or None, "the node has a NodeModelStore", within_seconds=60
+    )
     pod = world.pod(artifact)
     pod.wait_until_running()
-    assert {path: world.node.read_pod(pod, path) for path in TINY.contents()} == TINY.contents()
-    assert not world.hub_requests("*acme/tiny*"), "the other hub was asked"
-    assert not any(entry.authorized for entry in scope.requests(host="cdn"))
+    assert {path: world.node.read_pod(pod, path) for path in TINY.contents()} == TINY.contents(), (
+        "the files that the Pod reads"
+    )
+    assert len(world.hub_requests("*acme/tiny*")) == 0, "requests to Hugging Face"
+    with_token = [entry.path for entry in scope.requests(host="cdn") if entry.authorized]
+    assert with_token == [], "requests to the content host that carried the token"

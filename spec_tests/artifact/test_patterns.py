@@ -6,7 +6,10 @@ from typing import Final
 
 import pytest
 
-from spec_tests.conditions import wait_for_resolution
+from spec_tests.conditions import (
+    fails_to_resolve,
+    resolves_to,
+)
 from spec_tests.contract import ExpectedFile, ExpectedTree
 from spec_tests.scenario import World
 
@@ -20,6 +23,8 @@ PATHS: Final = (
     "model-00002.safetensors",
     "readme.md",
     "[x].txt",
+    "old/onnx/notes",
+    "older",
 )
 TREE: Final = ExpectedTree(
     tuple(
@@ -41,6 +46,20 @@ FILTERS: Final[dict[str, tuple[list[str], list[str], set[str]]]] = {
     "a negated set": (["model-0000[!1]*"], [], {"model-00002.safetensors"}),
     "a bracket itself": (["[[]x].txt"], [], {"[x].txt"}),
     "a dot is nothing special": (["*attributes"], [], {".gitattributes"}),
+    "a path starts at the root": (["model.onnx", "decoder/", "older"], [], {"older"}),
+    "an ignored path starts at the root": ([], ["model.onnx", "decoder/"], set(PATHS)),
+    "a directory is no prefix": (["old/"], [], {"old/onnx/notes"}),
+    "two stars are one": (["onnx/**/model.onnx"], [], {"onnx/decoder/model.onnx"}),
+    "a range": (["model-0000[0-2]*"], [], {"model-00001.safetensors", "model-00002.safetensors"}),
+    "a caret does not negate": (["model-0000[^1]*"], [], {"model-00001.safetensors"}),
+    "an unclosed bracket": (["[x*"], [], {"[x].txt"}),
+    "nothing else is special": (
+        ["config\\.json", "READ.E.md", "*.{md,txt}", "older"],
+        [],
+        {"older"},
+    ),
+    "every ignored pattern counts": (["*.md", "older"], ["R*", "r*"], {"older"}),
+    "ignore wins over an exact name": (["README.md", "older"], ["*.md"], {"older"}),
     "ignore wins": (["*.md"], ["README.md"], {"readme.md"}),
     "several": (["*.json", "*.safetensors"], ["*2*"], {"config.json", "model-00001.safetensors"}),
 }
@@ -48,24 +67,22 @@ FILTERS: Final[dict[str, tuple[list[str], list[str], set[str]]]] = {
 
 @pytest.mark.rule("AR-RES-05")
 def test_patterns_select_files(world: World) -> None:
-    """Each filter leaves exactly its files, and the digest is the one of just these."""
+    """Many artifacts of one repository have different patterns. Each must have the digest, file
+    count and size of exactly the files that fnmatch selects.
+    """
     repository = world.repository("acme/filtered", TREE)
     for number, (name, (allow, ignore, kept)) in enumerate(FILTERS.items()):
         spec = {"allowPatterns": allow, "ignorePatterns": ignore}
         artifact = world.unresolved(f"a-{number}", repository, spec=spec)
-        assert wait_for_resolution(world, artifact) == ("True", "Resolved"), name
-        assert world.resolved(artifact)["manifestDigest"] == TREE.only(*kept).digest, name
+        resolves_to(world, artifact, TREE.only(*kept), f"with {spec} ({name})")
 
 
 @pytest.mark.rule("AR-RES-05")
-@pytest.mark.parametrize(
-    ("allow", "ignore"), [(["*.gguf"], []), ([], ["*"]), (["*.json"], ["config*"])]
-)
-def test_patterns_that_match_nothing_give_empty_manifest(
-    world: World, allow: list[str], ignore: list[str]
-) -> None:
-    """Patterns that keep no file give EmptyManifest and no digest."""
-    spec = {"allowPatterns": allow, "ignorePatterns": ignore}
-    artifact = world.unresolved("a", world.repository("acme/filtered", TREE), spec=spec)
-    assert wait_for_resolution(world, artifact) == ("False", "EmptyManifest")
-    assert world.resolved(artifact) == {}
+def test_patterns_that_match_nothing_give_empty_manifest(world: World) -> None:
+    """An artifact's patterns keep no file. It must fail with EmptyManifest and have no digest."""
+    repository = world.repository("acme/filtered", TREE)
+    cases = [(["*.gguf"], []), ([], ["*"]), (["*.json"], ["config*"])]
+    for number, (allow, ignore) in enumerate(cases):
+        spec = {"allowPatterns": allow, "ignorePatterns": ignore}
+        artifact = world.unresolved(f"a{number}", repository, spec=spec)
+        fails_to_resolve(world, artifact, "EmptyManifest", f"with {spec}")

@@ -11,60 +11,109 @@ from emulator.hubs.broken_bodies import HubHangup
 from emulator.hubs.faults import Fault
 from emulator.hubs.huggingface import HuggingFaceHub
 from emulator.hubs.wrong_answers import HtmlPage, NextLink, Rewrite, Status, mask_digests
-from spec_tests.conditions import healthy, wait_for_resolution
+from spec_tests import contract
+from spec_tests.conditions import (
+    assert_revalidated,
+    fails_to_resolve,
+    healthy,
+    resolves,
+    resolves_to,
+    wait_for_resolution,
+)
 from spec_tests.contract import ExpectedFile, ExpectedTree
 from spec_tests.scenario import World
 from spec_tests.worlds import OTHER_HOST, TINY, HubRepository
 
 
 @pytest.mark.rule("AR-HF-01")
-@pytest.mark.parametrize("revision", ["main", "dev", "v1", "refs/pr/1", "commit"])
-def test_a_revision_resolves_to_a_commit(world: World, revision: str) -> None:
-    """A branch, a tag, a pull request and a commit each resolve to a 40-character commit."""
+def test_a_revision_resolves_to_a_commit(world: World) -> None:
+    """Artifacts of one repository name two branches, a tag, a pull request and a commit. Each must
+    resolve to its own commit, never a shortened one, and list the files at that commit.
+    """
     repository = world.repository("acme/refs")
-    commit = repository.hub.commit({"config.json": b"dev"}, branch="dev")
-    repository.hub.tag("v1", repository.commit)
-    repository.hub.point("refs/pr/1", commit)
-    wanted = repository.commit if revision == "commit" else revision
-    expected = commit if revision in {"dev", "refs/pr/1"} else repository.commit
-    source = {"huggingFace": {"repository": "acme/refs", "revision": wanted}}
-    artifact = world.unresolved("a", repository, spec={"source": source})
-    assert wait_for_resolution(world, artifact) == ("True", "Resolved")
-    assert world.resolved(artifact)["revision"] == expected
-    listings = world.hub_requests("/api/models/acme/refs/tree/*")
-    assert {entry.path.partition("/tree/")[2].partition("/")[0] for entry in listings} == {expected}
+    first, second, third, dev = (
+        repository.hub.commit({"config.json": b"%d" % number}, branch="dev") for number in range(4)
+    )
+    repository.hub.tag("v1", first)
+    repository.hub.point("refs/pr/1", second)
+    commits = {
+        "main": repository.commit,
+        "dev": dev,
+        "v1": first,
+        "refs/pr/1": second,
+        third: third,
+    }
+    for number, (revision, commit) in enumerate(commits.items()):
+        world.hub.requests.clear()
+        source = {"huggingFace": {"repository": "acme/refs", "revision": revision}}
+        artifact = world.unresolved(f"a{number}", repository, spec={"source": source})
+        found = resolves(world, artifact, f"of the revision {revision}")
+        assert found["revision"] == commit, f"the commit of the revision {revision}"
+        listings = world.hub_requests("/api/models/acme/refs/tree/*")
+        listed = {entry.path.partition("/tree/")[2].partition("/")[0] for entry in listings}
+        assert listed == {commit}, f"the revisions that were listed for {revision}"
+    world.hub.faults.add(Rewrite(lambda answer: answer | {"sha": answer["sha"][:7]}), at="info")
+    short, when = world.unresolved("short", repository), "after the hub sent 7 digits of its commit"
+    if wait_for_resolution(world, short)[0] == "True":  # It may learn the commit in another way.
+        assert world.resolved(short)["revision"] == repository.commit, f"the revision {when}"
+    else:
+        fails_to_resolve(world, short, "SourceUnavailable", when)
 
 
 @pytest.mark.rule("AR-HF-01")
 def test_the_listing_is_recursive_and_paginated(world: World) -> None:
-    """The listing is recursive, at the commit, and every page of it counts."""
-    files = tuple(ExpectedFile(f"d/{number}.txt", b"x", lfs=False) for number in range(1100))
-    repository = world.repository("acme/pages", ExpectedTree(files))
-    artifact = world.artifact(repository=repository)
-    assert world.resolved(artifact)["fileCount"] == 1100
+    """A listing has two pages. The artifact must have the files of both, also if the link between
+    them is relative. If the second page fails, it must not resolve to the first alone.
+    """
+    tree = ExpectedTree(tuple(ExpectedFile(f"d/{n}.txt", b"x", lfs=False) for n in range(1010)))
+    repository = world.repository("acme/pages", tree)
+    resolves_to(world, world.unresolved("absolute", repository), tree, "with two pages")
     pages = world.hub_requests(f"/api/models/acme/pages/tree/{repository.commit}")
-    assert len(pages) >= 2
-    assert all("recursive=" in page.query.lower() for page in pages)
+    pages = [page for page in pages if "recursive=" in page.query.lower()]
+    assert len(pages) >= 2, "requests for pages of the recursive listing"
+    world.hub.faults.add(NextLink(f"{pages[-1].path}?{pages[-1].query}"), at="tree", times=1)
+    resolves_to(world, world.unresolved("relative", repository), tree, "with a relative link")
+    world.hub.faults.add(Status(503), at="tree", skip=1)
+    broken, when = world.unresolved("broken", repository), "whose second page answered 503"
+    if wait_for_resolution(world, broken)[0] == "True":  # It may know the files in another way.
+        resolves_to(world, broken, tree, when)
+    else:
+        fails_to_resolve(world, broken, "SourceUnavailable", when)
 
 
 @pytest.mark.rule("AR-HF-01")
 def test_a_moved_branch_does_not_change_the_resolution(world: World) -> None:
-    """A branch that moves changes neither commit nor digest at the next check."""
+    """The branch of a resolved artifact moves. The next check must keep commit and digest, but an
+    artifact that is created again under the same name must get the new commit.
+    """
     repository = world.default_repository()
     world.set_setting("model-artifact-revalidate-interval", "1m")
     artifact = world.artifact()
     before = world.resolved(artifact)
-    repository.hub.commit({"config.json": b"something else"})
-    world.until(lambda: world.resolved(artifact) != before, "the next check", within_seconds=120)
-    after = world.resolved(artifact)
-    for field in ("revision", "manifestDigest", "fileCount", "sizeBytes", "resolvedTime"):
-        assert after[field] == before[field], field
-    healthy(world, artifact)
+    commit = repository.hub.commit({"config.json": b"something else"})
+    world.until(
+        lambda: world.resolved(artifact) != before,
+        "a check moves lastValidatedTime, with an interval of 1m",
+        within_seconds=120,
+    )
+    assert_revalidated(world, artifact, before, "after its branch moved")
+    healthy(world, artifact, "after its branch moved")
+    world.delete(artifact)
+    world.until(
+        lambda: not world.api.list(contract.API, "ModelArtifact", namespace="team-a"),
+        "the deleted artifact is gone",
+        within_seconds=30,
+    )
+    again, when = world.unresolved(artifact.name, repository), "after it was deleted and recreated"
+    healthy(world, again, when, within_seconds=20)
+    assert world.resolved(again)["revision"] == commit, f"the artifact's commit {when}"
 
 
 @pytest.mark.rule("AR-HF-01")
 def test_a_new_worker_or_token_does_not_follow_the_branch(world: World) -> None:
-    """The commit stays when the worker is restarted, and when the Secret changes."""
+    """The branch of a resolved artifact moves, the worker restarts, and the token changes. The
+    artifact must keep its commit and digest.
+    """
     repository = world.repository("acme/private", private=True)
     artifact = world.artifact(repository=repository)
     repository.hub.commit({"config.json": b"something else"})
@@ -73,41 +122,53 @@ def test_a_new_worker_or_token_does_not_follow_the_branch(world: World) -> None:
     world.secret("model-token", "another_token", namespace="team-a")
     world.stay_idle(30)
     after = world.resolved(artifact)
-    assert (after["revision"], after["manifestDigest"]) == (repository.commit, artifact.digest)
+    assert (after["revision"], after["manifestDigest"]) == (repository.commit, artifact.digest), (
+        "revision and manifestDigest after a new commit, a restart and a new token"
+    )
 
 
 @pytest.mark.rule("AR-RES-03")
 def test_the_default_revision_is_main(world: World) -> None:
-    """An artifact without a revision is given main when it is stored."""
+    """An artifact of Hugging Face names no revision. It must be stored with main, and resolve to
+    that branch's commit.
+    """
     repository = world.default_repository()
     source = {"huggingFace": {"repository": repository.name}}
     artifact = world.unresolved("a", repository, spec={"source": source})
-    assert world.stored(artifact)["spec"]["source"]["huggingFace"]["revision"] == "main"
-    assert wait_for_resolution(world, artifact) == ("True", "Resolved")
-    assert world.resolved(artifact)["revision"] == repository.commit
+    assert world.stored(artifact)["spec"]["source"]["huggingFace"]["revision"] == "main", (
+        "the stored revision of an artifact that named none"
+    )
+    assert resolves(world, artifact)["revision"] == repository.commit, "the commit of main"
 
 
 @pytest.mark.rule("AR-HF-02")
 def test_an_unknown_revision_is_not_found(world: World) -> None:
-    """404 with RevisionNotFound is RevisionNotFound, and the artifact has no digest."""
+    """An artifact names a branch that does not exist. It must fail with RevisionNotFound and have
+    no digest.
+    """
     repository = world.default_repository()
     source = {"huggingFace": {"repository": repository.name, "revision": "no-such-branch"}}
     artifact = world.unresolved("a", repository, spec={"source": source})
-    assert wait_for_resolution(world, artifact) == ("False", "RevisionNotFound")
-    assert world.resolved(artifact) == {}
+    fails_to_resolve(world, artifact, "RevisionNotFound", "of an unknown branch")
 
 
 @pytest.mark.rule("AR-HF-02")
-@pytest.mark.parametrize("kind", ["missing", "private", "gated"])
-def test_an_unreadable_repository_is_access_denied(world: World, kind: str) -> None:
-    """Missing, private and gated all read AccessDenied to somebody without a token."""
-    if kind != "missing":
-        world.repository("acme/closed", private=kind == "private", gated=kind == "gated")
-    name = "acme/nobody" if kind == "missing" else "acme/closed"
-    artifact = world.unresolved("a", HubRepository(name, "", TINY, None))
-    if kind == "gated":
-        world.hub.faults.add(Rewrite(mask_digests), at="tree")
-    assert wait_for_resolution(world, artifact) == ("False", "AccessDenied")
+def test_an_unreadable_repository_is_access_denied(world: World) -> None:
+    """Artifacts without a token name a missing, a private and a gated repository. All must fail
+    with AccessDenied, although another namespace has resolved the last two with its token.
+    """
+    for kind in ("missing", "private", "gated"):
+        name, commit = f"acme/{kind}", "ab" * 20
+        if kind != "missing":
+            repository = world.repository(name, private=kind == "private", gated=kind == "gated")
+            world.artifact(kind, namespace="team-b", repository=repository)
+            commit = repository.commit
+        for suffix, revision in (("", "main"), ("-commit", commit)):
+            spec = {"source": {"huggingFace": {"repository": name, "revision": revision}}}
+            artifact = world.unresolved(
+                kind + suffix, HubRepository(name, "", TINY, None), spec=spec
+            )
+            fails_to_resolve(world, artifact, "AccessDenied", "that has no token")
 
 
 HUB_ERRORS: Final[dict[str, tuple[Fault, str]]] = {
@@ -121,6 +182,7 @@ HUB_ERRORS: Final[dict[str, tuple[Fault, str]]] = {
         Status(404, headers=(("X-Error-Code", "RevisionNotFound"),)),
         "RevisionNotFound",
     ),
+    "408": (Status(408), "SourceUnavailable"),
     "500": (Status(500), "SourceUnavailable"),
     "502": (Status(502), "SourceUnavailable"),
     "503": (Status(503), "SourceUnavailable"),
@@ -133,49 +195,62 @@ HUB_ERRORS: Final[dict[str, tuple[Fault, str]]] = {
 @pytest.mark.rule("AR-HF-02")
 @pytest.mark.parametrize("place", ["info", "tree"])
 def test_hub_errors_map_to_reasons(world: World, place: str) -> None:
-    """Refusals are AccessDenied, a missing revision is itself, all else is SourceUnavailable."""
+    """The hub answers the lookup or the listing with each kind of error. A refusal must be
+    AccessDenied, a missing revision RevisionNotFound, and anything else SourceUnavailable.
+    """
     for number, (name, (fault, reason)) in enumerate(HUB_ERRORS.items()):
         world.hub.faults.clear()
         world.hub.faults.add(fault, at=place)
         if place == "tree":  # a fallback to the revision's file list fails too
             world.hub.faults.add(fault, at="info", skip=1)
         artifact = world.unresolved(f"a{number}", world.repository(f"acme/r{number}"))
-        assert wait_for_resolution(world, artifact) == ("False", reason), f"after {name}"
+        fails_to_resolve(world, artifact, reason, f"after the hub's answer {name!r}")
 
 
 @pytest.mark.rule("AR-HF-02")
 def test_masked_digests_are_access_denied(world: World) -> None:
-    """A listing whose LFS digests are masked with asterisks is AccessDenied."""
+    """The hub masks the LFS digests of a listing with asterisks. The artifact must fail with
+    AccessDenied.
+    """
     world.hub.faults.add(Rewrite(mask_digests), at="tree")
     artifact = world.unresolved("a", world.default_repository())
-    assert wait_for_resolution(world, artifact) == ("False", "AccessDenied")
+    fails_to_resolve(world, artifact, "AccessDenied", "whose listing has masked digests")
 
 
 @pytest.mark.rule("AR-HF-02")
 def test_an_artifact_resolves_after_an_outage(world: World) -> None:
-    """After an outage the artifact resolves at the next minute's retry."""
+    """The hub answers a new artifact with 503. It must be SourceUnavailable, and resolve at the
+    retry a minute later.
+    """
     rule = world.hub.faults.add(Status(503), at="info")
     artifact = world.unresolved("a", world.default_repository())
-    assert wait_for_resolution(world, artifact) == ("False", "SourceUnavailable")
-    assert world.resolution(artifact, "Degraded")[0] == "True"
+    fails_to_resolve(world, artifact, "SourceUnavailable", "after the hub answered 503")
     world.hub.faults.remove(rule)
-    world.until(
-        lambda: world.resolution(artifact) == ("True", "Resolved"), "it resolves", within_seconds=90
-    )
-    assert world.resolution(artifact, "Degraded")[0] == "False"
+    healthy(world, artifact, "after the hub recovered", within_seconds=90)
 
 
 @pytest.mark.rule("AR-HF-03")
-@pytest.mark.parametrize("user", ["", "{host}@"], ids=["plain", "behind a user name"])
-def test_a_next_page_on_another_host_is_not_followed(world: World, user: str) -> None:
-    """A next-page link to another host gets neither a request nor the token."""
+def test_a_next_page_on_another_host_is_not_followed(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The first or a later page of a private listing links to another host or port, in several
+    spellings. That server must get no request, and the artifact must not resolve.
+    """
+    monkeypatch.setattr(world.hub, "page_entries", 2)
     repository = world.repository("acme/private", private=True)
-    before = user.format(host=urlsplit(world.hub.url).netloc)
-    with HuggingFaceHub(clock=world.backend.clock, host=OTHER_HOST) as elsewhere:
-        elsewhere.add_repository("acme/private", TINY.contents())
-        place = before + urlsplit(elsewhere.url).netloc
-        link = f"http://{place}/api/models/acme/private/tree/main?recursive=true&cursor=x"
-        world.hub.faults.add(NextLink(link), at="tree")
-        status, _ = wait_for_resolution(world, world.unresolved("a", repository))
-        assert elsewhere.requests.entries() == []
-    assert status == "False"
+    with (
+        HuggingFaceHub(clock=world.backend.clock, host=OTHER_HOST) as other_host,
+        HuggingFaceHub(clock=world.backend.clock, host=world.address) as other_port,
+    ):
+        place = urlsplit(other_host.url).netloc
+        origins = (other_host.url, f"{world.hub.url}@{place}", f"//{place}", other_port.url)
+        cases = [*((1, origin) for origin in origins), (2, other_host.url)]
+        for number, (page, origin) in enumerate(cases):
+            link = f"{origin}/api/models/acme/private/tree/main?recursive=true&cursor=x"
+            world.hub.faults.clear()
+            world.hub.faults.add(NextLink(link), at="tree", skip=page - 1)
+            status, _ = wait_for_resolution(world, world.unresolved(f"a{number}", repository))
+            when = f"after page {page} from {world.hub.url} linked to {origin}"
+            requests = other_host.requests.entries() + other_port.requests.entries()
+            assert len(requests) == 0, f"requests to the other server {when}"
+            assert status == "False", f"the condition Resolved {when}"

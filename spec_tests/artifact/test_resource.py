@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
@@ -11,7 +10,9 @@ import pytest
 from emulator.contracts import Json
 from emulator.errors import ApiError
 from spec_tests import contract
+from spec_tests.access import expect_refusal
 from spec_tests.scenario import World
+from spec_tests.strict_dict import only
 from spec_tests.targets import Inapplicable
 
 HUB: Final[Json] = {"huggingFace": {"repository": "acme/tiny", "revision": "main"}}
@@ -34,21 +35,19 @@ def create(world: World, spec: Json, name: str = "a") -> Json:
     return created
 
 
-def refusal(act: Callable[[], object], case: str) -> str:
-    """Call a function, expect a refusal, and return its message."""
-    try:
-        act()
-    except ApiError as error:
-        message = str(error.message)
-    else:
-        pytest.fail(f"admitted, though it had to be refused: {case}")
-    assert "failed calling webhook" not in message, f"no decision on {case}: {message}"
-    return message
-
-
 def refused(world: World, spec: Json, case: str) -> None:
     """Create an artifact that must be refused."""
-    refusal(lambda: create(world, spec), case)
+    with expect_refusal(f"creating a ModelArtifact with {case}"):
+        create(world, spec)
+
+
+def expect_immutable(world: World, name: str, spec: Json, case: str) -> None:
+    """Replace an artifact's spec, and expect the contract's refusal."""
+    with expect_refusal(
+        f"an update of a ModelArtifact with {case}", "a ModelArtifact is an identity"
+    ):
+        change = partial(dict.update, spec=spec)
+        world.api.modify(contract.API, "ModelArtifact", name, change, namespace="team-a")
 
 
 def get(world: World, name: str = "a") -> Json:
@@ -64,19 +63,25 @@ def hub_spec(**fields: Any) -> Json:
 
 @pytest.mark.rule("AR-RES-01")
 def test_discovery_lists_scope_short_name_and_category(world: World) -> None:
-    """Namespaced, `mart` for short, and one of `kubectl get gpustack`."""
+    """A client reads the group's discovery document. ModelArtifact must be namespaced, with the
+    short name mart and the category gpustack.
+    """
     listed = world.admin.read(f"/apis/{contract.API}")["resources"]
-    found = [entry for entry in listed if entry["name"] == "modelartifacts"]
-    assert [entry["kind"] for entry in found] == ["ModelArtifact"]
-    assert found[0]["namespaced"] is True
-    assert "mart" in found[0]["shortNames"]
-    assert "gpustack" in found[0]["categories"]
+    found = only(
+        (each for each in listed if each["name"] == "modelartifacts"),
+        "resource modelartifacts in discovery",
+    )
+    assert (found["kind"], found["namespaced"]) == ("ModelArtifact", True), "kind and namespaced"
+    for field, name in (("shortNames", "mart"), ("categories", "gpustack")):
+        assert name in found[field], f"{field} must have {name}, but are {found[field]}"
 
 
 SOURCES: Final[dict[str, Json]] = {
     "no member": {},
     "two hubs": {**HUB, "modelScope": {"repository": "acme/tiny"}},
     "a hub and a claim": {**HUB, **CLAIM},
+    "ModelScope and a claim": {"modelScope": {"repository": "acme/tiny"}, **CLAIM},
+    "three members": {**HUB, "modelScope": {"repository": "acme/tiny"}, **CLAIM},
     "a hub and an image": {**HUB, "image": {"reference": f"acme/tiny@{DIGEST}"}},
     "a claim and an image": {**CLAIM, "image": {"reference": f"acme/tiny@{DIGEST}"}},
 }
@@ -84,7 +89,9 @@ SOURCES: Final[dict[str, Json]] = {
 
 @pytest.mark.rule("AR-RES-01")
 def test_a_source_has_exactly_one_member(world: World) -> None:
-    """A source with no member or two is refused; each single member is accepted."""
+    """Artifacts are created with no source, with several, and with one. Only those with exactly one
+    may be admitted.
+    """
     for name, source in SOURCES.items():
         refused(world, {"source": source}, f"a source of {name}")
     create(world, {"source": HUB})
@@ -105,24 +112,39 @@ CHANGES: Final[dict[str, Json]] = {
 
 @pytest.mark.rule("AR-RES-02")
 def test_the_spec_is_immutable(world: World) -> None:
-    """Whatever is added, changed or removed, the refusal says that an artifact is an identity."""
-    plain = {"source": HUB}
+    """Fields of the spec are added, changed and removed, on unresolved, resolved and terminating
+    artifacts. Every update must be refused with "a ModelArtifact is an identity".
+    """
+    plain: Json = {"source": HUB}
     claim = {"source": {"persistentVolumeClaim": {"claimName": "weights", "path": "other"}}}
     cases = [(name, plain, spec) for name, spec in CHANGES.items()]
-    cases += [(f"no more {name}", CHANGES[name], plain) for name in ("a Secret", "patterns")]
-    cases += [("another path of a claim", {"source": CLAIM}, claim)]
+    cases += [(f"{name} removed", CHANGES[name], plain) for name in ("a Secret", "patterns")]
+    cases += [
+        ("another path of a claim", {"source": CLAIM}, claim),
+        ("another Secret", CHANGES["a Secret"], hub_spec(secretRef={"name": "other"})),
+        (
+            "reordered patterns",
+            {**plain, "allowPatterns": ["a", "b"]},
+            {**plain, "allowPatterns": ["b", "a"]},
+        ),
+    ]
     for number, (case, before, after) in enumerate(cases):
-        name = f"a{number}"
-        create(world, before, name)
-        change = partial(dict.update, spec=after)
-        edit = partial(world.api.modify, contract.API, "ModelArtifact", name, change)
-        message = refusal(partial(edit, namespace="team-a"), case)
-        assert "a ModelArtifact is an identity" in message, case
+        create(world, before, f"a{number}")
+        expect_immutable(world, f"a{number}", after, case)
+    artifact = world.artifact()
+    for case, spec in CHANGES.items():
+        expect_immutable(world, artifact.name, spec, f"{case}, after its resolution")
+    held = {"metadata": {"finalizers": [contract.SUITE_FINALIZER]}}
+    world.api.patch(contract.API, "ModelArtifact", artifact.name, held, namespace="team-a")
+    world.delete(artifact)
+    expect_immutable(world, artifact.name, CHANGES["patterns"], "patterns, while it terminates")
 
 
 @pytest.mark.rule("AR-RES-02")
 def test_an_unchanged_spec_skips_validation(world: World) -> None:
-    """An artifact that predates a validation rule can still be labelled and deleted."""
+    """An invalid artifact is stored while the webhooks are absent. With the webhooks back, it must
+    still accept labels and finalizers, and be deletable.
+    """
     version, kind = "admissionregistration.k8s.io/v1", "ValidatingWebhookConfiguration"
     guards = world.api.list(version, kind)
     for guard in guards:
@@ -137,12 +159,13 @@ def test_an_unchanged_spec_skips_validation(world: World) -> None:
     world.advance(1)
     labels = {"metadata": {"labels": {"team": "a"}, "finalizers": [contract.SUITE_FINALIZER]}}
     world.api.patch(contract.API, "ModelArtifact", "a", labels, namespace="team-a")
-    assert get(world)["metadata"]["labels"] == {"team": "a"}
+    assert get(world)["metadata"]["labels"] == {"team": "a"}, "the labels after a patch"
     world.api.delete(contract.API, "ModelArtifact", "a", namespace="team-a")
     world.advance(15)
     none = {"metadata": {"finalizers": None}}
     world.api.patch(contract.API, "ModelArtifact", "a", none, namespace="team-a")
-    assert not world.api.list(contract.API, "ModelArtifact", namespace="team-a")
+    left = world.api.list(contract.API, "ModelArtifact", namespace="team-a")
+    assert len(left) == 0, "artifacts after the deleted one lost its finalizers"
 
 
 @pytest.mark.rule("AR-RES-03")
@@ -154,27 +177,26 @@ def test_an_unchanged_spec_skips_validation(world: World) -> None:
     ],
 )
 def test_the_revision_has_a_default(world: World, hub: str, branch: str) -> None:
-    """The hub's default branch, on creation; and on an update, which thereby changes nothing."""
+    """An artifact without a revision is created and then applied again. Both writes must be
+    admitted, and store the hub's default branch.
+    """
     create(world, {"source": {hub: {"repository": "acme/tiny"}}})
     world.advance(1)
     stored = get(world)
-    assert stored["spec"]["source"][hub].get("revision") == branch
+    assert stored["spec"]["source"][hub].get("revision") == branch, (
+        "the revision after a creation without one"
+    )
 
-    def applied_again() -> bool:
-        applied = get(world)
-        applied["spec"]["source"][hub].pop("revision")
-        applied["metadata"]["labels"] = {"applied": "again"}
-        try:
-            world.api.update(applied)
-        except ApiError as error:  # the worker's status came first: read again
-            if error.code != 409:
-                raise
-            return False
-        return True
+    def apply_again(found: Json) -> None:
+        found["spec"]["source"][hub].pop("revision")
+        found["metadata"]["labels"] = {"applied": "again"}
 
-    world.until(applied_again, "the manifest is applied again")
-    assert get(world)["spec"]["source"][hub].get("revision") == branch
-    assert get(world)["metadata"]["labels"] == {"applied": "again"}
+    world.api.modify(contract.API, "ModelArtifact", "a", apply_again, namespace="team-a")
+    stored = get(world)
+    assert stored["spec"]["source"][hub].get("revision") == branch, (
+        "the revision after an update without one"
+    )
+    assert stored["metadata"]["labels"] == {"applied": "again"}, "the labels after that update"
 
 
 NAMES: Final[dict[str, Json]] = {
@@ -187,6 +209,15 @@ NAMES: Final[dict[str, Json]] = {
     "a dash in front": hub_spec(repository="acme/-tiny"),
     "a dot at the end": hub_spec(repository="acme./tiny"),
     "97 characters": hub_spec(repository="acme/" + "a" * 97),
+    "an owner of 97 characters": hub_spec(repository="a" * 97 + "/tiny"),
+    "an empty owner": hub_spec(repository="/tiny"),
+    "a slash at the end": hub_spec(repository="acme/"),
+    "a question mark": hub_spec(repository="acme/ti?ny"),
+    "an absolute path": {"source": {"persistentVolumeClaim": {"claimName": "a", "path": "/a"}}},
+    "a path with ..": {
+        "source": {"persistentVolumeClaim": {"claimName": "a", "path": "a/../../b"}}
+    },
+    "a space on ModelScope": {"source": {"modelScope": {"repository": "a/b", "revision": "a b"}}},
     "a URL": hub_spec(repository="https://hub/acme/tiny"),
     "three parts on ModelScope": {"source": {"modelScope": {"repository": "a/b/c"}}},
     "a revision with a space": hub_spec(revision="my branch"),
@@ -198,9 +229,11 @@ NAMES: Final[dict[str, Json]] = {
 
 @pytest.mark.rule("AR-RES-04")
 def test_names_are_checked_at_admission(world: World) -> None:
-    """A malformed repository or revision is refused, and one at the limits is admitted."""
+    """Artifacts are created with malformed repositories, revisions and claim paths, and with names
+    at the limits. The former must be refused, and the latter admitted.
+    """
     for case, spec in NAMES.items():
-        refused(world, spec, case)
+        refused(world, spec, f"{case} in {spec['source']}")
     for number, name in enumerate(("gpt2", "a-c.me_/T.i-n_y", "acme/" + "a" * 96)):
         create(world, hub_spec(repository=name), f"repository-{number}")
     for number, name in enumerate(("refs/pr/1", "r" * 255)):
@@ -209,10 +242,12 @@ def test_names_are_checked_at_admission(world: World) -> None:
 
 @pytest.mark.rule("AR-RES-04")
 def test_an_artifact_is_admitted_before_its_secret_or_claim(world: World) -> None:
-    """An artifact is admitted before its Secret or claim exists."""
+    """Artifacts name a Secret and a claim that do not exist yet. Both must be admitted."""
     create(world, hub_spec(secretRef={"name": "not-there"}), "of-hub")
     create(world, {"source": CLAIM}, "of-claim")
-    assert len(world.api.list(contract.API, "ModelArtifact", namespace="team-a")) == 2
+    assert len(world.api.list(contract.API, "ModelArtifact", namespace="team-a")) == 2, (
+        "stored artifacts"
+    )
 
 
 PATTERNS: Final = {
@@ -225,7 +260,9 @@ PATTERNS: Final = {
 
 @pytest.mark.rule("AR-RES-05")
 def test_patterns_are_checked_at_admission(world: World) -> None:
-    """Either list takes 32 patterns of 256 characters and no more, and none on a claim."""
+    """Artifacts are created with patterns at and beyond the limits. Each list must take 32 patterns
+    of 256 characters, but no more, no empty one, no control character, and none on a claim.
+    """
     for field in ("allowPatterns", "ignorePatterns"):
         for case, patterns in PATTERNS.items():
             refused(world, {"source": HUB, field: patterns}, f"{case} in {field}")
@@ -235,9 +272,22 @@ def test_patterns_are_checked_at_admission(world: World) -> None:
 
 @pytest.mark.rule("AR-RES-06")
 def test_an_expected_digest_is_a_sha256_of_a_hub_source(world: World) -> None:
-    """Anything but sha256: and 64 lowercase hex digits is refused, and so is any on a claim."""
+    """Artifacts are created with various expected digests. Only sha256: and 64 lowercase hex digits
+    on a hub source may be admitted, and no update may change or remove it.
+    """
     upper = "sha256:" + DIGEST[7:].upper()
-    for bad in ("abc", DIGEST[:-1], DIGEST + "0", upper, DIGEST[7:], "sha512:" + "0" * 64):
-        refused(world, {"source": HUB, "expectedDigest": bad}, f"expectedDigest {bad}")
+    for bad in (
+        "abc",
+        DIGEST[:-1],
+        DIGEST + "0",
+        DIGEST + "\n",
+        upper,
+        DIGEST[7:],
+        "sha512:" + "0" * 64,
+    ):
+        refused(world, {"source": HUB, "expectedDigest": bad}, f"expectedDigest {bad!r}")
     refused(world, {"source": CLAIM, "expectedDigest": DIGEST}, "expectedDigest on a claim")
     create(world, {"source": HUB, "expectedDigest": DIGEST})
+    expect_immutable(world, "a", {"source": HUB}, "its expectedDigest removed")
+    other = {"source": HUB, "expectedDigest": "sha256:" + "ab" * 32}
+    expect_immutable(world, "a", other, "another expectedDigest")

@@ -4,28 +4,36 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
 from datetime import UTC, datetime
-from typing import Any, Final
+from functools import partial
+from typing import Final
 
 import pytest
 
 from emulator.contracts import Json
 from emulator.hubs.wrong_answers import Status
 from spec_tests import contract
-from spec_tests.conditions import healthy
-from spec_tests.contract import one_file, pseudo_random
+from spec_tests.conditions import (
+    assert_revalidated,
+    degraded,
+    healthy,
+    revoked,
+)
+from spec_tests.contract import one_file
 from spec_tests.model_scope import ModelScopeWorld
 from spec_tests.pods import Artifact
+from spec_tests.private_artifacts import (
+    WEIGHTS,
+    PrivateArtifact,
+    forget_resolution,
+    resolve_private,
+)
 from spec_tests.scenario import World, Worlds
 from spec_tests.targets import Inapplicable, Unsupported
-from spec_tests.worlds import HubRepository
 
 PERIOD: Final = 300  # the interval of these tests, in seconds
 DAY: Final = 86_400
 INTERVAL: Final = "model-artifact-revalidate-interval"
-WEIGHTS: Final = one_file("model.safetensors", pseudo_random(9_000, seed=7))
-"""One file, which a hub hands out by redirect."""
 
 
 @pytest.fixture
@@ -33,42 +41,6 @@ def world(world: World) -> World:
     """Give a world of a worker and a hub, where access is checked every five minutes."""
     world.set_setting(INTERVAL, "5m")
     return world
-
-
-@dataclass
-class PrivateArtifact:
-    """A private artifact that is resolved, and the hub that it came from."""
-
-    world: World
-    hub: Any
-    repository: HubRepository
-    artifact: Artifact
-
-    def heads(self) -> list[Any]:
-        """Return the HEAD requests that the hub has seen."""
-        return [entry for entry in self.hub.requests.entries("*") if entry.method == "HEAD"]
-
-    def request_count(self) -> int:
-        """Return how many requests the hub has seen."""
-        return len(self.hub.requests.entries("*"))
-
-    def state(self) -> tuple[str, str]:
-        """Return the statuses of Resolved and Degraded."""
-        resolution = self.world.resolution
-        return resolution(self.artifact)[0], resolution(self.artifact, "Degraded")[0]
-
-    def wait_for_state(self, resolved: str, degraded: str) -> bool:
-        """Wait until the conditions have these statuses."""
-        expected = f"Resolved={resolved} and Degraded={degraded}"
-        return self.world.until(lambda: self.state() == (resolved, degraded), expected)
-
-    def revoke_access(self) -> None:
-        """Revoke the token's read access."""
-        self.repository.hub.readers.clear()
-
-    def restore_access(self) -> None:
-        """Let the token read the repository again."""
-        self.repository.hub.readers.add(self.repository.name)
 
 
 @pytest.fixture(
@@ -84,45 +56,72 @@ def resolved(world: World, request: pytest.FixtureRequest) -> PrivateArtifact:
     scope = ModelScopeWorld(world)
     repository = scope.repository("acme/weights", WEIGHTS, private=True)
     artifact = scope.unresolved("a", repository)
-    healthy(world, artifact)
+    forget_resolution(world, scope.hub, artifact)
     return PrivateArtifact(world, scope.hub, repository, artifact)
-
-
-def resolve_private(world: World) -> PrivateArtifact:
-    """Return a resolved artifact of a private repository on Hugging Face."""
-    repository = world.repository("acme/weights", WEIGHTS, private=True)
-    artifact = world.artifact("a", repository=repository)
-    healthy(world, artifact)
-    return PrivateArtifact(world, world.hub, repository, artifact)
 
 
 @pytest.mark.rule("AR-REV-01")
 def test_revalidation_sends_one_head_request(resolved: PrivateArtifact) -> None:
-    """After the interval, and not before, one HEAD at the commit checks access."""
+    """A private artifact has resolved, and three intervals pass. After each, and not before, the
+    hub must get one HEAD request with the token for a file at the commit, whose redirect is not
+    followed. Only lastValidatedTime may change.
+    """
     world, before = resolved.world, resolved.world.resolved(resolved.artifact)
-    requests_before = resolved.request_count()
+    resolved.move_branch()
     world.advance(PERIOD - 30)
-    assert resolved.request_count() == requests_before
+    assert resolved.request_count() == 0, "requests to the hub in the first 270 s of a 5m interval"
     world.advance(60)
-    assert len(resolved.heads()) == 1
+    when = "330 s after the resolution, with an interval of 5m"
+    assert len(resolved.heads()) == 1, f"HEAD requests {when}"
     head = resolved.heads()[0]
     target = f"{head.path}?{head.query}"
-    assert resolved.repository.commit in target
-    assert "model.safetensors" in target
-    assert head.status == 302
-    assert not resolved.hub.requests.entries("*", host="cdn")
-    assert head.carries(resolved.repository.token)
-    after = world.resolved(resolved.artifact)
-    assert after.pop("lastValidatedTime") > before.pop("lastValidatedTime")
-    assert after == before
-    healthy(world, resolved.artifact)
+    for part in (resolved.repository.commit, "model.safetensors"):
+        assert part in target, f"the check must name {part}, but was HEAD {target}"
+    assert head.carries(resolved.repository.token), f"HEAD {target} lacks the artifact's token"
+    assert head.status == 302, f"the hub's answer to HEAD {target}"
+    assert len(resolved.hub.requests.entries(host="cdn")) == 0, (
+        "requests that followed the redirect"
+    )
+    healthy(world, resolved.artifact, when)
+    assert_revalidated(world, resolved.artifact, before, when)
+    before = world.resolved(resolved.artifact)
     world.advance(2 * PERIOD)
-    assert len(resolved.heads()) == 3
+    assert len(resolved.heads()) == 3, "HEAD requests after three intervals"
+    assert_revalidated(world, resolved.artifact, before, "after two more intervals")
+
+
+@pytest.mark.rule("AR-REV-01")
+def test_checks_go_on_after_a_restart_and_follow_the_setting(world: World) -> None:
+    """The worker is down for a moment in the middle of an interval, while a Secret changes. The new
+    worker must check that token at once, and a public artifact when it is due at the latest. When
+    the Setting is then shortened, the checks must follow it.
+    """
+    private = resolve_private(world)
+    nested = world.repository("acme/nested", one_file("no/file/at/the/root.bin", b"weights"))
+    public = world.artifact("public", repository=nested)
+    before = world.resolved(public)
+    world.advance(PERIOD // 2)
+    with world.worker_stopped():
+        private.rotate("another_token")
+    world.until(
+        lambda: any(head.carries("another_token") for head in private.heads()),
+        "the new worker checks the token that changed while no worker ran",
+        within_seconds=30,
+    )
+    world.advance(PERIOD // 2 + 15)
+    assert_revalidated(world, public, before, "after an interval with a restart in its middle")
+    world.set_setting(INTERVAL, "1m")
+    world.advance(PERIOD)  # A check that is already scheduled may keep its time.
+    before = world.resolved(public)
+    world.advance(75)
+    assert_revalidated(world, public, before, "within 75 s, after the interval became 1m")
 
 
 @pytest.mark.rule("AR-REV-01")
 def test_the_interval_is_a_day_unless_set(worlds: Worlds) -> None:
-    """The default revalidation interval is 24 hours."""
+    """An artifact has resolved, and no interval is set. Its first check must come after 24 hours,
+    and not before.
+    """
     world = worlds(nodes=(), worker=True)
     if checks_a_day_after_its_status(resolve_private(world)):
         return
@@ -155,24 +154,63 @@ def checks_a_day_after_its_status(resolved: PrivateArtifact) -> bool:
 
 @pytest.mark.rule("AR-REV-01")
 def test_a_changed_secret_is_checked_at_once(resolved: PrivateArtifact) -> None:
-    """A new token is checked against the hub immediately."""
-    world = resolved.world
-    resolved.hub.add_token("another_token", user=resolved.repository.name)
-    world.secret("a-token", "another_token", namespace="team-a")
-    world.until(resolved.heads, "a check with the new token")
-    assert [head.carries("another_token") for head in resolved.heads()] == [True]
-    healthy(world, resolved.artifact)
+    """Two artifacts share a Secret, which gets two valid tokens in turn and then an unknown one.
+    Both must be checked at once with each new token, and get an InvalidToken event for the last.
+    """
+    world, artifacts = resolved.world, (resolved.artifact, resolved.twin())
+    for token in ("second_token", "third_token"):
+        before = {artifact: world.resolved(artifact) for artifact in artifacts}
+        world.advance(2)  # lastValidatedTime has whole seconds.
+        resolved.hub.requests.clear()
+        resolved.rotate(token)
+        world.expect(
+            f"the artifacts that are not checked after their Secret got its {token}",
+            partial(unchecked, world, before),
+            [],
+            within_seconds=0,
+        )
+        assert {head.carries(token) for head in resolved.heads()} == {True}, (
+            f"whether the HEAD requests carry the {token}"
+        )
+        assert len(resolved.heads()) <= 2, "HEAD requests for two artifacts after one change"
+        for artifact in artifacts:
+            healthy(world, artifact, "after its token changed")
+
+    def warned() -> list[str]:
+        events = world.api.list("v1", "Event", namespace="team-a")
+        uids = {
+            each["involvedObject"].get("uid")
+            for each in events
+            if (each.get("type"), each.get("reason")) == ("Warning", "InvalidToken")
+        }
+        return [artifact.name for artifact in artifacts if artifact.uid in uids]
+
+    what = "the artifacts with a Warning event InvalidToken"
+    assert warned() == [], f"{what} while their token is valid"
+    world.secret("a-token", "unknown_token", namespace="team-a")
+    world.expect(f"{what} after their Secret got an unknown token", warned, ["a", "twin"])
+
+
+def unchecked(world: World, before: dict[Artifact, Json]) -> list[str]:
+    """Return the names of the artifacts whose status.resolved is what it was before."""
+    return [artifact.name for artifact, old in before.items() if world.resolved(artifact) == old]
 
 
 @pytest.mark.rule("AR-REV-01")
 def test_unrelated_changes_cause_no_hub_request(resolved: PrivateArtifact) -> None:
-    """Other Secrets, labels and status writes cause no hub request."""
-    world, requests_before = resolved.world, resolved.request_count()
+    """In the middle of an interval an artifact's labels and other Secrets change, one of them of
+    the same name in another namespace. That must neither cause a check nor postpone the next.
+    """
+    world = resolved.world
+    world.advance(PERIOD // 2)
     world.secret("unrelated", "a_token", namespace="team-a")
+    world.secret("a-token", "a_token", namespace=world.namespace("team-b"))
     labels = {"metadata": {"labels": {"team": "a"}}}
     world.api.patch(contract.API, "ModelArtifact", "a", labels, namespace="team-a")
-    world.advance(PERIOD - 30)
-    assert resolved.request_count() == requests_before
+    world.advance(PERIOD // 2 - 30)
+    assert resolved.request_count() == 0, "requests to the hub after unrelated changes"
+    world.advance(60)
+    assert len(resolved.heads()) == 1, "HEAD requests 30 s after the end of the interval"
 
 
 def pass_next_check(resolved: PrivateArtifact) -> None:
@@ -180,103 +218,158 @@ def pass_next_check(resolved: PrivateArtifact) -> None:
     resolved.world.advance(PERIOD + 15)
 
 
+def expect_revocation(resolved: PrivateArtifact, status: int, reason: str, when: str) -> None:
+    """Wait for a refusal with an HTTP status, and expect the revocation a minute after it.
+
+    The minute counts from the hub's log, so a test that looks late cannot find it too short.
+    """
+    world = resolved.world
+    refusals = world.until(
+        lambda: [entry for entry in resolved.hub.requests.entries() if entry.status == status],
+        f"the worker checks the artifact {when}",
+        within_seconds=70,
+    )
+    degraded(world, resolved.artifact, f"at the first refusal {when}")
+    world.advance(50)
+    revoked(world, resolved.artifact, reason, f"a minute after a refusal {when}", within_seconds=10)
+    seconds = world.now() - refusals[0].started
+    assert seconds >= 58, f"seconds from the first refusal {when} to the revocation"
+
+
 @pytest.mark.rule("AR-REV-02")
 def test_a_refusal_revokes_when_it_is_repeated_a_minute_later(resolved: PrivateArtifact) -> None:
-    """A refusal degrades, a second one a minute later revokes, and restored access resolves."""
-    world, before = resolved.world, resolved.world.resolved(resolved.artifact)
+    """One of two namespaces loses access to a repository, regains it after the branch has moved,
+    and loses it again. Each time only its artifact must become Degraded and, a minute later, be
+    revoked. In between it must recover with its old commit and digest.
+    """
+    world, artifact = resolved.world, resolved.artifact
+    before, theirs = world.resolved(artifact), resolved.twin("team-b")
     resolved.revoke_access()
     world.advance(PERIOD - 15)
-    assert resolved.state() == ("True", "False")
-    first = world.until(
-        lambda: resolved.state()[1] == "True" and world.now(), "Degraded", within_seconds=60
-    )
-    assert resolved.state() == ("True", "True")
-    world.advance(55)
-    assert resolved.state() == ("True", "True")
-    world.until(lambda: resolved.state()[0] == "False", "it is revoked", within_seconds=10)
-    assert 58 <= world.now() - first <= 65, f"revoked {world.now() - first:g} s after Degraded"
-    assert world.resolution(resolved.artifact) == ("False", "AccessDenied")
-    assert world.resolved(resolved.artifact) == before, "status.resolved changed"
+    expect_revocation(resolved, 404, "AccessDenied", "after its token lost access")
+    assert world.resolved(artifact) == before, "status.resolved after the revocation"
+    healthy(world, theirs, "after another namespace lost access", within_seconds=0)
+    resolved.move_branch()
     resolved.restore_access()
     world.advance(600)
-    healthy(world, resolved.artifact, within_seconds=60)
-    after = world.resolved(resolved.artifact)
-    assert after.pop("lastValidatedTime") > before.pop("lastValidatedTime")
-    assert after == before
+    healthy(world, artifact, "ten minutes after its access was restored")
+    assert_revalidated(world, artifact, before, "after its access was restored")
+    resolved.hub.requests.clear()
+    resolved.revoke_access()
+    resolved.rotate("another_token")
+    expect_revocation(resolved, 404, "AccessDenied", "after it lost access a second time")
 
 
 @pytest.mark.rule("AR-REV-02")
 def test_a_revocation_outlasts_a_restart_and_an_outage(world: World) -> None:
-    """Only a pass restores Resolved: neither a new worker does, nor a hub that fails."""
+    """A private artifact loses access, a public one's repository becomes gated, and the worker
+    restarts after the first refusal. Both must be revoked, stay so through another restart, a new
+    token and an outage, and recover within ten minutes when access is back.
+    """
     resolved = resolve_private(world)
+    repository = world.repository("acme/public", WEIGHTS)
+    artifacts = (resolved.artifact, world.artifact("public", repository=repository))
     resolved.revoke_access()
-    world.advance(PERIOD + 75)
-    resolved.wait_for_state("False", "True")
+    repository.hub.gated = True
+    pass_next_check(resolved)
+    world.restart_worker()
+    world.advance(75)
+    for artifact in artifacts:
+        revoked(world, artifact, "AccessDenied", "after refusals before and after a restart")
     resolved.hub.faults.add(Status(503), at="any")
     world.restart_worker()
-    world.advance(660)
-    assert resolved.state()[0] == "False", "Resolved"
+    resolved.rotate("another_token")
+    for seconds in (5, 655):
+        world.advance(seconds)
+        for artifact in artifacts:
+            assert world.resolution(artifact)[0] == "False", (
+                f"Resolved of the revoked artifact {artifact.name} after a restart in an outage"
+            )
+    resolved.hub.faults.clear()
+    resolved.restore_access()
+    repository.hub.gated = False
+    for artifact in artifacts:
+        healthy(world, artifact, "ten minutes after its access was restored", within_seconds=660)
 
 
 @pytest.mark.rule("AR-REV-02")
 def test_a_transient_refusal_does_not_revoke(world: World) -> None:
-    """Refusals within one minute, the second for a changed Secret, revoke nothing."""
+    """The hub refuses two checks within seconds, passes the next, and later refuses again. The
+    first two must not revoke the artifact, nor shorten the minute that the later refusal needs.
+    """
     resolved = resolve_private(world)
     rule = resolved.hub.faults.add(Status(403), at="resolve", times=2)
-    world.advance(PERIOD - 15)
-    world.until(lambda: rule.hits == 1, "the refusal", within_seconds=60)
-    resolved.wait_for_state("True", "True")
-    resolved.hub.add_token("another_token", user=resolved.repository.name)
-    world.secret("a-token", "another_token", namespace="team-a")
-    world.until(lambda: rule.hits == 2, "a check with the new token")
+    resolved.rotate("second_token")
+    degraded(world, resolved.artifact, "after the hub refused its new token")
+    resolved.rotate("third_token")
+    world.expect("refused checks after two new tokens", lambda: rule.hits, 2, within_seconds=0)
     world.advance(5)
-    assert resolved.state() == ("True", "True"), "Resolved and Degraded after the second refusal"
-    healthy(world, resolved.artifact, within_seconds=70)
+    degraded(world, resolved.artifact, "after two refusals within seconds")
+    healthy(world, resolved.artifact, "a minute after the last refusal", within_seconds=70)
+    resolved.hub.requests.clear()
+    resolved.hub.faults.add(Status(403), at="resolve")
+    resolved.rotate("fourth_token")
+    expect_revocation(resolved, 403, "AccessDenied", "after a check had passed")
 
 
 @pytest.mark.rule("AR-REV-02")
-def test_a_different_refusal_resets_the_confirmation_timer(world: World) -> None:
-    """Two different refusals confirm nothing; the second one has to be repeated too."""
+@pytest.mark.parametrize("first", [403, 503])
+def test_a_different_refusal_resets_the_confirmation_timer(world: World, first: int) -> None:
+    """A check fails with 403 or 503, and from the next one on the commit is not found. The earlier
+    failure confirms nothing, so the revocation must come a minute after the first 404.
+    """
     resolved = resolve_private(world)
     gone = Status(404, headers=(("X-Error-Code", "RevisionNotFound"),))
-    denied = resolved.hub.faults.add(Status(403), at="resolve", times=1)
-    missing = resolved.hub.faults.add(gone, at="resolve")
-    world.advance(PERIOD - 15)
-    world.until(lambda: denied.hits == 1, "the first refusal", within_seconds=60)
-    resolved.wait_for_state("True", "True")
-    world.advance(62)
-    world.until(lambda: missing.hits, "the second refusal")
+    earlier = resolved.hub.faults.add(Status(first), at="resolve")
+    resolved.hub.faults.add(gone, at="resolve")
+    resolved.rotate("another_token")
+    degraded(world, resolved.artifact, f"after the hub answered {first}", within_seconds=60)
+    resolved.hub.faults.remove(earlier)
     world.advance(50)
-    assert resolved.state()[0] == "True"
-    world.advance(15)
-    resolved.wait_for_state("False", "True")
+    expect_revocation(resolved, 404, "RevisionNotFound", f"after an earlier {first}")
 
 
 @pytest.mark.rule("AR-REV-03")
 def test_an_outage_never_revokes(resolved: PrivateArtifact) -> None:
-    """An outage sets only Degraded, and is retried every minute until it ends."""
-    world = resolved.world
+    """The hub answers 503 for ten minutes. The artifact must be Degraded but keep its resolution,
+    be checked every minute, and recover when the hub does.
+    """
+    world, before = resolved.world, resolved.world.resolved(resolved.artifact)
     rule = resolved.hub.faults.add(Status(503), at="any")
     pass_next_check(resolved)
-    resolved.wait_for_state("True", "True")
+    degraded(world, resolved.artifact, "after a check that the hub answered with 503")
     hits = rule.hits
     world.advance(600)
-    assert resolved.state() == ("True", "True")
-    assert 9 <= rule.hits - hits <= 11, f"{rule.hits - hits} requests in ten minutes"
+    degraded(world, resolved.artifact, "after ten minutes of 503")
+    assert world.resolved(resolved.artifact) == before, "status.resolved after ten minutes of 503"
+    count = rule.hits - hits
+    assert count in {9, 10, 11}, f"ten minutes of outage must bring 9 to 11 requests, not {count}"
     resolved.hub.faults.remove(rule)
-    healthy(world, resolved.artifact, within_seconds=70)
+    healthy(world, resolved.artifact, "a minute after the outage", within_seconds=70)
 
 
 @pytest.mark.rule("AR-REV-03")
 def test_an_unreachable_hub_never_revokes(world: World) -> None:
-    """Refused connections are an outage like any other."""
+    """The hub refuses one check. It is then unreachable, fails only requests for files, and limits
+    their rate, for two minutes each. None of that may confirm the refusal or revoke the artifact.
+    """
     resolved = resolve_private(world)
+    resolved.hub.faults.add(Status(403), at="resolve")
+    resolved.rotate("another_token")
+    degraded(world, resolved.artifact, "after the hub refused its new token")
     resolved.hub.stop()
-    pass_next_check(resolved)
-    world.advance(130)
-    assert resolved.state() == ("True", "True")
-    resolved.hub.start()
-    healthy(world, resolved.artifact, within_seconds=70)
+    try:
+        resolved.hub.faults.clear()
+        world.advance(130)
+        degraded(world, resolved.artifact, "after one refusal and 130 s without a connection")
+    finally:
+        resolved.hub.start()
+    for status in (502, 429):
+        rule = resolved.hub.faults.add(Status(status, retry_after=1), at="resolve")
+        world.advance(130)
+        degraded(world, resolved.artifact, f"after 130 s of {status} for its files")
+        resolved.hub.faults.remove(rule)
+    healthy(world, resolved.artifact, "a minute after the outage", within_seconds=70)
 
 
 @contextmanager
@@ -337,64 +430,16 @@ def set_rules(world: World, role: str, rules: list[Json]) -> None:
 
 @pytest.mark.rule("AR-REV-03")
 def test_an_unreadable_secret_is_an_outage(world: World) -> None:
-    """A Secret that the worker may not read degrades the artifact and does not revoke it."""
+    """The worker loses its permission to read an artifact's Secret for minutes. The artifact must
+    become Degraded but stay resolved, and the hub must not be asked without the token.
+    """
     resolved = resolve_private(world)
-    requests_before = resolved.request_count()
     with secrets_unreadable(world):
         pass_next_check(resolved)
         if any(head.carries(resolved.repository.token) for head in resolved.heads()):
             raise Inapplicable("the worker has the Secret from a watch that is still open")
-        resolved.wait_for_state("True", "True")
+        degraded(world, resolved.artifact, "at a check that could not read its Secret")
         world.advance(180)
-        assert resolved.state() == ("True", "True")
-        assert resolved.request_count() == requests_before, "the hub was asked without the token"
-    healthy(world, resolved.artifact, within_seconds=70)
-
-
-WITHOUT_TOKEN: Final[dict[str, Json | None]] = {
-    "deleted": None,
-    "another key": {"password": "eA=="},
-    "empty": {"token": ""},
-    "blank": {"token": "IAo="},
-}
-
-
-def replace_secret(world: World, data: Json | None) -> None:
-    """Delete the artifact's Secret, or leave it with other data."""
-    if data is None:
-        world.api.delete("v1", "Secret", "a-token", namespace="team-a")
-    else:
-        found = world.api.get("v1", "Secret", "a-token", namespace="team-a")
-        world.api.update(found | {"data": data})
-
-
-@pytest.mark.rule("AR-REV-04")
-@pytest.mark.parametrize("how", WITHOUT_TOKEN)
-def test_a_deleted_secret_revokes_at_once(world: World, how: str) -> None:
-    """A missing Secret revokes at once, without a hub request; recreating it resolves again."""
-    resolved = resolve_private(world)
-    before, requests_before = world.resolved(resolved.artifact), resolved.request_count()
-    replace_secret(world, WITHOUT_TOKEN[how])
-    world.until(
-        lambda: world.resolution(resolved.artifact) == ("False", "SecretNotFound"), "it is revoked"
-    )
-    assert world.resolution(resolved.artifact, "Degraded")[0] == "True"
-    assert resolved.request_count() == requests_before
-    world.secret("a-token", resolved.repository.token, namespace="team-a")
-    healthy(world, resolved.artifact, within_seconds=0)
-    after = world.resolved(resolved.artifact)
-    for field in ("revision", "manifestDigest"):
-        assert after[field] == before[field], field
-
-
-@pytest.mark.rule("AR-REV-04")
-def test_an_artifact_resolves_once_its_secret_exists(world: World) -> None:
-    """An artifact reports its missing Secret, and resolves once that exists."""
-    repository = world.repository("acme/weights", WEIGHTS, private=True)
-    source = {"huggingFace": {"repository": repository.name, "secretRef": {"name": "later"}}}
-    artifact = world.unresolved("a", repository, spec={"source": source})
-    world.until(
-        lambda: world.resolution(artifact) == ("False", "SecretNotFound"), "it lacks its Secret"
-    )
-    world.secret("later", repository.token, namespace="team-a")
-    healthy(world, artifact, within_seconds=0)
+        degraded(world, resolved.artifact, "after three more minutes without its Secret")
+        assert resolved.request_count() == 0, "requests to the hub without the Secret"
+    healthy(world, resolved.artifact, "once its Secret is readable again", within_seconds=70)

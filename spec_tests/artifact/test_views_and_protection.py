@@ -7,6 +7,9 @@ from typing import Any, Final
 
 import pytest
 
+from emulator.errors import ApiError
+from spec_tests import contract
+from spec_tests.contract import one_file
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World, Worlds
 from spec_tests.warming import PrefetchWorld, registered
@@ -26,14 +29,14 @@ def warming(worlds: Worlds, target: Any) -> PrefetchWorld:
     return PrefetchWorld(world)
 
 
-def wait_for_counts(warming: PrefetchWorld, artifact: Artifact, **counts: int) -> None:
+def wait_for_counts(warming: PrefetchWorld, artifact: Artifact, when: str, **counts: int) -> None:
     """Wait until an artifact's status has these node counts."""
 
     def counted() -> dict[str, int]:
         found: dict[str, Any] = warming.world.stored(artifact)["status"].get("nodes", {})
         return {name: count for name, count in found.items() if count}
 
-    warming.world.expect(f"status.nodes of {artifact.name}", counted, counts)
+    warming.world.expect(f"status.nodes of {artifact.name} {when}", counted, counts)
 
 
 def downloading(warming: PrefetchWorld, artifact: Artifact, percent: int) -> dict[str, Any]:
@@ -43,100 +46,139 @@ def downloading(warming: PrefetchWorld, artifact: Artifact, percent: int) -> dic
 
 @pytest.mark.rule("AR-RES-07")
 def test_nodes_are_counted_by_their_state(warming: PrefetchWorld) -> None:
-    """Ready, Downloading and Failed nodes are counted, and counted out again when they go."""
-    artifact = warming.world.artifact()
-    other = warming.entry(artifact.with_digest("sha256:" + "cd" * 32))
-    warming.report("node-a", warming.entry(artifact), other)
-    warming.report("node-b", downloading(warming, artifact, 42))
-    failed = {"digest": artifact.digest, "state": "Failed", "reason": "SourceUnavailable"}
-    warming.report("node-c", failed)
-    wait_for_counts(warming, artifact, ready=1, downloading=1, failed=1, downloadingPercent=40)
-    warming.report("node-a")
+    """Three nodes report two models in changing states, until the entries or the nodes' objects are
+    gone. status.nodes of each artifact must follow its own digest, down to zero.
+    """
+    world = warming.world
+    artifact = world.artifact()
+    other = world.artifact("other", repository=world.repository("a/b", one_file("a.bin", b"other")))
+    warming.report("node-a", warming.entry(other), warming.entry(artifact))
+    warming.report("node-b", downloading(warming, artifact, 42), warming.entry(other))
+    warming.report("node-c", warming.entry(artifact, "Failed", reason="SourceUnavailable"))
+    when = "after the nodes' first reports"
+    wait_for_counts(
+        warming, artifact, when, ready=1, downloading=1, failed=1, downloadingPercent=40
+    )
+    wait_for_counts(warming, other, when, ready=2)
+    warming.report("node-a", warming.entry(artifact))
+    warming.report("node-b", warming.entry(artifact), warming.entry(other))
     warming.report("node-c", warming.entry(artifact))
-    wait_for_counts(warming, artifact, ready=1, downloading=1, downloadingPercent=40)
+    wait_for_counts(warming, artifact, "after every download ended", ready=3)
+    wait_for_counts(warming, other, "after node-a stopped listing it", ready=1)
+    world.api.delete(contract.API, "NodeModelStore", "node-b")
+    when = "after the NodeModelStore of node-b was deleted"
+    wait_for_counts(warming, artifact, when, ready=2)
+    wait_for_counts(warming, other, when)
 
 
 @pytest.mark.rule("AR-RES-07")
 def test_the_percentage_is_the_downloads_mean_in_steps_of_five(warming: PrefetchWorld) -> None:
-    """The mean of 34 and 45 is 39.5 and shows as 35; a node that is ready does not raise it."""
+    """One node is ready, and two download and report only new byte counts. downloadingPercent must
+    follow the mean of those two, rounded down to a multiple of five.
+    """
     artifact = warming.world.artifact()
-    warming.report("node-a", downloading(warming, artifact, 34))
-    warming.report("node-b", downloading(warming, artifact, 45))
     warming.report("node-c", warming.entry(artifact))
-    wait_for_counts(warming, artifact, ready=1, downloading=2, downloadingPercent=35)
+    for first, second, shown in ((0, 39, 15), (34, 48, 40)):
+        warming.report("node-a", downloading(warming, artifact, first))
+        warming.report("node-b", downloading(warming, artifact, second))
+        when = f"with downloads at {first} % and {second} %"
+        wait_for_counts(warming, artifact, when, ready=1, downloading=2, downloadingPercent=shown)
 
 
 @pytest.mark.rule("AR-RES-07")
 def test_node_counts_span_namespaces_and_name_no_tenant(warming: PrefetchWorld) -> None:
-    """Artifacts of one digest in any namespace count its nodes, and name no node or tenant."""
+    """Two namespaces have artifacts of one digest, and a third artifact comes after a node has
+    reported it. All must count that node, and name neither it nor the other namespace.
+    """
     world = warming.world
     mine = world.artifact("mine", namespace="team-a")
     theirs = world.artifact("theirs", namespace="team-b")
     warming.report("node-a", warming.entry(mine))
-    for artifact in (mine, theirs):
-        wait_for_counts(warming, artifact, ready=1)
+    for artifact in (mine, theirs, world.artifact("later")):
+        wait_for_counts(warming, artifact, "while one node holds its digest", ready=1)
         status = world.stored(artifact)["status"]
-        assert all(isinstance(value, int) for value in status["nodes"].values())
-        assert "node-a" not in str(status)
-    assert "team-a" not in str(world.stored(theirs))
+        others = {key: value for key, value in status["nodes"].items() if type(value) is not int}
+        assert others == {}, f"the fields in status.nodes of {artifact.name} that are no numbers"
+        assert "node-a" not in str(status), f"the status of {artifact.name} names node-a: {status}"
+    stored = world.stored(theirs)
+    assert "team-a" not in str(stored), f"the artifact of team-b names team-a: {stored}"
 
 
-def is_terminating(world: World, artifact: Artifact) -> bool:
-    """Return whether an artifact is still there, in Terminating."""
-    found = world.api.list("worker.gpustack.ai/v1alpha1", "ModelArtifact", namespace="team-a")
-    names = [one["metadata"]["name"] for one in found if one["metadata"].get("deletionTimestamp")]
-    return artifact.name in names
+def terminating(world: World) -> list[str]:
+    """Return the names of the deleted artifacts that are still there."""
+    found = [
+        one["metadata"] for one in world.api.list(contract.API, "ModelArtifact", namespace="team-a")
+    ]
+    return sorted(one["name"] for one in found if one.get("deletionTimestamp"))
+
+
+def delete_when_protected(world: World, artifact: Artifact) -> None:
+    """Wait for the finalizer, which a worker may add only for a consumer, and delete."""
+    world.until(
+        lambda: FINALIZER in world.stored(artifact)["metadata"].get("finalizers", ()),
+        f"the referenced artifact {artifact.name} has the finalizer {FINALIZER}",
+        within_seconds=30,
+    )
+    world.delete(artifact)
 
 
 @pytest.mark.rule("AR-RES-08")
 def test_a_consumer_blocks_artifact_deletion(world: World) -> None:
-    """It stays in Terminating as long as any consumer of its namespace names it."""
+    """Artifacts of two ModelDeployments, of two Instances, and of both kinds are deleted. Each must
+    stay in Terminating until its last consumer is deleted or names another artifact.
+    """
     warming = PrefetchWorld(world)
-    held = {kind: world.artifact(kind.lower()) for kind in ("ModelDeployment", "Instance")}
-    other = world.artifact("other")
+    both, deployed, mounted, spare = map(world.artifact, ("both", "deployed", "mounted", "spare"))
+    warming.deployment("third", both)
     for name in ("first", "second"):
-        warming.deployment(name, held["ModelDeployment"])
-        warming.instance(name, held["Instance"], other)
-
-    def protected() -> list[str]:
-        found = {kind: world.stored(artifact)["metadata"] for kind, artifact in held.items()}
-        return [kind for kind in held if FINALIZER in found[kind].get("finalizers", ())]
-
-    def terminating() -> list[str]:
-        return [kind for kind, artifact in held.items() if is_terminating(world, artifact)]
-
-    world.expect(
-        "the kinds whose artifact has the finalizer", protected, list(held), within_seconds=30
-    )
-    for kind, artifact in held.items():
-        world.delete(artifact)
-        warming.delete(kind, "first", "team-a")
+        warming.deployment(name, deployed)
+        warming.instance(name, mounted, both)
+    for artifact in (both, deployed, mounted):
+        delete_when_protected(world, artifact)
+    warming.delete("ModelDeployment", "first")
+    warming.delete("ModelDeployment", "third")
+    warming.delete("Instance", "first")
     world.stay_idle(60)
-    assert terminating() == list(held), "the kinds whose second consumer holds its artifact"
-    for kind, artifact in held.items():
-        warming.delete(kind, "second", "team-a")
-        world.expect(
-            f"the {kind}'s artifact is there",
-            partial(is_terminating, world, artifact),
-            expected=False,
-        )
+    held = partial(terminating, world)
+    assert held() == ["both", "deployed", "mounted"], (
+        "the terminating artifacts while each has one consumer left"
+    )
+    warming.delete("Instance", "second")
+    world.expect(
+        "the terminating artifacts after the last Instance was deleted", held, ["deployed"]
+    )
+    try:
+        warming.change("ModelDeployment", "second", model={"artifactRef": {"name": spare.name}})
+    except ApiError:  # The full operator freezes this reference.
+        warming.delete("ModelDeployment", "second")
+    world.expect("the terminating artifacts after the last consumer named another one", held, [])
 
 
 @pytest.mark.rule("AR-RES-08")
 def test_a_new_worker_keeps_a_referenced_artifact(worlds: Worlds) -> None:
-    """A worker that starts releases no artifact before it knows the consumers."""
+    """Three referenced artifacts are deleted, and one loses its consumer while the worker is down.
+    The new worker must release that one, and keep the others until their consumers are deleted.
+    """
     world = worlds(nodes=(), worker=True)
-    artifact = world.artifact()
-    PrefetchWorld(world).deployment("consumer", artifact)
-    world.delete(artifact)
-    world.restart_worker()
+    warming = PrefetchWorld(world)
+    for name in ("deployed", "mounted", "released"):
+        artifact = world.artifact(name)
+        (warming.instance if name == "mounted" else warming.deployment)(name, artifact)
+        delete_when_protected(world, artifact)
+    with world.worker_stopped():
+        warming.delete("ModelDeployment", "released")
     world.stay_idle(30)
-    assert is_terminating(world, artifact), "it is gone, though a ModelDeployment names it"
+    held = partial(terminating, world)
+    world.expect("the terminating artifacts after the restart", held, ["deployed", "mounted"])
+    warming.delete("ModelDeployment", "deployed")
+    world.expect("the terminating artifacts once only an Instance is left", held, ["mounted"])
 
 
 @pytest.mark.rule("AR-RES-08")
 def test_unrelated_objects_do_not_block_artifact_deletion(worlds: Worlds, target: Any) -> None:
-    """Unrelated consumers and prefetches do not block the deletion."""
+    """An artifact is deleted while a prefetch names it, and consumers name another artifact or one
+    of its name in another namespace. None of them may keep it in Terminating.
+    """
     world = worlds(worker=True, plugins=False)
     warming = PrefetchWorld(world)
     artifact = world.artifact()
@@ -151,4 +193,9 @@ def test_unrelated_objects_do_not_block_artifact_deletion(worlds: Worlds, target
         warming.binding()
         warming.prefetch(artifact)
     world.delete(artifact)
-    world.until(lambda: not is_terminating(world, artifact), "it is gone", within_seconds=30)
+    world.expect(
+        "the terminating artifacts, which no consumer of team-a names",
+        partial(terminating, world),
+        [],
+        within_seconds=30,
+    )

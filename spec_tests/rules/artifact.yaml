@@ -27,8 +27,9 @@
   seen: [api]
   text: >-
     Repository and revision syntax are checked at admission: a repository is one or two parts of 1 to 96 letters,
-    digits, _, - and ., without -- or .. and without - or . at either end; a revision has at most 255 characters
-    and no whitespace or control character. The Secret and the claim are not read there.
+    digits, _, - and ., without -- or .. and without - or . at either end; a revision has at most 255 characters and
+    no whitespace or control character. The Secret and the claim are not read there. A claim's path is relative and
+    has no .. element.
 
 - id: AR-RES-05
   doc: artifact#the-resource
@@ -74,7 +75,7 @@
   text: >-
     A path that is not valid UTF-8, not relative, holds a control character or an empty, . or .. segment fails the
     whole resolution as InvalidManifest; so do duplicates, malformed digests, an LFS size other than the file's and
-    an entry that is neither file nor directory.
+    an entry that is neither file nor directory. A negative size is invalid too.
   adds: >-
     A JSON escape for half of a surrogate pair counts as invalid UTF-8, and is not read as U+FFFD.
 
@@ -99,14 +100,14 @@
   text: >-
     404 with X-Error-Code RevisionNotFound is RevisionNotFound; 401, 403, other 404, GatedRepo and a tree with
     masked LFS digests are AccessDenied; 5xx, 429, an answer that is not JSON and network errors are
-    SourceUnavailable. A failed resolution is Resolved=False and Degraded=True; SourceUnavailable is retried
-    after a minute.
+    SourceUnavailable. A failed resolution is Resolved=False and Degraded=True; SourceUnavailable is retried after a
+    minute. Any other error status is SourceUnavailable too.
 
 - id: AR-HF-03
   doc: artifact#resolution-and-revalidation
   seen: [hub]
   text: >-
-    A next-page link to another host is refused and the token never follows it.
+    A next-page link to another host or port is refused and the token never follows it.
 
 - id: AR-MS-01
   doc: artifact#resolution-and-revalidation
@@ -128,7 +129,7 @@
   seen: [api]
   text: >-
     ModelScope codes: 10990101004 is RevisionNotFound; 10010205001, 10010200001 and any other 401, 403, 404 are
-    AccessDenied; the rest is SourceUnavailable.
+    AccessDenied; the rest is SourceUnavailable. An empty list of commits is RevisionNotFound.
 
 - id: AR-REV-01
   doc: artifact#resolution-and-revalidation
@@ -138,7 +139,7 @@
     Access is revalidated every model-artifact-revalidate-interval (24h) and whenever the Secret changes, with a
     HEAD of one file at the commit; a redirect to the file's content is not followed. Other requests, such as a
     listing to find the file, are allowed. A pass moves lastValidatedTime. A change of the artifact's labels or of
-    another Secret causes no request.
+    another Secret causes no request. A new token that the hub rejects causes the Warning event InvalidToken.
 
 - id: AR-REV-02
   doc: artifact#resolution-and-revalidation
@@ -161,7 +162,8 @@
   seen: [api]
   text: >-
     A deleted Secret, or one whose token key is missing or blank, sets Resolved=False (SecretNotFound) and
-    Degraded=True at once, without a request to the hub; with its token back the artifact resolves again.
+    Degraded=True at once, without a request to the hub; with its token back the artifact resolves again. Whitespace
+    around a token is ignored.
 
 - id: AR-ANC-01
   doc: artifact#resolution-and-revalidation
@@ -176,8 +178,9 @@
   clock: true
   text: >-
     With expectedDigest, two consecutive SourceUnavailable passes a minute apart make the anchor the resolution:
-    Resolved=True, digestSource Expected, no revision, file count or size; a hub that answered, even with a
-    refusal, is never anchored around, and is asked again within ten minutes.
+    Resolved=True, digestSource Expected, no revision, file count or size; a hub that answered, even with a refusal,
+    is never anchored around, and is asked again within ten minutes. Such an artifact has no lastValidatedTime, and
+    still needs its Secret.
 
 - id: AR-ANC-03
   doc: artifact#resolution-and-revalidation

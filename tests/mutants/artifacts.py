@@ -32,6 +32,24 @@ def revokes_at_the_first_refusal(patch: Patch) -> None:
     patch.setattr(resolution, "held_seconds", lambda *_: resolution.CONFIRM_SECONDS)
 
 
+@breaks("AR-REV-02")
+@wrapping(resolution, "held_seconds")
+def confirms_a_refusal_by_an_outage(
+    original: Any, status: Any, types: Any, reason: Any, now: float
+) -> Any:
+    """Count the minute from the start of an outage that came before the refusal."""
+    outage = original(status, types, ResolutionReason.SOURCE_UNAVAILABLE, now)
+    return original(status, types, reason, now) if outage is None else outage
+
+
+@breaks("AR-REV-01")
+@wrapping(resolution, "_due")
+def misses_a_secret_that_changed_while_down(
+    original: Any, status: Any, credential: Any, schedule: Any, interval: float
+) -> Any:
+    return original(status, credential if schedule else SecretLookup(""), schedule, interval)
+
+
 @breaks("AR-REV-03")
 def revokes_in_an_outage(patch: Patch) -> None:
     patch.setattr(resolution, "_REVOKING", frozenset(ResolutionReason))
