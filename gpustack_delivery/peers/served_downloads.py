@@ -37,6 +37,11 @@ _FILES_PER_SECOND: Final = 20_000  # a report on more files slows the polls furt
 _FOLLOWER_SECONDS: Final = 1.0  # how long a follower stays registered between two polls
 
 
+def poll_seconds(file_count: int) -> float:
+    """Return the time between two polls. A report lists every file, and costs both nodes CPU."""
+    return max(_PACE_SECONDS, file_count / _FILES_PER_SECOND)
+
+
 class ServedDownload:
     """One attempt's download, as the server's threads see it. Thread-safe.
 
@@ -106,7 +111,7 @@ class ServedDownload:
             self._lease = wanted.lease, began + LEASE_SECONDS
         self._wait(lambda: urgent() or self._held_bytes() != wanted.after_bytes, deadline)
         if ingest := self._ingest:
-            pace = max(_PACE_SECONDS, ingest.manifest.file_count / _FILES_PER_SECOND)
+            pace = poll_seconds(ingest.manifest.file_count)
             self._wait(lambda: urgent() or ingest.complete(), min(deadline, began + pace))
         self._note(wanted.follower, self._clock.monotonic())
         return None if self._ended else self._progress()

@@ -41,7 +41,7 @@ from gpustack_delivery.peers.directory import Directory
 from gpustack_delivery.peers.messages import ProgressRequest, Roster
 from gpustack_delivery.peers.neighbours import Neighbours
 from gpustack_delivery.peers.other_trees import OtherTrees
-from gpustack_delivery.peers.served_downloads import ServedDownload
+from gpustack_delivery.peers.served_downloads import ServedDownload, poll_seconds
 from gpustack_delivery.peers.shared_files import SharedFiles
 from gpustack_delivery.peers.watchdog import RECHECK_SECONDS, Watchdog
 from gpustack_delivery.ports import Clock
@@ -52,7 +52,9 @@ from gpustack_delivery.vocabulary.manifest import Manifest
 LOOKUP_SECONDS: Final = 30.0
 """The longest interval between the lookups of a node that follows no other."""
 _ASKED_PER_SECOND: Final = 10  # limits the progress requests of a head, which checks all nodes
-_SHORT_SECONDS: Final = 0.1  # the length of a poll while several nodes are polled in turn
+_SHORT_SECONDS: Final = 0.1  # a report that is this recent is not requested again
+_ROUND_SECONDS: Final = shares.LEASE_SECONDS / 2
+"""The longest time for polling several nodes in turn. These polls renew the helpers' leases."""
 _log = logging.getLogger(__name__)
 
 
@@ -291,13 +293,14 @@ class Swarm:
             moving = {n: p for n, p in known.items() if p and p.readable_bytes < size}
             if not moving:
                 break
+            turn = min(poll_seconds(transfer.manifest.file_count), _ROUND_SECONDS / len(moving))
             for node, progress in moving.items():
                 # A helper must look at its lease often, even while its own source has no news.
                 long_poll = len(moving) == 1 and not self._served.lease()
                 in_line = state.sources == Sources(node)
                 wanted = ProgressRequest(
                     after_bytes=progress.readable_bytes,
-                    wait_seconds=left if long_poll else min(left, _SHORT_SECONDS),
+                    wait_seconds=left if long_poll else min(left, turn),
                     follower=self._as_follower(transfer) if in_line else None,
                     stalled=progress.stalled,
                     lease=self._shares.lease(share_of.get(node)),

@@ -9,6 +9,7 @@ import pytest
 from gpustack_delivery.decisions.node import shares
 from gpustack_delivery.decisions.node.ring import rank
 from gpustack_delivery.errors import AttemptFault, FailureReason
+from gpustack_delivery.peers import served_downloads
 from gpustack_delivery.peers.served_downloads import ServedDownload
 from tests.unit.download.harness import pattern
 from tests.unit.peers.harness import PIECE, hub_of, hub_total, manifest_of
@@ -89,6 +90,24 @@ def test_older_plugins_get_no_share(cluster, line, monkeypatch):
     start(line)
     cluster.clock.advance(5)
     assert [node.from_hub > 0 for node in line] == [True, False, False, False]
+
+
+@pytest.mark.parametrize("pace_seconds", [0.5, 5])
+def test_long_reports_slow_the_polls_of_a_head_and_its_helpers(
+    cluster, line, monkeypatch, pace_seconds
+):
+    """A report lists every file. The leases must still be renewed in time."""
+    monkeypatch.setattr(served_downloads, "_FILES_PER_SECOND", len(SHARDS) / pace_seconds)
+    reports, progress = [], ServedDownload._progress
+    monkeypatch.setattr(ServedDownload, "_progress", lambda s: reports.append(s) or progress(s))
+    start(line)
+    cluster.clock.advance(4)
+    reports.clear()
+    cluster.clock.advance(4)
+    assert len(reports) / len(line) / 4 <= 3
+    cluster.finish(*line, within_seconds=ALONE_SECONDS)
+    assert all(node.from_hub for node in line)
+    assert hub_total(line) <= 1.1 * MANIFEST.size_bytes
 
 
 def test_the_shares_are_the_same_in_every_release():
