@@ -55,6 +55,12 @@ shorter request the wait for the first byte would dominate. A longer one would d
 cannot read bytes that have been read ahead until the hash reaches them.
 """
 
+_FILL_SECONDS: Final = 5.0
+"""A request is lengthened to fill a large buffer, which saves CPU, but only up to this time.
+
+Peers would otherwise wait so long for the bytes that are read ahead that they turn to the hub.
+"""
+
 _SMALL_FILE_PIECES: Final = 8
 """A file of up to this many pieces is requested whole while its source's speed is unknown."""
 
@@ -103,7 +109,7 @@ class Chooser:
         self.plans: dict[ManifestEntry, FilePlan] = {}
         self.in_use: Sequence[SourceStats] = ()
         self._cooldowns = Cooldowns[SourceStats]()
-        self._top_ups = Ration()
+        self._ration = Ration()
 
     def choose(self, available: Availability) -> RunningRequest | None:
         """Return the request that a free stream would run, or None if there is none.
@@ -126,7 +132,7 @@ class Chooser:
             self._large_in_backlog -= self._is_large(plan.entry.size_bytes - offset)
             self.plans[plan.entry] = plan
         elif is_top_up(request.stats, plan, self._ingest.buffer_bytes):
-            self._top_ups.spend(request.sent_at)
+            self._ration.spend(request.sent_at)
         plan.take(next(gap for gap in plan.gaps if gap.start == request.position), request)
 
     def memory_ahead(self) -> Iterator[tuple[int, bool]]:
@@ -138,8 +144,8 @@ class Chooser:
 
     def wake_times(self) -> Iterator[float]:
         """Yield the times at which a retry or a top-up becomes due, or a cooldown ends."""
-        if self._top_ups.left <= 0:
-            yield self._top_ups.renewed_at
+        if self._ration.is_used_up:
+            yield self._ration.window_ends_at
         yield from self._cooldowns.until.values()
         for plan in self.plans.values():
             yield from (gap.retry.due for gap in plan.gaps if gap.retry)
@@ -210,12 +216,12 @@ class Chooser:
 
         Rule: NS-DL-14.
         """
-        top_ups, others = [], []
+        top_ups, to_read_ahead = [], []
         for plan in self.plans.values():
             if not plan.gaps or stats.available(plan.entry) <= (gap := plan.gaps[0]).start:
-                continue
+                continue  # the source has nothing new of this file
             if not (plan.leads(gap.start) and self._may_take(stats, plan, gap, available)):
-                others.append(plan)
+                to_read_ahead.append(plan)
             elif is_top_up(stats, plan, self._ingest.buffer_bytes):
                 top_ups.append(plan)
             else:
@@ -224,9 +230,9 @@ class Chooser:
             plan = FilePlan(entry, self.backlog.offsets[entry])
             return self._request(stats, plan, plan.gaps[0], available, leading=True)
         oldest = min(top_ups, key=lambda plan: plan.asked_at, default=None)
-        if oldest and self._top_ups.allows(oldest, available.now):
+        if oldest and self._ration.allows(oldest, available.now):
             return self._request(stats, oldest, oldest.gaps[0], available, leading=True)
-        for plan in sorted(others, key=lambda plan: len(plan.requests)):
+        for plan in sorted(to_read_ahead, key=lambda plan: len(plan.requests)):
             for gap in plan.gaps if _may_run_ahead(stats, plan) else ():
                 if self._may_take(stats, plan, gap, available):
                     return self._request(stats, plan, gap, available, leading=False)
@@ -263,9 +269,9 @@ class Chooser:
     ) -> RunningRequest | None:
         """Build a request for the start of a gap; None if read-ahead memory is lacking for it."""
         start, end = gap.start, min(gap.end, stats.available(plan.entry))
-        if end - start > (buffer := self._ingest.buffer_bytes):
+        if end - start > (unit := self._unit(stats, available)):
             length = self._length(stats, available, plan, leading=leading)
-            end = min(end, start - start % self._piece + max(1, length // buffer) * buffer)
+            end = min(end, start - start % self._piece + max(1, length // unit) * unit)
         if end <= start or (not leading and end - start > available.memory().free_bytes):
             return None
         failures = retry.failures if (retry := gap.retry_at(stats)) else 0
@@ -274,6 +280,14 @@ class Chooser:
         return RunningRequest(
             plan, stats, wanted, start, end, sent_at=available.now, heard_at=available.now
         )
+
+    def _unit(self, stats: SourceStats, available: Availability) -> int:
+        """Return what a request's length is a multiple of: a buffer, or less at a slow source."""
+        speed = stats.bytes_per_second
+        if available.bytes_per_second:
+            speed = min(speed, available.bytes_per_second / available.budget.streams)
+        pieces = max(1, int(speed * _FILL_SECONDS) // self._piece)
+        return min(pieces * self._piece, self._ingest.buffer_bytes)
 
     def _length(
         self, stats: SourceStats, available: Availability, plan: FilePlan, *, leading: bool

@@ -4,8 +4,8 @@ Such a peer announces a little more of every file in flight, ten times a second.
 each announcement passes the bytes on soonest, but that is wrong in two cases:
 
 - With many files, the requests would occupy the interpreter. Those for a few new bytes, called
-  *top-ups*, are therefore rationed, and the files take turns. This mostly delays the first
-  follower of a line, because its own announcements then come at the rate of the ration.
+  *top-ups*, are therefore rationed, and the files take turns. The first follower of a line
+  lags by half a round of turns. Later ones lag less, because they get fewer announcements.
 - With few files, one connection may be slower than the peer's download. A follower that has fallen
   behind therefore reads ahead. Otherwise it does not, because bytes that are read ahead cannot be
   passed on yet, which would add a delay at every node of a line.
@@ -23,8 +23,9 @@ from gpustack_delivery.download.plan import FilePlan, SourceStats
 
 TOP_UPS: Final = 8
 WINDOW_SECONDS: Final = 0.1
-"""The ration is `TOP_UPS` in each window, which delays nothing at the default concurrency."""
+"""The ration is `TOP_UPS` in each window, which delays nothing with up to eight files."""
 _TOP_UP_BUFFERS: Final = 4
+"""A request that fills this many buffers is worth its cost, and is not rationed."""
 _OVERDUE_SECONDS: Final = 1.5
 """No file waits longer for its turn. A node that leaves announced bytes alone looks stalled."""
 _BEHIND_SECONDS: Final = 1.0
@@ -37,16 +38,22 @@ class Ration:
     """The top-ups that one transfer may still send in the current window."""
 
     left: int = TOP_UPS
-    renewed_at: float = -inf
+    window_ends_at: float = -inf
+
+    @property
+    def is_used_up(self) -> bool:
+        """Return whether further top-ups must wait for the end of the window."""
+        return self.left <= 0
 
     def allows(self, plan: FilePlan, now: float) -> bool:
         """Return whether a file may get a top-up now."""
-        return self.left > 0 or now >= min(self.renewed_at, plan.asked_at + _OVERDUE_SECONDS)
+        overdue = now >= plan.asked_at + _OVERDUE_SECONDS
+        return not self.is_used_up or now >= self.window_ends_at or overdue
 
     def spend(self, now: float) -> None:
         """Count a top-up."""
-        if now >= self.renewed_at:
-            self.left, self.renewed_at = TOP_UPS, now + WINDOW_SECONDS
+        if now >= self.window_ends_at:
+            self.left, self.window_ends_at = TOP_UPS, now + WINDOW_SECONDS
         self.left -= 1
 
 
@@ -62,8 +69,8 @@ def is_top_up(stats: SourceStats, plan: FilePlan, buffer_bytes: int) -> bool:
 
 def is_behind(stats: SourceStats, plan: FilePlan) -> bool:
     """Return whether one connection would need over a second for a growing file's new bytes."""
-    reach = stats.bytes_per_second * _BEHIND_SECONDS
-    return is_growing(stats, plan) and 0 < reach < _unrequested(stats, plan)
+    in_time_bytes = stats.bytes_per_second * _BEHIND_SECONDS
+    return is_growing(stats, plan) and 0 < in_time_bytes < _unrequested(stats, plan)
 
 
 def _unrequested(stats: SourceStats, plan: FilePlan) -> int:

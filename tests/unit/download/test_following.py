@@ -93,16 +93,29 @@ def test_only_a_follower_that_is_behind_reads_one_file_on_several_streams(
 def test_a_large_buffer_is_filled_and_written_as_one(
     engine: EngineHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    sizes, append, content = [], AppendOnlyFile.append, pattern(40 * PIECE + 5)
+    sizes, append, content = [], AppendOnlyFile.append, pattern(41 * PIECE + 5)
     monkeypatch.setattr(
         AppendOnlyFile, "append", lambda file, view: (sizes.append(len(view)), append(file, view))
     )
     engine.workers.buffer_pieces = 4
-    engine.origin = lambda: MemorySource(engine.clock, {"f": content}, name="")
+    engine.origin = lambda: MemorySource(engine.clock, {"f": content}, name="", streams=1)
     engine.fetch(entry("f", content))
     assert engine.content("f") == content
-    assert sizes == [4 * PIECE] * 10 + [5]
+    assert sizes == [PIECE] + [4 * PIECE] * 10 + [5]  # the first piece measures the source
 
 
 def test_large_buffers_leave_fewer_streams_within_a_memory_limit() -> None:
     assert Budget.of(64, 2 << 20, 512 << 20, buffer_pieces=4).streams == 10
+
+
+@pytest.mark.parametrize(("speed", "limit"), [(PIECE / 4, 0), (0, 2 * PIECE)])
+def test_large_buffers_do_not_lengthen_slow_requests(
+    engine: EngineHarness, speed: float, limit: int
+) -> None:
+    """Peers would see only one stream's bytes for that long, and take the line for stalled."""
+    content = pattern(40 * PIECE)
+    hub = MemorySource(engine.clock, {"f": content}, name="", streams=8, bytes_per_second=speed)
+    engine.workers.buffer_pieces, engine.origin = 4, lambda: hub
+    engine.scheduler.change(concurrency=8, bytes_per_second=limit)
+    engine.fetch(entry("f", content))
+    assert {wanted.end - wanted.start for wanted in hub.asked} == {PIECE}
