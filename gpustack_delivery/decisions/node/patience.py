@@ -249,15 +249,8 @@ def _count_stall(patience: Patience, cause: Cause) -> Patience:
     source_seconds = stall.source_seconds + seconds if cause is Cause.SOURCE else 0
     stall = Stall(cause, stall.noticed_at, stall.seconds + seconds, source_seconds)
     lost, speed = patience.lost_seconds + stall.seconds, _speed(window[0], seen)
-    used_up = lost >= ALLOWANCE_SECONDS or source_seconds >= SOURCE_SECONDS
     ends_soon = seen.missing_bytes <= speed * (_FINISH_SECONDS - lost)
-    # The node next to the fault has used up its allowance too, and gets time to end the stall.
-    defers = cause is Cause.UPSTREAM and not patience.hub_speed
-    due = used_up and confirmed and stall.seconds >= (_DEFER_SECONDS if defers else WINDOW_SECONDS)
-    # A series of broken links causes many stalls, each of which may end before it is confirmed.
-    recently_confirmed = seen.now - seen.confirmed_at < _DEFER_SECONDS
-    overdue = defers and recently_confirmed and lost >= ALLOWANCE_SECONDS + _DEFER_SECONDS
-    if ends_soon or not (due or (overdue and stall.seconds >= WINDOW_SECONDS)):
+    if ends_soon or not _is_detour_due(patience, stall):
         return replace(patience, stall=stall)
     returns = max(lost - ALLOWANCE_SECONDS, 0) // _RETURN_SECONDS
     until = seen.now + DETOUR_SECONDS * 10 ** min(returns, 2)
@@ -265,6 +258,25 @@ def _count_stall(patience: Patience, cause: Cause) -> Patience:
         speed = min(speed, _least_speed(patience))
     detour = Detour(cause, seen.now, until, speed)
     return Patience((seen,), lost + TICK_SECONDS, patience.hub_speed, detour=detour)
+
+
+def _is_detour_due(patience: Patience, stall: Stall) -> bool:
+    """Return whether the node has waited for its peers as long as it may."""
+    seen, lost = patience.window[-1], patience.lost_seconds + stall.seconds
+    used_up = lost >= ALLOWANCE_SECONDS or stall.source_seconds >= SOURCE_SECONDS
+    if not used_up or stall.seconds < WINDOW_SECONDS:
+        return False
+    confirmed = seen.confirmed_at >= stall.noticed_at
+    if stall.cause is not Cause.UPSTREAM or patience.hub_speed:
+        return confirmed
+    # The fault is further up the line. Before its first detour, this node gives the node next to
+    # that fault some time to end the stall for everybody.
+    if confirmed and stall.seconds >= _DEFER_SECONDS:
+        return True
+    # It gives no more than that in all. A series of broken links causes many short stalls, each of
+    # which may end before it is confirmed, so an earlier one's confirmation is enough here.
+    recently_confirmed = seen.now - seen.confirmed_at < _DEFER_SECONDS
+    return recently_confirmed and lost >= ALLOWANCE_SECONDS + _DEFER_SECONDS
 
 
 def _end_stall(patience: Patience) -> Patience:
