@@ -30,8 +30,10 @@ ON_cluster   := $(BIN)/python -m tests.cluster.enter $(BIN)/python -m spec_tests
 .DEFAULT_GOAL := help
 .PHONY: help setup demo test gate check quick slow unit emulator huggingface spec user lowest newest cluster-test cluster-newest cluster-oldest conformance promises go-example engines cluster cluster-down cluster-life tutorial kind mutants bench bench-far network bench-faults bench-scale soak soak-full upgrades walk docs site figures headline stubs kubernetes-schema lock release clean
 
+##@ Start
+
 help: ## show this list
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  %-15s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^##@ / {print substr($$0, 5)} /^[a-z-]+:.*## / {printf "  %-18s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 setup: $(READY) ## make .venv with the locked dependencies
 $(READY): pyproject.toml requirements/dev.lock
@@ -60,8 +62,10 @@ demo: $(DEMO)/.ready ## deliver a model from Hugging Face to Pods on an emulated
 test: $(READY) ## check, quick, spec and user, with one summary; needs neither root nor a network (THEN= adds parts of the gate)
 	@$(BIN)/python -m tests.gate test $(THEN)
 
-gate: $(READY) ## everything that a release needs; resumes on the same commit; needs root, Hugging Face and a quiet machine
-	@$(BIN)/python -m tests.gate gate
+clean: ## remove everything the targets made
+	rm -rf $(VENV) $(DEMO) $(ENGINES) .venv-release .venv-lowest .venv-newest .gate build dist *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis .coverage
+
+##@ Parts of the tests
 
 check: $(READY) ## formatting, lint and types
 	$(BIN)/ruff format --check .
@@ -70,6 +74,12 @@ check: $(READY) ## formatting, lint and types
 
 quick: $(READY) ## the quick tests of the implementation, the repository and the emulator
 	$(AS_USER) $(PYTEST) $(SUITES) -m 'not slow' $(PARALLEL)
+
+spec: $(READY) ## the executable specification against our own package, with its report
+	$(PYTEST) spec_tests -n $(SPEC_WORKERS) --dist worksteal --idle-rights conformance/idle-rights.toml
+
+user: $(READY) ## the demo as an ordinary user, even when run by root
+	$(AS_USER) $(BIN)/gpustack-delivery demo --generated
 
 slow: $(READY) ## the others of those tests, which take long or need root, a real client or a real server
 	@$(call both_users,$(SUITES),slow and not online)
@@ -81,14 +91,31 @@ unit: $(READY) ## the quick and slow tests of the implementation and the reposit
 emulator: $(READY) ## the emulator against recorded exchanges and real clients
 	@$(call both_users,tests/emulator,not online)
 
-huggingface: $(READY) ## the demo with its real model from Hugging Face
-	$(PYTEST) tests/unit/demo -m online
+##@ Conformance
 
-spec: $(READY) ## the executable specification against our own package, with its report
-	$(PYTEST) spec_tests -n $(SPEC_WORKERS) --dist worksteal --idle-rights conformance/idle-rights.toml
+conformance: $(READY) ## the specification against a manifest's programs, or TARGET=cluster KUBECONFIG= (MANIFEST=, PYTEST_ARGS=)
+	$(ON_$(TARGET)) $(MANIFEST) $(PYTEST_ARGS)
 
-user: $(READY) ## the demo as an ordinary user, even when run by root
-	$(AS_USER) $(BIN)/gpustack-delivery demo --generated
+mutants: $(READY) ## prove the specification: each broken version of ours is caught by the rule it breaks (MUTANTS=)
+	$(BIN)/python -m tests.mutants --workers $(WORKERS) $(MUTANTS)
+
+# The examples skip the levels that they do not claim, which is no gap in the gate.
+promises: export GATE_OMISSIONS :=
+promises: $(READY) ## the example plugin in Python: a single fault fails its rule, an allowed variant does not; needs root
+	$(BIN)/python -m conformance.minimal.prove
+
+go-example: export GATE_OMISSIONS :=
+go-example: $(READY) ## the Go plugin and worker meet their levels, and a single fault fails its rule; needs root and Go
+	cd conformance/go && ! gofmt -l . | grep . && go vet ./...
+	$(BIN)/python -m conformance.go.prove
+
+##@ Real clusters
+
+cluster: $(READY) ## a real Kubernetes of two nodes on this machine, with the chart and a model; needs Linux and root
+	$(BIN)/python -m tests.cluster up
+
+cluster-down: $(READY) ## end that cluster and delete what it stored
+	$(BIN)/python -m tests.cluster down
 
 cluster-test: $(READY) ## the product on a real Kubernetes, the oldest and the newest, where this machine can run one
 	$(BIN)/python -m tests.cluster setup
@@ -102,63 +129,19 @@ cluster-oldest: $(READY) ## the same on the oldest Kubernetes only
 	$(BIN)/python -m tests.cluster setup
 	$(CLUSTER_TESTS) -m oldest_kubernetes
 
-conformance: $(READY) ## the specification against a manifest's programs, or TARGET=cluster KUBECONFIG= (MANIFEST=, PYTEST_ARGS=)
-	$(ON_$(TARGET)) $(MANIFEST) $(PYTEST_ARGS)
-
-# The examples skip the levels that they do not claim, which is no gap in the gate.
-promises: export GATE_OMISSIONS :=
-promises: $(READY) ## the example plugin in Python: a single fault fails its rule, an allowed variant does not; needs root
-	$(BIN)/python -m conformance.minimal.prove
-
-go-example: export GATE_OMISSIONS :=
-go-example: $(READY) ## the Go plugin and worker meet their levels, and a single fault fails its rule; needs root and Go
-	cd conformance/go && ! gofmt -l . | grep . && go vet ./...
-	$(BIN)/python -m conformance.go.prove
-
-$(ENGINES)/.ready: pyproject.toml requirements/engines.lock
-	@$(CHECK_PYTHON)
-	@echo "Setting up $(ENGINES), once: 1.3 GB with PyTorch's CPU build, several more if pip finds only the CUDA one."
-	$(PYTHON) -m venv $(ENGINES)
-	$(ENGINES)/bin/python -m tests.progress pip $(ENGINES)/bin/python -m pip install --disable-pip-version-check --no-compile --require-hashes -r requirements/engines.lock
-	$(ENGINES)/bin/python -m tests.progress pip $(ENGINES)/bin/python -m pip install --disable-pip-version-check --no-compile torch==2.13.0
-	$(ENGINES)/bin/python -m pip install --quiet --disable-pip-version-check --no-deps --no-build-isolation -e .
-	@touch $@
-
-engines: $(ENGINES)/.ready ## transformers loads a model from Hugging Face over a real mount; needs root
-	$(ENGINES)/bin/python -m pytest tests/engines
-
 cluster-life: $(READY) ## reboots, killed plugins, drain, upgrade, rollback and removal on a real Kubernetes
 	$(PYTEST) tests/cluster/life
 
 tutorial: $(READY) ## the tutorial, from `make cluster` to an engine's answer; needs root and Hugging Face
 	$(PYTEST) tests/tutorial/follow.py
 
-cluster: $(READY) ## a real Kubernetes of two nodes on this machine, with the chart and a model; needs Linux and root
-	$(BIN)/python -m tests.cluster up
-
-cluster-down: $(READY) ## end that cluster and delete what it stored
-	$(BIN)/python -m tests.cluster down
-
 kind: $(READY) ## a kind cluster whose nodes look like GPU nodes, and the specification on it (PYTEST_ARGS=); needs Docker and kind
 	$(BIN)/python -m tests.cluster kind
 
-mutants: $(READY) ## prove the specification: each broken version of ours is caught by the rule it breaks (MUTANTS=)
-	$(BIN)/python -m tests.mutants --workers $(WORKERS) $(MUTANTS)
-
-bench: $(READY) ## delivery beside named peers, as ratios
-	$(BIN)/python -m tests.performance $(BENCH_ARGS)
-
-bench-far: $(READY) ## only the deliveries from a far hub, against their limits
-	$(BIN)/python -m tests.performance --only far
+##@ Longer checks
 
 network: $(READY) ## the table of network faults in simulated fleets of 2 to 200 nodes
 	$(PYTEST) tests/network -q -n $(WORKERS)
-
-bench-faults: $(READY) ## a sample of that table with real plugins in network namespaces; needs root and iptables
-	$(BIN)/python -m tests.performance --only 'network faults'
-
-bench-scale: $(READY) ## one worker with 5,000 nodes, beside 500
-	$(BIN)/python -m tests.performance.scale $(BENCH_ARGS)
 
 soak: $(READY) ## failing system calls, kills, power cuts and races for SOAK_SECONDS (300); needs root
 	$(BIN)/python -m tests.soak $(SOAK_ARGS)
@@ -172,6 +155,48 @@ upgrades: $(READY) ## the plugins of earlier releases share a cache and models w
 walk: $(READY) ## two hours of a cluster's time: conflicting writers, restarts and leader changes; no update lost
 	$(BIN)/python -m tests.writers $(WALK_ARGS)
 
+lowest: $(READY) ## the demo and the tests of connections, with the lowest versions that we allow
+	$(BIN)/python -m tests.versions lowest
+
+newest: $(READY) ## the same on the newest Python, where PATH, micromamba or uv has one
+	$(BIN)/python -m tests.versions newest
+
+huggingface: $(READY) ## the demo with its real model from Hugging Face
+	$(PYTEST) tests/unit/demo -m online
+
+$(ENGINES)/.ready: pyproject.toml requirements/engines.lock
+	@$(CHECK_PYTHON)
+	@echo "Setting up $(ENGINES), once: 1.3 GB with PyTorch's CPU build, several more if pip finds only the CUDA one."
+	$(PYTHON) -m venv $(ENGINES)
+	$(ENGINES)/bin/python -m tests.progress pip $(ENGINES)/bin/python -m pip install --disable-pip-version-check --no-compile --require-hashes -r requirements/engines.lock
+	$(ENGINES)/bin/python -m tests.progress pip $(ENGINES)/bin/python -m pip install --disable-pip-version-check --no-compile torch==2.13.0
+	$(ENGINES)/bin/python -m pip install --quiet --disable-pip-version-check --no-deps --no-build-isolation -e .
+	@touch $@
+
+engines: $(ENGINES)/.ready ## transformers loads a model from Hugging Face over a real mount; needs root
+	$(ENGINES)/bin/python -m pytest tests/engines
+
+##@ Benchmarks
+
+bench: $(READY) ## delivery beside named peers, as ratios
+	$(BIN)/python -m tests.performance $(BENCH_ARGS)
+
+bench-far: $(READY) ## only the deliveries from a far hub, against their limits
+	$(BIN)/python -m tests.performance --only far
+
+bench-faults: $(READY) ## a sample of that table with real plugins in network namespaces; needs root and iptables
+	$(BIN)/python -m tests.performance --only 'network faults'
+
+bench-scale: $(READY) ## one worker with 5,000 nodes, beside 500
+	$(BIN)/python -m tests.performance.scale $(BENCH_ARGS)
+
+figures: $(READY) ## measure, store and generate docs/benchmarks.md and the README's chart; needs root and a quiet machine
+	$(BIN)/python -m tools.measure
+
+headline: figures ## the same
+
+##@ Generated files
+
 docs: $(READY) ## regenerate the generated pages under docs/
 	$(BIN)/python -m spec_tests.report.pages docs
 	$(BIN)/python -m tools.reference
@@ -179,23 +204,12 @@ docs: $(READY) ## regenerate the generated pages under docs/
 site: $(READY) ## the manual as a site with search, in build/site; it works without a server or a network
 	$(BIN)/python -m tools.site
 
-figures: $(READY) ## measure, store and generate docs/performance.md and the README's chart; needs root and a quiet machine
-	$(BIN)/python -m tools.measure
-
-headline: figures ## the same
-
 stubs: $(READY) ## regenerate protobuf modules from their .proto files
 	$(BIN)/python -m grpc_tools.protoc -I . --python_out=. gpustack_delivery/csi_wire/csi.proto gpustack_delivery/csi_wire/pluginregistration.proto
 	$(BIN)/python -m grpc_tools.protoc -I . --python_out=. emulator/k8s_wire/plugins.proto
 
 kubernetes-schema: ## regenerate the emulator's protobuf schema and its test samples from Kubernetes' Go types; needs Go
 	cd tools/kubernetes_schema && go run . ../../emulator/k8s_wire/schema.json ../../tests/emulator/go_samples.jsonl.gz
-
-lowest: $(READY) ## the demo and the tests of connections, with the lowest versions that we allow
-	$(BIN)/python -m tests.versions lowest
-
-newest: $(READY) ## the same on the newest Python, where PATH, micromamba or uv has one
-	$(BIN)/python -m tests.versions newest
 
 lock: ## resolve the dependency locks again (needs uv)
 	uv pip compile -q --universal --python-version 3.11 --generate-hashes --no-emit-index-url --extra dev --custom-compile-command "make lock" -o requirements/dev.lock pyproject.toml
@@ -205,9 +219,11 @@ lock: ## resolve the dependency locks again (needs uv)
 	uv pip compile -q --universal --python-version 3.11 --generate-hashes --no-emit-index-url --custom-compile-command "make lock" -o requirements/release.lock requirements/release.in
 	uv pip compile -q --universal --python-version 3.11 --generate-hashes --no-emit-index-url -c requirements/dev.lock --extra spec --custom-compile-command "make lock" -o requirements/engines.lock pyproject.toml requirements/engines.in
 
+##@ Releasing
+
+gate: $(READY) ## everything that a release needs; resumes on the same commit; needs root, Hugging Face and a quiet machine
+	@$(BIN)/python -m tests.gate gate
+
 release: $(READY) ## wheel, source distribution, chart, image, bill of materials and checksums into dist/; says whether the gate has passed
 	BUILDER="$(BUILDER)" .ci/release
 	@$(BIN)/python -m tests.gate status || true
-
-clean: ## remove everything the targets made
-	rm -rf $(VENV) $(DEMO) $(ENGINES) .venv-release .venv-lowest .venv-newest .gate build dist *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis .coverage

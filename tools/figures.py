@@ -1,4 +1,4 @@
-"""Generates the tables of docs/performance.md and the README's chart from one stored run.
+"""Generates the tables of docs/benchmarks.md and the README's chart from one stored run.
 
 `tools.measure` makes that run. In the page, a line `<!-- figures: NAME -->` begins a generated
 block, and `<!-- end -->` ends it.
@@ -38,7 +38,7 @@ Json = Mapping[str, Any]
 
 def generated() -> dict[Path, str]:
     """Return the page and the chart, as the stored run makes them."""
-    stored, page = json.loads(STORED.read_text("utf-8")), DOCS / "performance.md"
+    stored, page = json.loads(STORED.read_text("utf-8")), DOCS / "benchmarks.md"
     return {
         page: fill(page.read_text("utf-8"), stored),
         DOCS / "pictures/headline.svg": chart.draw(stored),

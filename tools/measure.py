@@ -84,7 +84,7 @@ def publish(run: dict[str, Any], *, changed: bool) -> int:
     _write(run, figures.STORED)
     for file, content in figures.generated().items():
         file.write_text(content, "utf-8")
-    sys.stdout.write("Commit the changes under docs/, and read performance.md for missed limits.\n")
+    sys.stdout.write("Commit the changes under docs/, and read benchmarks.md for missed limits.\n")
     return 0
 
 

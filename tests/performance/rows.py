@@ -92,7 +92,7 @@ PEAK_BY_SIZE: Final = Row(
     "peak memory, a model of 1 GiB", "MiB", "a model of 256 MiB", at_most=1.15
 )
 CPU: Final = Row(
-    "CPU for 2 GiB over http", "CPU s", "the floors: hash, receive and write it", at_most=1.30
+    "CPU for 2 GiB over http", "CPU s", "only receiving, hashing and writing it", at_most=1.30
 )
 HASH: Final = Row("resumable SHA-256", "GiB/s", "hashlib", at_least=0.95)
 HIT: Final = Row("mount of a hit, p50", "ms", at_most=5)

@@ -74,18 +74,18 @@ def run_scenario(nodes: int, console: Console) -> ScaleResult:
         def measure(name: str, act: Any, reached: Any) -> None:
             cost = costs[name] = worker.measure(act, reached, name)
             found = f"{cost.seconds:6.1f} s, {cost.total:6} requests, {cost.cpu_seconds:6.2f} s CPU"
-            console.print(f"{nodes:5} nodes: {name:24} {found}")
+            console.print(f"{nodes:5} nodes: {name:31} {found}")
 
-        measure("everything from nothing", workload.configure, workload.configured)
-        measure("a report of every node", workload.report, lambda: True)
-        measure("every prefetch", workload.warm, workload.warmed)
+        measure("configuring a new cluster", workload.configure, workload.configured)
+        measure("one status from each node", workload.report, lambda: True)
+        measure("warming all prefetches", workload.warm, workload.warmed)
 
         def settle() -> None:
             worker.advance(SETTLE_SECONDS)
             worker.wait_idle()
 
         # Flush rate-limited status writes, so that they do not count towards a later phase.
-        measure("what was put off", settle, lambda: True)
+        measure("status writes after warming", settle, lambda: True)
         step = nodes // CHANGES
 
         def touch() -> None:
@@ -102,7 +102,7 @@ def run_scenario(nodes: int, console: Console) -> ScaleResult:
         measure(TOUCHED, touch, lambda: True)
         pass_seconds = worker.pass_seconds(QUANTILE)
 
-        measure("what the changes put off", settle, lambda: True)
+        measure("status writes after that change", settle, lambda: True)
 
         def hour() -> None:
             workload.cluster.fake_nodes.heartbeat()
