@@ -179,7 +179,7 @@ engines: $(ENGINES)/.ready ## transformers loads a model from Hugging Face over 
 ##@ Benchmarks
 
 bench: $(READY) ## delivery beside named peers, as ratios
-	$(BIN)/python -m tests.performance $(BENCH_ARGS)
+	PATH="$$PATH:$(CURDIR)/$(BIN)" $(BIN)/python -m tests.performance $(BENCH_ARGS)
 
 bench-far: $(READY) ## only the deliveries from a far hub, against their limits
 	$(BIN)/python -m tests.performance --only far

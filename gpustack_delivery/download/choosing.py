@@ -118,7 +118,7 @@ class Chooser:
         learn whether the transfer has work.
         """
         self._forget_verified()
-        for stats in sorted(self._without_cooldown(available.now), key=_preference):
+        for stats in sorted(self.in_use, key=_preference):
             if self._has_stream(stats, available) and (
                 request := self._choose_at(stats, available)
             ):
@@ -188,6 +188,11 @@ class Chooser:
             stats for stats in self.in_use if not self._cooldowns.has(stats, now)
         ] or self.in_use
 
+    def _yields(self, stats: SourceStats, plan: FilePlan, position: int, now: float) -> bool:
+        """Return whether a source is in a cooldown, and one that is not can send the same byte."""
+        preferred = self._without_cooldown(now)
+        return stats not in preferred and any(self._may_send(s, plan, position) for s in preferred)
+
     def _forget_verified(self) -> None:
         for plan in [plan for plan in self.plans.values() if not (plan.gaps or plan.requests)]:
             if self._ingest.is_verified(plan.entry):
@@ -228,7 +233,8 @@ class Chooser:
                 return self._request(stats, plan, gap, available, leading=True)
         if entry := self.backlog.next_at(stats):
             plan = FilePlan(entry, self.backlog.offsets[entry])
-            return self._request(stats, plan, plan.gaps[0], available, leading=True)
+            if not self._yields(stats, plan, plan.gaps[0].start, available.now):
+                return self._request(stats, plan, plan.gaps[0], available, leading=True)
         oldest = min(top_ups, key=lambda plan: plan.asked_at, default=None)
         if oldest and self._ration.allows(oldest, available.now):
             return self._request(stats, oldest, oldest.gaps[0], available, leading=True)
@@ -255,6 +261,8 @@ class Chooser:
         if (retry := gap.retry_at(stats)) and retry.due > available.now:
             return False
         if stats.lost_bytes[plan.entry.path] and not available.may_repeat:
+            return False
+        if self._yields(stats, plan, gap.start, available.now):
             return False
         return self._may_send(stats, plan, gap.start)
 
@@ -328,9 +336,11 @@ class Chooser:
         # further request is one piece longer. The requests then end one after another, whereas
         # requests that end together would all wait until the hash has freed their memory. If a
         # memory limit has cut the budget, this is left out: the source may turn out to be slow,
-        # and would then keep most of the memory from other tenants.
+        # and would then keep most of the memory from other tenants. It is also left out for a file
+        # that fits into the memory, where long requests would only keep its bytes from peers.
         ample = budget.ahead_bytes >= budget.streams * AHEAD_PIECES * self._piece
-        pieces = 1 + stats.requests if ample and seconds > REQUEST_SECONDS else 1
+        staggered = ample and entry.size_bytes > budget.ahead_bytes and seconds > REQUEST_SECONDS
+        pieces = 1 + stats.requests if staggered else 1
         return min(pieces, AHEAD_PIECES) * self._piece
 
     def _is_large(self, size_bytes: int) -> bool:

@@ -150,6 +150,12 @@ class Transfer:
         """Return whether a request to the origin is open."""
         return self._origin is not None and self._origin.requests > 0
 
+    def read_ahead_bytes(self) -> int:
+        """Return how many bytes have arrived behind a range that is still missing."""
+        with self._changed:
+            ahead = (one for plan in self.chooser.plans.values() for one in plan.ahead)
+            return sum(one.read_bytes for one in ahead if not one.plan.leads(one.wanted.start))
+
     def is_held_up(self) -> bool:
         """Return whether the transfer waits only for this node's streams, disk or bandwidth."""
         with self._changed:

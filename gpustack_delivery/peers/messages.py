@@ -67,6 +67,7 @@ class PeerProgress:
         can_help: whether it would download a share from the hub.
         helps: whether it does so now.
         has_helpers: whether other nodes download shares for it.
+        read_ahead_bytes: how many bytes have arrived out of order, and are not readable yet.
     """
 
     readable_bytes: int
@@ -86,6 +87,7 @@ class PeerProgress:
     can_help: bool = False
     helps: bool = False
     has_helpers: bool = False
+    read_ahead_bytes: int = 0
 
 
 @dataclass(frozen=True, slots=True)

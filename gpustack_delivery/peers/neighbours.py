@@ -209,6 +209,7 @@ class Neighbours:
             can_help=progress.can_help,
             helps=progress.helps,
             has_helpers=progress.has_helpers,
+            read_ahead_bytes=progress.read_ahead_bytes,
         )
 
     def source(self, node: str, manifest: Manifest) -> PeerSource:

@@ -52,11 +52,13 @@ class ServedDownload:
     Attributes:
         state: this node's position in the line, which the attempt's thread keeps up to date.
         has_hub: whether the attempt could read from a hub.
+        read_ahead_bytes: see `PeerProgress`. The watchdog updates it once a second.
     """
 
     def __init__(self, clock: Clock) -> None:
         self.state = RouteState(0)
         self.has_hub = True
+        self.read_ahead_bytes = 0
         self._clock = clock
         self._changed = threading.Condition()
         self._ingest: Ingest | None = None
@@ -157,6 +159,7 @@ class ServedDownload:
             can_help=self.has_hub and ingest is not None and not (state.head or state.slow),
             helps=self.lease() is not None,
             has_helpers=bool(state.sharing.helpers),
+            read_ahead_bytes=self.read_ahead_bytes,
         )
 
     def _note(self, wanted: Follower | None, until: float) -> None:

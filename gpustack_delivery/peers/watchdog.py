@@ -139,6 +139,7 @@ class Watchdog:
                     self.use([], hub=True, head_at_hub=True)
                 self.patience = patience
                 self._served.announce_stall(report(patience, source_stalled=seen.source_stalled))
+                self._served.read_ahead_bytes = self._transfer.read_ahead_bytes()
                 if self._needs_confirmation():
                     self._changed.notify_all()
 

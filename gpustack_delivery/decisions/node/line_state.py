@@ -48,6 +48,7 @@ class Neighbour:
         can_help: whether it would download a share from the hub (see `shares`).
         helps: whether it does so now.
         has_helpers: whether it is a head that has given shares away.
+        read_ahead_bytes: how many bytes it has received out of order, and cannot pass on yet.
     """
 
     node: str
@@ -66,6 +67,7 @@ class Neighbour:
     can_help: bool = False
     helps: bool = False
     has_helpers: bool = False
+    read_ahead_bytes: int = 0
 
 
 @dataclass(frozen=True, slots=True)

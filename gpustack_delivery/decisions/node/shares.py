@@ -18,6 +18,7 @@ from typing import Final
 
 from gpustack_delivery.decisions.node.line_state import (
     LEVEL_PART,
+    Neighbour,
     RouteState,
     Sharing,
     View,
@@ -73,12 +74,7 @@ def share_out(state: RouteState, view: View, missing: Sequence[int]) -> RouteSta
         return replace(state, sharing=Sharing(dismissed=state.sharing.dismissed))
     sharing = _count_arrears(state.sharing, view.now, missing)
     busy = {share: node for share, node in sharing.helpers.items() if missing[share]}
-    failed = [
-        node
-        for node in busy.values()
-        if sharing.arrears[node] > sharing.own_speed * _ARREARS_SECONDS
-        or not visible(state, view, node)
-    ]
+    failed = [node for node in busy.values() if _has_failed(visible(state, view, node), sharing)]
     helpers = {share: node for share, node in busy.items() if node not in failed}
     dismissed = sharing.dismissed.plus(failed, view.now, _DISMISSED_SECONDS)
     sharing = replace(sharing, helpers=helpers, dismissed=dismissed)
@@ -87,6 +83,18 @@ def share_out(state: RouteState, view: View, missing: Sequence[int]) -> RouteSta
         _spare_shares(sharing, missing), _candidates(state, view, sharing), strict=False
     )
     return replace(state, sharing=replace(sharing, helpers=helpers | dict(appointed)))
+
+
+def _has_failed(helper: Neighbour | None, sharing: Sharing) -> bool:
+    """Return whether a helper is gone or too slow.
+
+    What it has read ahead counts in its favour. On slow connections those bytes become readable in
+    bursts many seconds apart, and the hub would have to send them again.
+    """
+    if helper is None:
+        return True
+    arrears = sharing.arrears[helper.node] - helper.read_ahead_bytes
+    return arrears > sharing.own_speed * _ARREARS_SECONDS
 
 
 def _count_arrears(sharing: Sharing, now: float, missing: Sequence[int]) -> Sharing:

@@ -24,7 +24,7 @@ FASTER: Final = 3
 CRAWL_BYTES_PER_SECOND: Final = 10e6
 """A speed so low that no healthy cluster network would explain it."""
 LATE_COOLDOWN_SECONDS: Final = 15.0
-"""How long a source of late requests gets no range, unless no other source is left."""
+"""How long a source of late requests gets only the ranges that no other source has."""
 FAILED_COOLDOWN_SECONDS: Final = 60.0
 """How long all downloads of a node skip a failed peer: the minute of PS-CLI-01."""
 BOTTLENECK_COOLDOWN_SECONDS: Final = 300.0

@@ -156,10 +156,10 @@ def test_one_file_keeps_every_stream_busy(engine: EngineHarness) -> None:
 
 @pytest.mark.parametrize(
     ("latency", "memory", "pieces"),
-    [(0.25, 8, [1, 2, 3, 4, 5, 6, 7, 8]), (0.01, 8, [1] * 8), (0.25, 4, [1] * 8)],
+    [(0.25, 8, [*range(1, 9)]), (0.01, 8, [1] * 8), (0.25, 4, [1] * 8), (0.25, 30, [1] * 8)],
 )
 def test_the_first_requests_are_staggered(engine, latency, memory, pieces):
-    """Not at a near source, where short ones cost little, and not if memory is scarce."""
+    """That is left out at a near source, if memory is scarce, and if the whole file fits in it."""
     engine.scheduler.budget = Budget(8, memory * SEGMENT)
     hub = hub_of(engine, ONE, speed=PIECE)
     hub.answer_seconds = latency
@@ -344,6 +344,19 @@ def test_a_late_range_goes_to_a_faster_source(engine: EngineHarness, *, silent: 
     engine.start(*entries(ONE), steer=from_peers(slow, fast)).finish()
     assert engine.content("f") == CONTENT
     assert engine.clock.monotonic() <= 20 / 4 + 5
+
+
+def test_a_source_that_was_late_still_sends_what_no_other_source_has(engine):
+    """The fast source has only the beginning, as a head's helper may."""
+    fast = MemorySource(engine.clock, ONE, name="fast", bytes_per_second=SEGMENT)
+    fast.prefixes = {"f": 2 * SEGMENT}
+    slow = MemorySource(engine.clock, ONE, name="slow", bytes_per_second=SEGMENT / 100)
+    running = engine.start(*entries(ONE), steer=from_peers(slow, fast))
+    engine.clock.advance(8)
+    busy = bool(slow.open_now)
+    slow.bytes_per_second = 0
+    running.finish()
+    assert busy
 
 
 def test_a_new_source_gets_a_range_where_a_slow_one_has_them_all(engine):

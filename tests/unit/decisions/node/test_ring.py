@@ -13,6 +13,7 @@ import pytest
 
 from gpustack_delivery.decisions.node.line_state import Neighbour, RouteState, Sources, View
 from gpustack_delivery.decisions.node.ring import STALL_SECONDS, choose, reading_order, ring_order
+from gpustack_delivery.decisions.node.shares import share_out
 from gpustack_delivery.decisions.node.slow_sources import Cooldowns
 from tests.network.faults import Fault, Link, Way
 from tests.performance.real_models import DEFAULTS, Rates, simulate, slowest
@@ -220,6 +221,17 @@ def view(*others: Neighbour, **changed: Any) -> View:
     known = {other.node: other for other in others}
     made = View("own", 0, 1000, 100, 100, True, [*known], [], known.get, 1, lambda: True)  # noqa: FBT003
     return replace(made, **changed)
+
+
+@pytest.mark.parametrize(("read_ahead_mib", "stays"), [(0, False), (24, True)])
+def test_what_a_helper_has_read_ahead_counts_as_progress(read_ahead_mib, stays):
+    """In ten seconds the head gets 30 MiB of its own share, and nothing from the helper."""
+    helper = Neighbour("b", precedes=False, can_help=True, read_ahead_bytes=read_ahead_mib << 20)
+    state = RouteState(0, sources=Sources(hub=True))
+    for now, own_mib in [(0, 64), (10, 34)]:
+        seen = view(helper, now=now, size_bytes=128 << 20)
+        state = share_out(state, seen, [own_mib << 20, 64 << 20, 0, 0])
+    assert bool(state.sharing.helpers) == stays
 
 
 def test_the_ring_is_the_same_for_all_and_ready_nodes_are_shared_evenly() -> None:
