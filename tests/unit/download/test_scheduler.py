@@ -98,6 +98,8 @@ def test_a_large_node_hashes_sixteen_files_at_once(
     monkeypatch.setattr(IncomingFile, "hash_next", meeting)
     engine.workers.hashers = Pool("hash", 16, engine.clock)
     engine.scheduler.change(concurrency=16, bytes_per_second=0)
+    # The number of buffers follows the most readers that ever overlapped, which is up to chance.
+    engine.workers.buffers._most_readers = 16
     # Longer files could take all buffers while their hashes wait, before the last one has begun.
     files = dict.fromkeys(map(str, range(16)), pattern(PIECE * 2))
     hub_of(engine, files)
