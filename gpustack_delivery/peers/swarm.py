@@ -236,7 +236,7 @@ class Swarm:
             knows_ring=lambda: fresh and not self._neighbours.lack_api_server(),
             other_tree_nodes=[source.node for source in others],
             detour=self._watchdog.patience.detour,
-            hub_speed=self._watchdog.patience.hub_speed,
+            began_at=self._gathered_at,
             unlisted=self._own not in neighbours.roster.downloading,
             helps=self._served.lease() is not None,
             last=self._served.last_follower(),

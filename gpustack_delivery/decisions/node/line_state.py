@@ -107,7 +107,7 @@ class View:
             not be failing in numbers for lack of the API server.
         other_tree_nodes: the nodes that send files of other trees in place of the hub.
         detour: set while `patience` keeps the node at the hub.
-        hub_speed: what its latest detour has measured, or 0.
+        began_at: when its first period ended.
         helps: whether the node downloads a share for a head.
         unlisted: whether its own status did not show this download at the latest lookup.
         last: the node at the end of the line behind this one, or "".
@@ -126,7 +126,7 @@ class View:
     knows_ring: Callable[[], bool]
     other_tree_nodes: Sequence[str] = ()
     detour: Detour | None = None
-    hub_speed: float = 0
+    began_at: float = 0
     unlisted: bool = False
     helps: bool = False
     last: str = ""
@@ -207,7 +207,6 @@ class RouteState:
         speed_before_trial: its speed before the latest trial, or during it if that one succeeded.
         lost_bytes: how far it has fallen behind the followed node in consecutive periods.
         abandoned: the nodes that it read from before its current detour.
-        was_head: whether it has ever been a head at the hub.
         head_counts: the two looks at its line's head by which it decides whether to branch.
     """
 
@@ -225,7 +224,6 @@ class RouteState:
     speed_before_trial: float = inf
     lost_bytes: int = 0
     abandoned: tuple[str, ...] = ()
-    was_head: bool = False
     head_counts: tuple[ByteCounts, ...] = ()
     sharing: Sharing = field(default_factory=Sharing)
 

@@ -47,11 +47,7 @@ from gpustack_delivery.decisions.node.line_state import (
     with_sources,
 )
 from gpustack_delivery.decisions.node.patience import Cause, Detour
-from gpustack_delivery.decisions.node.slow_sources import (
-    BOTTLENECK_COOLDOWN_SECONDS,
-    CRAWL_BYTES_PER_SECOND,
-    Cooldowns,
-)
+from gpustack_delivery.decisions.node.slow_sources import BOTTLENECK_COOLDOWN_SECONDS, Cooldowns
 
 PERIOD_SECONDS: Final = 2.0
 """How often sources are chosen and speeds are measured.
@@ -66,6 +62,7 @@ the number of downloading nodes of a lower rank, if there are any.
 """
 HOP_SECONDS: Final = 0.1
 """The delay that each node adds to a line, as measured between real plugins."""
+_SLOW_HOP_SECONDS: Final = 3 * HOP_SECONDS
 BRANCH_NODES: Final = 8
 _UNBRANCHED_NODES: Final = 32  # such a line is through before its nodes could decide to branch
 
@@ -132,7 +129,7 @@ def choose(state: RouteState, view: View) -> RouteState:
     state = replace(state, needs_lookup=False, stranded=False)
     if view.detour:
         return _on_detour(state, view, view.detour)
-    state = replace(state, abandoned=(), was_head=state.was_head or state.sources.hub)
+    state = replace(state, abandoned=())
     length = _line_length(state, view)
     begins_line = length <= len(view.ring) and view.position % length == 0
     if begins_line or _stays_head(state, view):
@@ -259,19 +256,18 @@ def _choose_upstream(source: Neighbour, state: RouteState, view: View) -> RouteS
 
 
 def _further_down(source: Neighbour, first: Neighbour, state: RouteState, view: View) -> Neighbour:
-    """Return the last node of a line if it has new bytes, and otherwise the first follower.
+    """Return the end of the line behind `source`, or its first follower if the end is far behind.
 
-    A former head, or a node that the others cannot look up, has no place in the line and waits at
-    the end even so. It would otherwise walk down the whole line, and take half of one uplink after
-    the other. A node that has found the hub to be fast does not wait, because it may be far ahead.
+    A node that moves down step by step takes half of one uplink after the other. It therefore
+    rather waits at the end, unless that would take longer than the line's own delay explains.
     """
-    last = visible(state, view, source.last)
-    if not (state.was_head or view.unlisted) or view.hub_speed > CRAWL_BYTES_PER_SECOND:
-        return last if last and last.has_new_bytes else first
-    if source.last != (view.last or view.node):
-        return last or first
-    current = visible(state, view, state.sources.followed)  # it is in that line already
-    return current if current and current.node != source.node else first
+    is_in_line = source.last == (view.last or view.node)
+    end = visible(state, view, state.sources.followed if is_in_line else source.last)
+    if end is None or end.node == source.node:
+        return first
+    speed = view.received_bytes / max(state.moved_at - view.began_at, PERIOD_SECONDS)
+    bytes_under_way = speed * len(view.ring) * _SLOW_HOP_SECONDS
+    return end if end.has_new_bytes or view.held_bytes - end.held_bytes < bytes_under_way else first
 
 
 def _leads(other: Neighbour, view: View) -> bool:

@@ -280,7 +280,7 @@ class Fleet(Network):
             position=node.position,
             knows_ring=knows_ring,
             detour=node.patience.detour,
-            hub_speed=node.patience.hub_speed,
+            began_at=node.starts_at + PERIOD_SECONDS,
             unlisted=not node.status,
             helps=self.now < node.lease_ends_at,
             last=self._line_of(node)[1],

@@ -234,6 +234,19 @@ def test_what_a_helper_has_read_ahead_counts_as_progress(read_ahead_mib, stays):
     assert bool(state.sharing.helpers) == stays
 
 
+@pytest.mark.parametrize(("end_bytes", "followed"), [(95, "end"), (10, "second")])
+def test_a_node_waits_at_the_end_of_a_line_unless_that_is_far_behind(end_bytes, followed):
+    """This node has got its 100 bytes in ten seconds, and the head has another follower."""
+    ahead = {"precedes": True, "held_bytes": 110, "has_new_bytes": True}
+    line = view(
+        Neighbour("head", **ahead, head=True, follower="second", last="end"),
+        Neighbour("second", **ahead),
+        Neighbour("end", precedes=False, held_bytes=end_bytes),
+        now=10,
+    )
+    assert choose(RouteState(0), line).sources == Sources(followed)
+
+
 def test_the_ring_is_the_same_for_all_and_ready_nodes_are_shared_evenly() -> None:
     """Each node is the nearest of one other, and no ready node is the first choice of most."""
     nodes = [f"node-{number}" for number in range(40)]
