@@ -144,10 +144,9 @@ def test_everything_at_once(seed: int) -> None:
     with_deaths(fleet)
     with_late_joins(fleet, 20)
     assert fleet.run(slowed(fleet, fleet.random.sample(range(COUNT), 5))) <= 1.75 * LINE
-    # A node that dead peers have left with a slow source may use the hub.
-    detoured = [node for node in fleet.nodes if node.patience.hub_speed > LINK / 10]
-    assert len(detoured) <= 3
-    assert fleet.copies - sum(node.hub_sent for node in detoured) / fleet.size <= 1.1
+    # Up to three nodes that dead peers have left with a slow source may stay at the hub.
+    detours = sorted(node.hub_sent for node in fleet.nodes if node.patience.hub_speed)
+    assert fleet.copies - sum(detours[-3:]) / fleet.size <= 1.1
 
 
 @pytest.mark.parametrize("down", [(0, 60), (10, 60)])
