@@ -10,9 +10,22 @@ from spec_tests.registry import Rule
 
 RULES: Final = "docs/rules/index.md"
 
-_CONTRACT: Final = "https://github.com/gpustack/gpustack-operator/blob/main/docs/modules"
+REVISION: Final = "0421f1cc6b1b9c75df6e4c23fd8fd12136607e98"
+"""The commit of gpustack-operator that links name. Its main branch moves pages and headings."""
+
+_CONTRACT: Final = f"https://github.com/gpustack/gpustack-operator/blob/{REVISION}/docs/modules"
 _FOLDERS: Final = {"scheduling": "topology"}
 """Pages of the contract that lie in another folder than its others."""
+_ANCHORS: Final = {
+    "node-store#configuration-ownership": "who-writes-what",
+    "node-store#download-and-verification": "materialization",
+    "node-store#mounting-cached-weights": "the-volume-a-consumer-mounts",
+    "prefetch#cache-resources": "the-three-objects",
+    "scheduling#placement-of-node-delivered-models": (
+        "a-node-delivered-model-prefers-the-nodes-holding-it"
+    ),
+}
+"""The sections whose headings at `REVISION` differ from those that the rules cite."""
 
 
 def page(rule: Rule, folder: str = "docs/rules") -> str:
@@ -31,4 +44,4 @@ def rules_from(folder: Path) -> str:
 def contract(rule: Rule) -> str:
     """Return the address of the section that states a rule."""
     folder = _FOLDERS.get(rule.page, "model-delivery")
-    return f"{_CONTRACT}/{folder}/{rule.page}.md#{rule.section}"
+    return f"{_CONTRACT}/{folder}/{rule.page}.md#{_ANCHORS.get(rule.doc, rule.section)}"

@@ -21,7 +21,7 @@ from emulator.terminal import Parser
 from spec_tests.levels import level_of
 from spec_tests.registry import Rule, RuleCatalogue, load
 from spec_tests.report import recordings, submitted
-from spec_tests.report.links import contract
+from spec_tests.report.links import REVISION, contract
 from spec_tests.report.verdicts import Verdict
 from spec_tests.rule_sources import Place, implementations, marked_tests
 
@@ -152,7 +152,8 @@ def _index(registry: RuleCatalogue, verdicts: Mapping[str, str]) -> str:
         "The table counts the [verdicts](../conformance.md#verdicts) for our implementation on the "
         f"target `in-process`. [All stored reports](../{submitted.COMPARISON}) are shown side by "
         "side on a page of their own.\n",
-        f"Specification: {registry.specification}.\n",
+        f"Specification: {registry.specification}. The links to the contract lead to "
+        f"gpustack-operator at commit `{REVISION[:12]}`.\n",
         "| page | rules | passed | passed in part | other verdicts | untested |",
         "| --- | --: | --: | --: | --: | --: |",
     ]

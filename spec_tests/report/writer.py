@@ -49,6 +49,7 @@ def as_json(
             "version": origin.SUITE_VERSION,
             "commit": commit,
             "specification": registry.specification,
+            "contract": links.REVISION,
             "tests": origin.tests_fingerprint(),
         },
         "run": {

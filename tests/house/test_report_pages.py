@@ -156,3 +156,10 @@ def test_a_report_of_the_first_release_is_still_shown(tmp_path):
     for name in stored[0].html, submitted.COMPARISON:
         assert "date unknown" in pages[name]
         assert "rules or tests have changed since then" in pages[name]
+
+
+def test_all_links_to_the_contract_name_the_commit_that_the_report_states():
+    page = as_html(report(document({})), "")
+    (revision,) = set(re.findall(r"gpustack-operator/blob/([^/]+)/", page))
+    assert re.fullmatch(r"[0-9a-f]{40}", revision)
+    assert f"commit <code>{revision[:12]}</code>" in page
