@@ -209,9 +209,15 @@ class EmulatedDisk:
 
 
 def _file_usage(path: str) -> tuple[int, int]:
-    """Return a file's inode and usage: its size, less if it is sparse, 0 if it is gone."""
+    """Return a file's inode and usage, or zeros if it is gone.
+
+    Holes do not count, and blocks that were preallocated past the file's end do. The unused rest of
+    the last block is left out, so that sizes do not depend on this machine's block size.
+    """
     try:
         facts = os.lstat(path)
     except OSError:
         return 0, 0
-    return facts.st_ino, min(facts.st_size, facts.st_blocks * 512)
+    allocated_bytes = facts.st_blocks * 512
+    only_rounded_up = 0 <= allocated_bytes - facts.st_size < facts.st_blksize
+    return facts.st_ino, facts.st_size if only_rounded_up else allocated_bytes

@@ -64,11 +64,11 @@ class ForeignMounts:
 
 
 class Tmpfs(ForeignDisk):
-    """A filesystem of its own for the cache of one node; the cache is a folder in it."""
+    """The filesystem of one node's cache, which is a folder in it."""
 
     def __init__(self, root: Path) -> None:
-        """Mount it at a folder that does not exist yet."""
-        root.mkdir()
+        """Mount it at a folder, which is created if necessary."""
+        root.mkdir(exist_ok=True)
         self.cache_root = root / "cache"
         self._root = root
         self._ballast = root / "ballast"

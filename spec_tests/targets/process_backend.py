@@ -96,7 +96,7 @@ class ProcessBackend:
         self.max_advance_seconds = math.inf if moved else real_seconds
         self._version = cluster.api.store.version
         self._tokens: set[str] = set()
-        self._disks: list[Tmpfs] = []
+        self._disks: dict[str, Tmpfs] = {}
 
     def install(self, *, worker: bool) -> None:
         """Apply the manifest's objects, those of the worker only where one will run."""
@@ -172,12 +172,22 @@ class ProcessBackend:
     def add_node(self, name: str) -> Any:
         """Add a node whose cache lies on a filesystem of its own."""
         node = self.cluster.add_node(name)
-        root = node.cache_root.with_name("disk")
-        disk = Tmpfs(root)
-        self._disks.append(disk)
+        self._mount_disk(node, node.cache_root.with_name("disk"))
+        return node
+
+    def share_disk(self, node: Any) -> None:
+        """Give a node one empty filesystem for kubelet and the cache. No plugin may be running."""
+        node.stop_kubelet()
+        node.unmount_all()
+        self._disks.pop(node.name).close()
+        self._mount_disk(node, node.kubelet_dir.parent)
+        node.csi_socket.parent.mkdir(parents=True, mode=0o750)
+        node.start_kubelet()
+
+    def _mount_disk(self, node: Any, root: Path) -> None:
+        self._disks[node.name] = disk = Tmpfs(root)
         node.cache_root, node.disk = disk.cache_root, disk
         node.mounts = ProgramMounts(node.kubelet_dir.parent, root)
-        return node
 
     def start_plugin(self, node: Any) -> RunningProgram:
         """Start a node's plugin, wait until it responds, and register it with kubelet."""
@@ -270,7 +280,7 @@ class ProcessBackend:
         for node in self.cluster.nodes:
             node.stop_kubelet()
             node.unmount_all()
-        for disk in self._disks:
+        for disk in self._disks.values():
             disk.close()
 
     @property

@@ -16,6 +16,7 @@ from emulator.clock import ManualClock, SystemClock
 from emulator.clock_service import ClockService
 from emulator.cluster import Cluster
 from spec_tests.limits import ImpatientClock
+from spec_tests.nodes import SpecNode
 from spec_tests.scenario import World
 from spec_tests.targets import Inapplicable, Missing
 from spec_tests.targets.fixed_paths import SERVICE_ACCOUNT, FixedPaths
@@ -28,6 +29,20 @@ from spec_tests.targets.preloaded import ForkServer
 from spec_tests.targets.process_backend import ProcessBackend
 from spec_tests.targets.settings import point_at_hub, withdraw
 from spec_tests.worlds import HEARTBEAT_SECONDS, WorldOptions
+
+
+class _ProcessNode(SpecNode):
+    """A node whose cache has a filesystem of its own, unless a test asks for kubelet's."""
+
+    def share_with_kubelet(self) -> None:
+        """Start the plugin again, with an empty cache on kubelet's filesystem."""
+        self.stop_plugin()
+        self._world.backend.share_disk(self._emulated)
+        self.start_plugin()
+
+
+class _ProcessWorld(World):
+    node_class = _ProcessNode
 
 
 class Processes:
@@ -115,7 +130,7 @@ class Processes:
                     withdraw(cluster, options.unserved)
                     point_at_hub(cluster, backend.hub.url)
                     backend.start_worker()
-                yield World(backend, replace(options, kernel_mounts=True))
+                yield _ProcessWorld(backend, replace(options, kernel_mounts=True))
 
     def _new_clock(self, *, skips: bool) -> AbstractContextManager[ManualClock | SystemClock]:
         if skips:

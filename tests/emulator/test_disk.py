@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from emulator.disk import EmulatedDisk, EmulatedUsage
+from gpustack_delivery.host.kernel import allocate
 
 
 @pytest.fixture
@@ -22,6 +23,14 @@ def test_a_sparse_file_counts_only_allocated_blocks(disk: EmulatedDisk, tmp_path
     with (tmp_path / "cache" / "sparse").open("wb") as file:
         file.truncate(10**9)
     assert disk.usage(tmp_path).used_bytes == 0
+
+
+def test_preallocated_blocks_count(disk: EmulatedDisk, tmp_path: Path) -> None:
+    """Blocks that are allocated past a file's end take room before any byte arrives."""
+    disk.resize(2**30)
+    with (tmp_path / "cache" / "preallocated").open("wb") as file:
+        allocate(file.fileno(), 0, 2**20)
+    assert disk.usage(tmp_path).used_bytes >= 2**20
 
 
 def test_fill_below_what_is_stored_is_refused(disk: EmulatedDisk, tmp_path: Path) -> None:
