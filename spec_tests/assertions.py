@@ -6,7 +6,7 @@ import ast
 import inspect
 import linecache
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Set
 from itertools import zip_longest
 from traceback import extract_tb
 from typing import Final
@@ -18,15 +18,16 @@ _FAILED: Final = {
     "is": "found {}, expected {}",
     "!=": "found {}, expected anything else",
     "is not": "found {}, expected anything else",
-    "in": "{} is not in {}",
-    "not in": "{} must not be in {}",
+    "in": "expected {} to be in {}",
+    "not in": "expected {} not to be in {}",
     "<": "{} is not below {}",
     "<=": "{} exceeds {}",
     ">": "{} is not above {}",
     ">=": "{} is less than {}",
 }
-_VALUE_CHARACTERS: Final = 120
-_LINE_CHARACTERS: Final = 600
+_VALUE_CHARACTERS: Final = 160
+_LINE_CHARACTERS: Final = 800
+_EMPTY: Final = re.compile(r"\[\]|\{\}|\(\)|set\(\)|b?''|None|0|0\.0")
 _DIFFERENCES: Final = 4
 _CONTEXT_CHARACTERS: Final = 40
 
@@ -41,6 +42,8 @@ _ABSENT: Final = _Absent()
 
 def comparison(operator: str, left: object, right: object) -> str:
     """Return a failed comparison in words; of two large values, only where they differ."""
+    if operator == "not in" and isinstance(left, str) and isinstance(right, str):
+        return _FAILED[operator].format(_shown(left), _shown(right, right.find(left)))
     if operator != "==":
         return _FAILED[operator].format(_shown(left), _shown(right))
     found = list(_differences(left, right, ""))
@@ -52,89 +55,102 @@ def _differences(left: object, right: object, path: str) -> Iterator[str]:
     if left == right:
         return
     long = max(len(repr(left)), len(repr(right))) > _VALUE_CHARACTERS
+    where = f" at {path}" if path else ""
     if isinstance(left, Mapping) and isinstance(right, Mapping):
         for key in {**left, **right}:
             pair = left.get(key, _ABSENT), right.get(key, _ABSENT)
             yield from _differences(*pair, f"{path}.{key}" if path else str(key))
+    elif long and isinstance(left, Set) and isinstance(right, Set):
+        extra, missing = (_shown(sorted(each, key=repr)) for each in (left - right, right - left))
+        yield f"found {extra}{where} in excess, and {missing} missing"
+    elif long and isinstance(left, bytes) and isinstance(right, bytes):
+        yield (
+            f"found {len(left):,} bytes{where}, which differ from the expected {len(right):,} "
+            f"bytes at offset {_first_difference(left, right):,}"
+        )
     elif long and isinstance(left, (list, tuple)) and isinstance(right, type(left)):
         for index, pair in enumerate(zip_longest(left, right, fillvalue=_ABSENT)):
             yield from _differences(*pair, f"{path}[{index}]")
     else:
-        pairs = enumerate(zip_longest(repr(left), repr(right)) if long else ())
-        same = next((index for index, (one, other) in pairs if one != other), 0)
-        skip = same - _CONTEXT_CHARACTERS if same > 2 * _CONTEXT_CHARACTERS else 0
-        where = f" at {path}" if path else ""
-        yield f"found {_shown(left, skip)}{where}, expected {_shown(right, skip)}"
+        position = _first_difference(repr(left), repr(right)) if long else 0
+        yield f"found {_shown(left, position)}{where}, expected {_shown(right, position)}"
 
 
-def _shown(value: object, skip: int = 0) -> str:
-    text = f"{value:,}" if type(value) is int else repr(value)
-    text = f"…{text[skip:]}" if skip else text
-    return text if len(text) <= _VALUE_CHARACTERS else f"{text[:_VALUE_CHARACTERS]}…"
+def _first_difference(left: str | bytes, right: str | bytes) -> int:
+    pairs = enumerate(zip_longest(left, right))
+    return next((index for index, (one, other) in pairs if one != other), 0)
 
 
-def _subject(error: BaseException) -> str:
-    """Return what a failed `assert` is about, from its source; "" if that has no name."""
-    frames = extract_tb(error.__traceback__)
-    if not frames:
-        return ""
-    line = frames[-1].lineno or 0
-    for node in ast.walk(ast.parse("".join(linecache.getlines(frames[-1].filename)))):
-        if isinstance(node, ast.Assert) and node.lineno <= line <= (node.end_lineno or 0):
-            return _name(node.test)
-    return ""
+def _shown(value: object, position: int = 0) -> str:
+    """Return a value as text. A long text is cut so that `position` remains in view."""
+    if type(value) in {int, float}:
+        return f"{value:,}".removesuffix(".0")
+    text = repr(value)
+    if len(text) > _VALUE_CHARACTERS and position > 2 * _CONTEXT_CHARACTERS:
+        text = f"…{text[position - _CONTEXT_CHARACTERS :]}"
+    return _cut(text, _VALUE_CHARACTERS)
 
 
-def _name(node: ast.expr) -> str:
-    """Return the last field, function or variable of a value, or of a comparison's left side."""
-    match node:
+def _cut(text: str, characters: int) -> str:
+    return text if len(text) <= characters else f"{text[:characters]}…"
+
+
+def _condition(error: BaseException) -> ast.expr | None:
+    """Return the condition of the `assert` that raised an error, if its source is at hand."""
+    for frame in extract_tb(error.__traceback__)[-1:]:
+        line = frame.lineno or 0
+        for node in ast.walk(ast.parse("".join(linecache.getlines(frame.filename)))):
+            if isinstance(node, ast.Assert) and node.lineno <= line <= (node.end_lineno or 0):
+                return node.test
+    return None
+
+
+def _code(node: ast.expr) -> str:
+    return f"`{_cut(ast.unparse(node), _VALUE_CHARACTERS)}`"
+
+
+def _explained(message: str, values: str, condition: ast.expr | None) -> str:
+    """Join an assertion's message and values. Without a message, its code names the values."""
+    match condition:
+        case ast.Compare(ops=[ast.Lt() | ast.LtE() | ast.Gt() | ast.GtE(), *_]):
+            # Either side may be the limit, so only the condition tells what was found.
+            bound = f"expected {_code(condition)}, but {values}"
+            return f"{message}: {bound}" if message else bound
         case (
-            ast.Name(id=name)
-            | ast.Attribute(attr=name)
-            | ast.Subscript(slice=ast.Constant(value=str(name)))
-            | ast.Call(func=ast.Attribute(attr="get" | "pop"), args=[ast.Constant(str(name)), *_])
+            ast.Compare(ops=[ast.In() | ast.NotIn()], left=ast.Constant(), comparators=[subject])
+            | ast.Compare(left=subject)
         ):
-            return name
-        case ast.Call(func=ast.Name(id="len"), args=[counted]):
-            return f"number of {_name(counted) or 'items'}"
-        case (
-            ast.Call(func=ast.Name(id="set" | "sorted" | "list" | "str"), args=[inner])
-            | ast.Call(func=inner)
-            | ast.Compare(left=inner)
-            | ast.UnaryOp(operand=inner)
-            | ast.Subscript(value=inner)
-            | ast.ListComp(elt=inner)
-            | ast.SetComp(elt=inner)
-        ):
-            return _name(inner)
-        case ast.Tuple(elts=parts):
-            return ", ".join(filter(None, map(_name, parts)))
-    return ""
+            return f"{message or _code(subject)}: {values}"
+        case ast.UnaryOp(operand=subject) if values != "not True":
+            return (
+                f"{message or _code(subject)}: found {values.removeprefix('not ')}, expected none"
+            )
+        case ast.expr() if not message and _EMPTY.fullmatch(values):
+            return f"{_code(condition)}: found {values}, expected a value"
+        case ast.expr() if not message:
+            return f"expected {_code(condition)} to be true"
+    return message or values
 
 
 def first_line(error: BaseException) -> str:
     """Return an error in one line: an assertion's message or subject, and its values."""
     lines = str(error).strip().splitlines() or [type(error).__name__]
-    first = lines[0]
+    message = "" if lines[0].startswith("assert ") else lines[0]
     values = next((line[7:] for line in lines if line.startswith("assert ")), "")
-    if not first.startswith("assert "):
-        telling = re.match(r"found |[\d,.]+ ", values)
-        first = f"{first}: {values}" if telling else first
-    elif answer := re.search(r"where (?:True|False) = (answered .*)\.ok", str(error)):
-        first = answer[1]
-    else:
-        subject = _subject(error)
-        first = re.sub(r"^not (.*)", r"found \1, expected none", values)
-        first = re.sub(r"^(\[\]|\{\}|set\(\)|''|None|0|0\.0)$", "found none", first)
-        first = "a check did not hold" if values in {"False", "not True"} else first
-        first = f"{subject}: {first}" if subject and first.startswith("found ") else first
-    return first[:_LINE_CHARACTERS]
+    if answer := re.search(r"where (True|False) = (answered .*)\.ok", str(error)):
+        expected = "an error" if answer[1] == "True" else "OK"
+        told = f"expected {expected}, but the plugin {answer[2]}"
+        own = message.replace(answer[2], "").rstrip(": ")
+        message = f"{own}: {told}" if own else told
+    elif values:
+        message = _explained(message, values, _condition(error))
+    return _cut(message, _LINE_CHARACTERS)
 
 
 def expectation(item: pytest.Item) -> str:
-    """Return the first paragraph of a test's docstring."""
+    """Return a test's whole docstring, its scenario and expectation, without line breaks."""
     text = inspect.getdoc(item.obj) or "" if isinstance(item, pytest.Function) else ""
-    return text.partition("\n\n")[0]
+    return " ".join(text.split())
 
 
 def describe(item: pytest.Item, error: BaseException) -> str:
@@ -144,3 +160,8 @@ def describe(item: pytest.Item, error: BaseException) -> str:
     _, bracket, case = item.name.partition("[")
     label = f"Test {bracket}{case}".strip()
     return f"{first_line(error).rstrip('.')}. {label}: {expectation(item)}"
+
+
+def observation(reason: str, description: str) -> str:
+    """Return a text of `describe` without the test's description, to show the two apart."""
+    return re.sub(rf" Test(?: \[.*\])?: {re.escape(description)}$", "", reason)

@@ -31,7 +31,7 @@ from spec_tests.nodes import SpecNode
 from spec_tests.pods import Artifact, Pod, pod_manifest
 from spec_tests.stand_in import StandIn
 from spec_tests.strict_dict import StrictDict
-from spec_tests.waiting import SOON_SECONDS, WaitTimeout, eventually
+from spec_tests.waiting import SOON_SECONDS, WaitTimeout, eventually, timed_out
 from spec_tests.witness import Witness
 from spec_tests.worlds import TINY, Backend, HubRepository, WorldOptions
 
@@ -180,16 +180,20 @@ class World(AccessWorld):
             self.advance(1)
             if answer := probe():
                 return answer
-        return eventually(probe, what, instead=lambda: self.seen_by(probe))
+        with suppress(WaitTimeout):
+            return eventually(probe, what)
+        raise timed_out(what, within_seconds + _EXTRA_SECONDS, self.seen_by(probe))
 
     def expect(
         self, what: str, read: Callable[[], object], expected: object, *, within_seconds: int = 60
     ) -> None:
         """Wait until `read` returns what is expected; a timeout says how the two differ."""
+        began = self.now()
         try:
             self.until(lambda: read() == expected, what, within_seconds=within_seconds)
         except WaitTimeout:
-            raise WaitTimeout(f"{what}: {comparison('==', read(), expected)}") from None
+            waited, found = self.now() - began, comparison("==", read(), expected)
+            raise WaitTimeout(f"{what}, after a wait of {waited:.0f} s: {found}") from None
 
     def seen_by(self, probe: Callable[[], object]) -> str:
         """Return the objects that a probe looks at; the hub and the nodes if it looks at none."""

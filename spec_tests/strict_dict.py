@@ -16,7 +16,9 @@ class StrictDict(dict[str, Any]):
         self._name = name
 
     def __missing__(self, key: str) -> Any:
-        raise AssertionError(f"{self._name} has no {key}")
+        raise AssertionError(
+            f"{self._name} has no {key}; its fields are {', '.join(self) or 'none'}"
+        )
 
 
 def _strict(value: Any, name: str) -> Any:
@@ -37,5 +39,6 @@ def plain(value: Any) -> Any:
 def only(items: Iterable[Item], what: str) -> Item:
     """Return the one item that there must be."""
     found = list(items)
-    assert len(found) == 1, f"expected one {what}, found {len(found)}"
+    if len(found) != 1:
+        raise AssertionError(f"expected one {what}, found {len(found)}")
     return found[0]

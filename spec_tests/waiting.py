@@ -25,11 +25,17 @@ class WaitTimeout(AssertionError):
     """A wait timed out."""
 
 
+def timed_out(what: str, seconds: float, found: object) -> WaitTimeout:
+    """Return the error of a wait, with what it expected and what it found instead, if known."""
+    instead = "but it did not happen" if found == "" else f"but found: {found}"
+    return WaitTimeout(f'expected "{what}" within {seconds:g} s, {instead}')
+
+
 def eventually(
     probe: Callable[[], Found | None],
     what: str = "the condition",
     *,
-    instead: Callable[[], object] = lambda: "nothing",
+    instead: Callable[[], object] = str,
     timeout_seconds: float = WAIT_SECONDS,
     interval_seconds: float = 0.002,
 ) -> Found:
@@ -44,5 +50,5 @@ def eventually(
         if answer:
             return answer
         if time.monotonic() > give_up:
-            raise WaitTimeout(f"{what}: not within {timeout_seconds:g} s; there was {instead()}")
+            raise timed_out(what, timeout_seconds, instead())
         pause(interval_seconds)

@@ -10,6 +10,7 @@ from emulator.contracts import Json
 from emulator.errors import ApiError
 
 _SHOWN_OBJECTS: Final = 4
+_DIGEST_CHARACTERS: Final = 15
 _LEFT_OUT: Final = {"conditions", "observedGeneration"}
 
 
@@ -70,12 +71,19 @@ def summary(kind: str, found: Json) -> str:
     ]
     if kind == "NodeModelStore":
         parts += [
-            " ".join(str(model[key])[:20] for key in ("digest", "state", "reason") if key in model)
+            _compact({key: _brief(key, value) for key, value in model.items()})
             for model in status.get("models") or ()
         ]
+        if status:
+            parts += [] if status.get("models") else ["no models"]
+            parts.append(f"capacity {_compact(status.get('capacity', {}))}")
         return ", ".join([*(parts or ["no status"]), f"spec {_compact(spec)}"])
     parts += [f"{key}={_compact(value)}" for key, value in status.items() if key not in _LEFT_OUT]
     return ", ".join(parts) or "no status"
+
+
+def _brief(key: str, value: Any) -> Any:
+    return f"{value[:_DIGEST_CHARACTERS]}…" if key == "digest" else value
 
 
 def _compact(value: Any) -> str:

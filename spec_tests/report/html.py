@@ -15,10 +15,11 @@ from typing import Any, Final
 
 from jinja2 import Environment, PackageLoader, StrictUndefined
 
+from spec_tests.assertions import observation
 from spec_tests.levels import LEVELS, level_of
 from spec_tests.registry import Rule, RuleCatalogue
 from spec_tests.report import links
-from spec_tests.report.summary import NOT_TRIED, LevelResult, by_level, by_reason
+from spec_tests.report.summary import NOT_TRIED, LevelResult, by_level, by_omission
 from spec_tests.report.verdicts import BAD, RuleResult, SuiteRun
 
 _MARKS: Final = {
@@ -118,7 +119,7 @@ def as_html(report: Report, rule_pages: str, comparison: str = "") -> str:
         rule_pages=rule_pages,
         comparison=comparison,
         failed=[result for result in report.run.rules if result.verdict in BAD],
-        reasons=by_reason(report.document["rules"]),
+        omissions=by_omission(report.document["rules"]),
     )
 
 
@@ -175,6 +176,6 @@ def _environment() -> Environment:
         trim_blocks=True,
         lstrip_blocks=True,
     )
-    environment.filters["mark"] = _mark
+    environment.filters |= {"mark": _mark, "observation": observation}
     environment.globals |= {"LEVELS": LEVELS, "MARKS": _MARKS, "BAD": BAD, "links": links}
     return environment

@@ -50,7 +50,7 @@ def _test(rule: str, test: Document) -> TestResult:
     evidence = (("evidence", test["evidence"]),) if "evidence" in test else ()
     outcome, reason = TestOutcome(test["outcome"]), test.get("reason", "")
     result = TestResult(test["nodeid"], (rule,), outcome, test["seconds"], reason, evidence)
-    return replace(result, addition=test.get("addition", False))
+    return replace(result, proves=test.get("description", ""), addition=test.get("addition", False))
 
 
 def merge(parts: Sequence[Path], folder: Path, registry: RuleCatalogue) -> SuiteRun:

@@ -24,7 +24,7 @@ import pytest
 from spec_tests.levels import level_of, not_claimed
 from spec_tests.report.origin import commit, local_folders, tests_fingerprint, without_folders
 from spec_tests.report.run_info import RunInfo
-from spec_tests.report.summary import NOT_TRIED, overview
+from spec_tests.report.summary import NOT_TRIED, counted, explanation, gap_lines, overview
 from spec_tests.report.verdicts import (
     BAD,
     NOT_STARTED,
@@ -151,8 +151,8 @@ class Results:
         terminal.write(f"{decided:14}", **colour)
         terminal.line(f" {rule}  {sentence}")
         if decided in BAD:
-            outcome, reason = next(f.of(rule) for f in found if f.of(rule)[0].value == decided)
-            terminal.line(f"{'':15}seen: {reason}" if outcome is TestOutcome.FAILED else reason)
+            test = next(each for each in found if each.of(rule)[0].value == decided)
+            terminal.line(explanation(test.nodeid, test.proves, test.of(rule)[1], indent=15))
         elif decided is Verdict.UNTESTED:
             terminal.line(f"{'':15}{found[0].of(rule)[1]}")
 
@@ -225,9 +225,13 @@ class Results:
             terminalreporter.line("the run was stopped; these are the verdicts so far", yellow=True)
         elif _tried_nothing(run):
             terminalreporter.line("no rule could be tried", red=True)
-        for line in overview(reported_rules(run)) if self._live else ():
-            terminalreporter.line(line)
-        terminalreporter.line(", ".join(f"{run.count(each)} {each}" for each in Verdict))
+        selected = [rule for rule in reported_rules(run) if rule["id"] in self._by_rule]
+        if self._config.getoption("--rule"):  # a few rules say nothing about a level
+            lines = [*gap_lines(selected), counted(rule["verdict"] for rule in selected)]
+        else:
+            lines = list(overview(reported_rules(run))) if self._live else []
+            lines.append(counted(result.verdict for result in run.rules))
+        terminalreporter.line("\n".join(lines))
         for breach in run.breaches:
             terminalreporter.line(f"BREACH {breach}", red=True)
         if run.complete and not self._config.getoption("--idle-rights"):

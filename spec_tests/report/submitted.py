@@ -14,7 +14,7 @@ from spec_tests.registry import RuleCatalogue
 from spec_tests.report import origin
 from spec_tests.report.html import Report, as_html, side_by_side
 from spec_tests.report.merging import read_run
-from spec_tests.report.summary import RESULTS, ReportedRule, by_level, by_reason, counted
+from spec_tests.report.summary import RESULTS, ReportedRule, by_level, by_omission, counted
 
 FOLDER: Final = Path("conformance/reports")
 """Relative to docs."""
@@ -146,8 +146,9 @@ def _page(report: SubmittedReport, registry: RuleCatalogue) -> str:
     ]
     levels = by_level(document["rules"])
     lines += [f"| {name} | {level.word} | {level.counts} |" for name, level in levels.items()]
-    lines += ["", "| rules | why they were not tried in full |", "| --: | --- |"]
-    lines += [f"| {len(of)} | {_plain(reason)} |" for reason, of in by_reason(document["rules"])]
+    for heading, reasons in by_omission(document["rules"]).items():
+        lines += ["", f"| rules | {heading.lower()} |", "| --: | --- |"]
+        lines += [f"| {len(of)} | {_plain(reason)} |" for reason, of in reasons]
     lines += [
         "",
         "| rule | verdict | tests passed | why not the others |",

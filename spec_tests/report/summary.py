@@ -2,17 +2,27 @@
 
 from __future__ import annotations
 
+import textwrap
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
+from spec_tests.assertions import observation
 from spec_tests.levels import LEVELS, level_of, not_claimed
-from spec_tests.targets import Inapplicable
+from spec_tests.targets import EmulatorOnly, Inapplicable
 
 NOT_TRIED: Final = {"unsupported", "untested"}
 RESULTS: Final = ("met", "incomplete", "not met", "not claimed")
-_GAPS: Final = {"unsupported", "not-run", "passed-in-part"}
+GAPS: Final = {"unsupported", "not-run", "passed-in-part"}
+"""The outcomes of a test that was left out or cut short."""
+OMISSIONS: Final = {
+    "this-run": "Tests that this run left out",
+    "emulator-only": "Tests that no real cluster can run",
+    "not-applicable": "Tests that do not apply",
+}
+"""The kinds of such tests: their names in report.json, and their headings."""
+_COLUMNS: Final = 100
 _WORDS: Final = {
     "passed": "passed",
     "passed-in-part": "passed in part",
@@ -91,7 +101,7 @@ def _gaps(rule: ReportedRule) -> list[str]:
     """Return why tests of a rule were left out or cut short."""
     if rule["verdict"] == "passed":
         return []
-    gaps = [test["reason"] for test in rule["tests"] if test["outcome"] in _GAPS]
+    gaps = [test["reason"] for test in rule["tests"] if test["outcome"] in GAPS]
     return gaps if rule["tests"] else ["no test of it ran"]
 
 
@@ -104,9 +114,51 @@ def by_reason(rules: Sequence[ReportedRule]) -> list[tuple[str, list[str]]]:
     return sorted(found.items(), key=lambda pair: -len(pair[1]))
 
 
+def omission(reason: str) -> str:
+    """Return the key of `OMISSIONS` for the reason why a test was left out or cut short."""
+    if reason.startswith(Inapplicable.PREFIX) or reason in map(not_claimed, LEVELS):
+        return "not-applicable"
+    return "emulator-only" if reason.endswith(EmulatorOnly.SUFFIX) else "this-run"
+
+
+def by_omission(rules: Sequence[ReportedRule]) -> Mapping[str, list[tuple[str, list[str]]]]:
+    """Return the entries of `by_reason` under those headings of `OMISSIONS` that have any."""
+    reasons = by_reason(rules)
+    return {
+        heading: found
+        for key, heading in OMISSIONS.items()
+        if (found := [entry for entry in reasons if omission(entry[0]) == key])
+    }
+
+
 def overview(rules: Sequence[ReportedRule]) -> Iterator[str]:
-    """Yield the levels and the reasons as lines for a terminal."""
-    for name, level in by_level(rules).items():
-        yield f"{name:14} {level.word:12} {level.counts}"
-    for reason, found in by_reason(rules):
-        yield f"{len(found)} not tried in full: {reason}"
+    """Yield lines for a terminal: the levels that the run has tested, and what it left out."""
+    levels = by_level(rules)
+    unclaimed = [name for name, level in levels.items() if level.word == "not claimed"]
+    tested = {level_of(rule["id"]) for rule in rules if rule["tests"]}.difference(unclaimed)
+    for name, level in levels.items():
+        if name in tested:
+            yield f"{name:14} {level.word:12} {level.counts}"
+    if unclaimed:
+        yield f"not claimed: {', '.join(unclaimed)}"
+    yield from gap_lines([rule for rule in rules if level_of(rule["id"]) in tested])
+
+
+def gap_lines(rules: Sequence[ReportedRule]) -> Iterator[str]:
+    """Yield lines for a terminal that say why rules were not tried in full."""
+    for heading, reasons in by_omission(rules).items():
+        yield f"{heading}:"
+        for reason, found in reasons:
+            which = found[0] if len(found) == 1 else f"{len(found)} rules"
+            yield f"  {which}: {reason.removeprefix(Inapplicable.PREFIX)}"
+
+
+def explanation(nodeid: str, description: str, reason: str, *, indent: int) -> str:
+    """Return a failure for a terminal: what the test does, what it saw, and where it is."""
+    margin = " " * indent
+    # Only the prose is wrapped, so that a search of the output finds a whole message.
+    lines = textwrap.wrap(
+        description, _COLUMNS, initial_indent=f"{margin}test: ", subsequent_indent=f"{margin}      "
+    )
+    lines += [f"{margin}seen: {observation(reason, description)}", f"{margin}in:   {nodeid}"]
+    return "\n".join(lines)

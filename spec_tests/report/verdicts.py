@@ -52,7 +52,7 @@ class TestResult:
 
     `reason` says what was missing for `not-run` and `unsupported`, and what was seen for `failed`.
     `evidence` is the failure's text and what the world looked like then, under headings. `by_rule`
-    is there for a test that judges its rules one by one, `proves` is the test's own sentence.
+    is there for a test that judges its rules one by one, `proves` is the test's docstring.
     """
 
     __test__ = False

@@ -17,7 +17,7 @@ from spec_tests.registry import RuleCatalogue
 from spec_tests.report import links, origin
 from spec_tests.report.html import Report, as_html
 from spec_tests.report.run_info import RunInfo
-from spec_tests.report.summary import ReportedRule, by_level
+from spec_tests.report.summary import GAPS, ReportedRule, by_level, omission
 from spec_tests.report.verdicts import SuiteRun, TestOutcome, TestResult, Verdict
 
 _FAILURES: Final = {TestOutcome.FAILED, TestOutcome.SUITE_ERROR}
@@ -107,10 +107,14 @@ def _test_json(test: TestResult, rule: str) -> Mapping[str, Any]:
         "outcome": outcome.value,
         "seconds": round(test.seconds, 3),
     }
+    if test.proves:
+        shown["description"] = test.proves
     if test.addition:
         shown["addition"] = True
     if reason:
         shown["reason"] = reason
+    if outcome in GAPS:
+        shown["omission"] = omission(reason)
     if outcome in _FAILURES:
         shown["evidence"] = _as_text(test)
     return shown

@@ -32,6 +32,15 @@ class Inapplicable(Unsupported):
         super().__init__(self.PREFIX + reason)
 
 
+class EmulatorOnly(Unsupported):
+    """No run on a real cluster can create the condition, whatever its options and its duration."""
+
+    SUFFIX: Final = ", which only the emulator allows"
+
+    def __init__(self, reason: str) -> None:
+        super().__init__(reason + self.SUFFIX)
+
+
 class Missing(Unsupported):
     """The implementation lacks a program or a feature.
 

@@ -112,7 +112,7 @@ def test_a_service_that_is_never_registered_is_named(tmp_path: Path) -> None:
     """The suite waits as long as the manifest says."""
     keys = "services = {own = 9443, other = 9443}\nstartup-seconds = 8"
     message = run_trial(manifest(tmp_path, keys))
-    assert "not within 8 s; there was no webhook or APIService for the Service other" in message
+    assert "within 8 s, but found: no webhook or APIService for the Service other" in message
 
 
 def test_a_start_that_the_emulator_prevents_is_explained(tmp_path: Path) -> None:

@@ -82,6 +82,8 @@ def test_only_a_mutant_that_fails_its_rule_counts_as_caught() -> None:
         "CRASHED exits",
         "CRASHED outdated",
         "caught accepts-several-sources by AR-RES-01",
+        "test",
+        "seen",
     }
     assert (status, lines[-1]) == (1, "1 of 4 were caught by the rule they break")
 

@@ -12,6 +12,8 @@ from spec_tests.registry import load
 from spec_tests.report import submitted
 from spec_tests.report.html import Report, as_html, side_by_side
 from spec_tests.report.merging import read_run
+from spec_tests.report.summary import overview
+from spec_tests.targets import EmulatorOnly
 
 REGISTRY = load()
 FAILED = {"outcome": "failed", "reason": "it mounted", "evidence": "the log"}
@@ -163,3 +165,20 @@ def test_all_links_to_the_contract_name_the_commit_that_the_report_states():
     (revision,) = set(re.findall(r"gpustack-operator/blob/([^/]+)/", page))
     assert re.fullmatch(r"[0-9a-f]{40}", revision)
     assert f"commit <code>{revision[:12]}</code>" in page
+
+
+def test_what_no_cluster_can_run_is_told_from_what_this_run_left_out():
+    """Neither counts as passed, and the levels that are not claimed take one line."""
+    never = {"outcome": "unsupported", "reason": str(EmulatorOnly("it stops kubelet"))}
+    data = document(OTHER_LEVELS | {"NS-AUT-04": TOO_LONG, "NS-AUT-05": never})
+    level, unclaimed, *gaps = overview(data["rules"])
+    assert re.fullmatch(r"core +incomplete +\d+ passed, 2 not tried", level)
+    assert unclaimed.startswith("not claimed: downloads, capacity, ")
+    assert gaps == [
+        "Tests that this run left out:",
+        "  NS-AUT-04: it takes too long",
+        "Tests that no real cluster can run:",
+        "  NS-AUT-05: it stops kubelet, which only the emulator allows",
+    ]
+    assert re.search(r"can run</h3>\n.*it stops kubelet", as_html(report(data), ""))
+    assert report(document({"NS-AUT-05": never})).levels["core"].word == "incomplete"

@@ -126,7 +126,7 @@ def test_a_rule_fails_for_its_own_sentence(suite: pytest.Pytester) -> None:
     assert run(suite).ret == pytest.ExitCode.TESTS_FAILED
     assert [*report(suite).values()] == ["passed", "failed", "passed", "untested"]
     document = json.loads((suite.path / "build/spec-report/in-process/report.json").read_text())
-    assert document["rules"][1]["tests"][0]["reason"] == "answered OK"
+    assert document["rules"][1]["tests"][0]["reason"].startswith("answered OK: ")
 
 
 def test_a_rule_of_an_unclaimed_level_does_not_fail(

@@ -78,23 +78,28 @@ def test_an_unsupported_block_hides_no_later_failure(suite: pytest.Pytester) -> 
 @pytest.mark.parametrize(
     ("check", "seen"),
     [
-        ('entry["state"] == "Ready"', "state: found 'Failed', expected 'Ready'"),
-        ('2**20 <= 2 * 500, "bytes sent"', "bytes sent: 1,048,576 exceeds 1,000"),
-        ('"503" in entry["state"]', "'503' is not in 'Failed'"),
-        ('entry.get("reason")', "reason: found none"),
-        ("not entry", "entry: found {'state': 'Failed'}, expected none"),
-        ("len(entry) == 2", "number of entry: found 1, expected 2"),
-        ('[entry["state"]][0] == "Ready"', "found 'Failed', expected 'Ready'"),
-        ('entry.pop("state") == "Ready"', "state: found 'Failed', expected 'Ready'"),
+        ('entry["state"] == "Ready"', "`entry['state']`: found 'Failed', expected 'Ready'"),
+        ('2**20 <= 1e3, "sent"', "sent: expected `2 ** 20 <= 1000.0`, but 1,048,576 exceeds 1,000"),
+        ("2 <= len(entry) <= 3", "expected `2 <= len(entry) <= 3`, but 2 exceeds 1"),
+        ('"503" in entry["state"]', "`entry['state']`: expected '503' to be in 'Failed'"),
+        ('"a" not in "x" * 200 + "a", "log"', f"log: expected 'a' not to be in …{'x' * 41}a'"),
+        ('entry.get("reason")', "`entry.get('reason')`: found None, expected a value"),
+        ('not entry, "entries"', "entries: found {'state': 'Failed'}, expected none"),
+        ('entry["state"].islower()', "expected `entry['state'].islower()` to be true"),
+        ('{*range(99)} == {*range(1, 100)}, "ids"', "ids: found [0] in excess, and [99] missing"),
+        (
+            'bytes(200) == bytes(300), "file"',
+            "file: found 200 bytes, which differ from the expected 300 bytes at offset 200",
+        ),
         (
             'dict(a="x" * 200, b=entry) == dict(a="x" * 200, b=dict(state="Ready")), "spec"',
             "spec: found 'Failed' at b.state, expected 'Ready'",
         ),
         (
-            '"x" * 200 + "a" == "x" * 200 + "b"',
-            f"found …{'x' * 40}a', expected …{'x' * 40}b'",
+            '"x" * 200 + "a" == "x" * 200 + "b", "text"',
+            f"text: found …{'x' * 40}a', expected …{'x' * 40}b'",
         ),
-        ('CsiResult("INTERNAL", "oops").ok', "answered INTERNAL: oops"),
+        ('CsiResult("INTERNAL", "oops").ok', "expected OK, but the plugin answered INTERNAL: oops"),
     ],
 )
 def test_a_failure_reads_without_its_source(suite: pytest.Pytester, check: str, seen: str) -> None:
@@ -108,6 +113,22 @@ def test_a_failure_reads_without_its_source(suite: pytest.Pytester, check: str, 
     run(suite, "--spec-report=out")
     rule = json.loads((suite.path / "out/report.json").read_text())["rules"][0]
     assert rule["tests"][0]["reason"] == f"{seen}. Test: It works."
+
+
+def test_a_report_shows_the_whole_docstring_apart_from_what_was_seen(suite):
+    """The paragraphs are joined, and the text survives a merge."""
+    docstring = "A Pod\n    mounts.\n\n    It runs."
+    suite.makepyfile(f'{ALL}def test_all():\n    """{docstring}"""\n    assert False, "it hangs"\n')
+    run(suite, "--spec-report=part")
+    merge([suite.path / "part"], suite.path / "out", load(suite.path))
+    shown = "<b>Test:</b> A Pod mounts. It runs.</p>\n<p><b>Seen:</b> it hangs.</p>"
+    assert shown in (suite.path / "out/index.html").read_text()
+
+
+def test_the_summary_of_one_rule_mentions_no_other(suite):
+    suite.makepyfile(ALL + "def test_all(): pass\n")
+    lines = ["*= specification =*", "1 passed", "report: *"]
+    run(suite, "--rule=XX-ONE-01").stdout.fnmatch_lines(lines, consecutive=True)
 
 
 def test_an_addition_that_is_not_declared_leaves_a_full_pass(suite: pytest.Pytester) -> None:

@@ -1,7 +1,8 @@
 """`python -m tests.mutants`: check that the suite catches every mutant.
 
 Each mutant runs against the tests of each of its rules, until one fails. That test then runs again
-without the mutant, and the mutant counts as caught only if it passes.
+without the mutant, and the mutant counts as caught only if it passes. Each failure is printed as
+the author of an implementation would see it, so that its wording can be reviewed.
 """
 
 from __future__ import annotations
@@ -20,6 +21,8 @@ import pytest
 from conformance.embedded import CHART, RELEASE
 from emulator.chart import render
 from gpustack_delivery.terminal import Parser, whole_number
+from spec_tests.assertions import expectation
+from spec_tests.report.summary import explanation
 from spec_tests.report.verdicts import Verdict
 from tests.mutants import MUTANTS
 from tests.mutants.forking import Finding, Trial, run_trials
@@ -88,6 +91,8 @@ class MutationRun:
             if finding.verdict == Verdict.FAILED:
                 failed.setdefault((trial.rule, finding.test), []).append(name)
                 _say(f"caught    {name} by {trial.rule}")
+                test = next(each for each in trial.tests if each.nodeid == finding.test)
+                _say(explanation(test.nodeid, expectation(test), finding.detail, indent=10))
             else:
                 word = _PROBLEMS.get(finding.verdict, "SURVIVED")
                 _say(_problem(word, name, trial.rule, finding))

@@ -21,13 +21,13 @@ from spec_tests.contract import ExpectedTree
 from spec_tests.nodes import SpecNode
 from spec_tests.observe import CsiResult, MetricsPage, PublishCall
 from spec_tests.pods import VOLUME, Artifact, Pod, pod_manifest
-from spec_tests.targets import Unsupported
+from spec_tests.targets import EmulatorOnly, Unsupported
 from spec_tests.waiting import eventually, pause
 
 _RPC_ERROR: Final = re.compile(r"rpc error: code = (\w+) desc = (.*)", re.DOTALL)
 _TIMEOUT_SECONDS: Final = 180
 _POLL_SECONDS: Final = 0.2
-NEEDS_EMULATOR: Final = "the test has to control Kubernetes itself, which only the emulator allows"
+NEEDS_EMULATOR: Final = str(EmulatorOnly("the test has to control Kubernetes itself"))
 _NO_NODE_ACCESS: Final = (
     "the test needs the disk of an installed plugin, which the suite does not touch; "
     "with --privileged, most tests start their own plugin"

@@ -25,7 +25,7 @@ from spec_tests.limits import allow
 from spec_tests.observe import fetch
 from spec_tests.report.verdicts import OTHER_PART
 from spec_tests.scenario import World
-from spec_tests.targets import Unsupported
+from spec_tests.targets import EmulatorOnly, Unsupported
 from spec_tests.targets.cluster.access import NodeAccess
 from spec_tests.targets.cluster.description import machines
 from spec_tests.targets.cluster.hub import ClusterHub
@@ -114,11 +114,10 @@ class RealCluster:
             Unsupported: the options need a different installation.
         """
         usual = WorldOptions()
-        if options.seeds or options.unserved:
-            raise Unsupported(
-                "the test has to change the worker's environment variables or turn off a "
-                "Kubernetes API, which the suite does not do on a real cluster"
-            )
+        if options.unserved:
+            raise EmulatorOnly("the test has to turn off a Kubernetes API")
+        if options.seeds:
+            raise Unsupported("the test has to change the installed worker's environment variables")
         if options.kubernetes not in {usual.kubernetes, self._version}:
             raise Unsupported(
                 f"the test needs Kubernetes {options.kubernetes}; the cluster runs {self._version}"
