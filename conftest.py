@@ -54,8 +54,10 @@ class GpustackDelivery:
 
     def on(self, cluster: Any, values: Mapping[str, Any]) -> Any:
         """Return an installation for one cluster."""
-        # No rule is about renewing certificates, and checking each minute slows tests of days.
-        return self._embedded.Embedded(cluster, values=values, certificate_seconds=3600)
+        # No rule is about these two checks, and making them each minute slows tests of days.
+        return self._embedded.Embedded(
+            cluster, values=values, certificate_seconds=3600, heartbeat_seconds=3600
+        )
 
 
 @pytest.fixture(scope="session")

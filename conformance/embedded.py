@@ -22,6 +22,7 @@ from emulator.node import Node
 from gpustack_delivery.decisions.pods.rendering import PodAdditions
 from gpustack_delivery.errors import ConfigurationFault, HostFault
 from gpustack_delivery.kube.client import connect
+from gpustack_delivery.kube.contact import HEARTBEAT_SECONDS
 from gpustack_delivery.node.csi.registrar import Registrar
 from gpustack_delivery.node.plugin import Plugin, PluginOptions
 from gpustack_delivery.peers.options import OFF, PeerOptions
@@ -115,6 +116,7 @@ class Embedded:
         values: the chart's values, on top of its defaults. Node-to-node sync is off unless they
             name a port for it: several clusters live on one machine, and each needs its own.
         certificate_seconds: how often the worker checks its certificates.
+        heartbeat_seconds: how often a plugin checks that the API server answers.
     """
 
     def __init__(
@@ -124,9 +126,11 @@ class Embedded:
         namespace: str = "gpustack-system",
         values: Mapping[str, Any] | None = None,
         certificate_seconds: float = CERTIFICATE_SECONDS,
+        heartbeat_seconds: float = HEARTBEAT_SECONDS,
     ) -> None:
         self._cluster = cluster
         self._certificate_seconds = certificate_seconds
+        self._heartbeat_seconds = heartbeat_seconds
         self.namespace = namespace
         self._values = dict(values or {})
         self._values["modelManager"] = {"port": 0, **self._values.get("modelManager", {})}
@@ -208,6 +212,7 @@ class Embedded:
             secure_port=0,
             namespace=self.namespace,
             peer_sync=self._peer_sync(node, pod),
+            heartbeat_seconds=self._heartbeat_seconds,
         )
         kube = connect(str(kubeconfig))
         # The emulator has its own types for mounts and usage, with the same fields.

@@ -120,7 +120,7 @@ def pseudo_random(size_bytes: int, seed: int) -> bytes:
 def large(mebibytes: int, seed: int) -> bytes:
     """Return many bytes quickly, no two mebibytes alike."""
     block = pseudo_random(2**20 - 8, seed)
-    return b"".join(number.to_bytes(8, "big") + block for number in range(mebibytes))
+    return b"".join(part for n in range(mebibytes) for part in (n.to_bytes(8, "big"), block))
 
 
 def service_account_user(account: str) -> str:

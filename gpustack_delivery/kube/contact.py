@@ -80,14 +80,20 @@ class Contact(BackgroundThread):
     Args:
         heartbeat: sends a cheap request that needs this process's credential.
         others: the outages of the other requests that the process depends on.
+        interval_seconds: the pause after a heartbeat that was answered.
     """
 
     def __init__(
-        self, clock: Clock, heartbeat: Callable[[], object], others: Iterable[Outage]
+        self,
+        clock: Clock,
+        heartbeat: Callable[[], object],
+        others: Iterable[Outage],
+        interval_seconds: float = HEARTBEAT_SECONDS,
     ) -> None:
         super().__init__("heartbeat")
         self._clock = clock
         self._heartbeat = heartbeat
+        self._interval_seconds = interval_seconds
         self._own = Outage(clock)
         self._outages = (self._own, *others)
 
@@ -100,7 +106,7 @@ class Contact(BackgroundThread):
 
     def _run(self) -> None:
         answered, before = True, ""
-        while self._pause(HEARTBEAT_SECONDS if answered else _RETRY_SECONDS):
+        while self._pause(self._interval_seconds if answered else _RETRY_SECONDS):
             answered = self._beat()
             problem = self.problem()
             if problem and not before:

@@ -18,7 +18,7 @@ from gpustack_delivery.decisions.addresses import listening_problem, object_name
 from gpustack_delivery.decisions.authorization import KubeletDirectory
 from gpustack_delivery.download.scheduler import Scheduler
 from gpustack_delivery.errors import ConfigurationFault
-from gpustack_delivery.kube.contact import Contact
+from gpustack_delivery.kube.contact import HEARTBEAT_SECONDS, Contact
 from gpustack_delivery.kube.informer import Informer
 from gpustack_delivery.node.attempts import Attempts
 from gpustack_delivery.node.collector import Collector
@@ -65,6 +65,7 @@ class PluginOptions:
         peer_sync: node-to-node sync; off unless it has a port.
         download_niceness: lowers the CPU priority of downloads, so that mount calls go first.
         required_mount: the mount point that the cache waits for.
+        heartbeat_seconds: how often it checks that the API server answers.
 
     Raises:
         ConfigurationFault: a value cannot be used; the message names it.
@@ -82,6 +83,7 @@ class PluginOptions:
     scrub_bytes_per_second: int = 0
     required_mount: RequiredMount | None = None
     buffer_pieces: int = 1
+    heartbeat_seconds: float = HEARTBEAT_SECONDS
 
     def __post_init__(self) -> None:
         if not self.node_name:
@@ -374,6 +376,7 @@ class Plugin:
             self._clock,
             lambda: self._kube.get(NODE_MODEL_STORES, self._options.node_name),
             (self._artifacts.outage, self._reporter.outage),
+            self._options.heartbeat_seconds,
         )
 
     def _new_endpoints(self) -> Endpoints:
