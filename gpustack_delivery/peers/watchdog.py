@@ -195,6 +195,10 @@ class Watchdog:
             has_api_server = self._directory.reaches_api_server()
             if has_api_server and (no_source or sends_content(origin, ingest, stop)):
                 with self._changed:
-                    self._confirmation = began, api_failures
+                    # A hub that takes this long explains a stall that has ended in the meantime.
+                    current = self.patience.stall
+                    lasts = current is not None and current.noticed_at <= began
+                    if lasts or clock.monotonic() - began < WINDOW_SECONDS:
+                        self._confirmation = began, api_failures
             else:
                 stop.pause(clock, RECHECK_SECONDS)

@@ -40,6 +40,10 @@ def history(link, way, scope, count, seed, *, peer_sync):
     return fleet, f"seed {seed}, {len(fleet.sizes)} files in {seconds} s, {fault}"
 
 
+def _never_served(fault):
+    return fault and fault.begins_at == 0 and fault.way not in {Way.FLAPPING, Way.CRAWLING}
+
+
 @pytest.mark.parametrize("count", SEEDS_BY_SIZE, ids="{}-nodes".format)
 @pytest.mark.parametrize("scope", Scope)
 @pytest.mark.parametrize(("link", "way"), TABLE)
@@ -53,8 +57,10 @@ def test_the_outcome_of_a_fault(link, way, scope, count):
             for node, twin in zip(fleet.nodes, alone.nodes, strict=True)
             if twin.hub_sent and (outcome.affected_on_time or not node.faults)
         ]
-        # A healthy line also takes one tick for each of its nodes.
+        # A healthy line also takes one tick for each of its nodes, if one can form at all.
         line_seconds = TICK * sum(bool(twin.hub_sent) for twin in alone.nodes)
+        if link is Link.PEER and all(_never_served(node.faults.get(link)) for node in fleet.nodes):
+            line_seconds = 0
         delay = max(delays, default=0) - line_seconds
         assert delay <= PROMISED_SECONDS, f"a node is {delay:.0f} s late: {story}"
         # Of a tiny model, any moment at the hub is a whole copy.
@@ -85,6 +91,19 @@ def test_returns_to_broken_peers_fit_the_promise_in_a_long_download(way, ready):
     for node in fleet.nodes[:ready]:
         fleet.make_ready(node)
     assert fleet.run(fleet.nodes) <= 2000 + 0.75 + PROMISED_SECONDS
+
+
+@pytest.mark.parametrize("ready", [0, 5])
+def test_a_hub_that_was_as_slow_as_the_peers_is_tried_again(ready):
+    """Alone, a node would finish 20 seconds after the hub has recovered."""
+    fleet = Fleet(1, 8, 2, hub_rate=inf)
+    for node in fleet.nodes:
+        node.from_hub = LINK / 10
+        node.faults[Link.PEER] = Fault(Way.CRAWLING, crawl_rate=2e6)
+        node.faults[Link.HUB] = Fault(Way.CRAWLING, ends_at=30, crawl_rate=2e6)
+    for node in fleet.nodes[:ready]:
+        fleet.make_ready(node)
+    assert fleet.run(fleet.nodes) <= 30 + 20 + PROMISED_SECONDS
 
 
 def test_a_fleet_returns_to_its_peers_when_they_recover():

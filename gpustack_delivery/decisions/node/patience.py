@@ -9,8 +9,9 @@ a long line is no stall: a node that has everything its source offers relies on 
 reports whether the line above it is stalled. All nodes behind a broken link therefore count at the
 same time. The node next to that link acts first, which usually ends the stall for the others.
 
-A stall counts only once the node has *confirmed* that the API server and the hub respond. An outage
-of either stalls every node, and is no reason for all of them to download their own copies.
+A node leaves its peers only once it has *confirmed* that the API server and the hub respond, and a
+stall stops counting while they do not. An outage of either stalls every node, and is no reason for
+all of them to download their own copies.
 
 The time at the hub is a *detour*. It measures the hub, and ends early if the peers were about as
 fast. Otherwise the node returns to the rules of `ring` after a while. Each return to peers that are
@@ -138,6 +139,7 @@ class Patience:
         window: the observations of the last `WINDOW_SECONDS`, oldest first.
         lost_seconds: the cost of the stalls that have ended.
         hub_speed: what the latest detour has measured, in bytes per second, or 0.
+        hub_slow_until: for how long a hub that was as slow as the peers is assumed to remain so.
         source_speed: the highest speed at which the peers' offer has grown, or 0.
         relies_on_source: whether the node reads from a peer, and has no stall of its own.
     """
@@ -149,6 +151,7 @@ class Patience:
     relies_on_source: bool = False
     stall: Stall | None = None
     detour: Detour | None = None
+    hub_slow_until: float = inf
 
 
 def observe(patience: Patience, seen: Observation) -> Patience:
@@ -166,6 +169,7 @@ def observe(patience: Patience, seen: Observation) -> Patience:
     if seen.now - window[0].now < WINDOW_SECONDS:
         return replace(patience, relies_on_source=seen.has_source)
     patience = replace(patience, source_speed=max(patience.source_speed, _source_speed(patience)))
+    patience = _forget_slow_hub(patience)
     cause = _cause(patience)
     patience = replace(patience, relies_on_source=cause not in {Cause.NO_SOURCE, Cause.SOURCE})
     if cause is Cause.SLOW_LINE and not _is_slow_line(patience.stall):
@@ -182,6 +186,16 @@ def report(patience: Patience, *, source_stalled: bool | None) -> bool | None:
     if patience.relies_on_source:
         return bool(source_stalled)
     return True if patience.stall else None
+
+
+def _forget_slow_hub(patience: Patience) -> Patience:
+    """Stop excusing crawling peers by an old measurement, because the hub may have recovered."""
+    first, seen = patience.window[0], patience.window[-1]
+    lags = seen.missing_bytes > first.unoffered_bytes or seen.source_stalled
+    crawls = lags and _speed(first, seen) < CRAWL_BYTES_PER_SECOND
+    if crawls and seen.now >= patience.hub_slow_until:
+        return replace(patience, hub_speed=0, hub_slow_until=inf)
+    return patience
 
 
 def _cause(patience: Patience) -> Cause | None:
@@ -294,13 +308,13 @@ def _measure_hub(patience: Patience, detour: Detour, seen: Observation) -> Patie
         if seen.received_bytes > patience.window[-1].received_bytes:
             detour = replace(detour, first=seen)
         elif detour.cause is Cause.NO_SOURCE and seen.now - detour.began_at >= SOURCE_SECONDS:
-            detour = replace(
-                detour, until=seen.now
-            )  # the hub is silent too, so any peer is welcome
+            # The hub is silent too, so any peer is welcome.
+            detour = replace(detour, until=seen.now)
     elif seen.now - detour.first.now >= WINDOW_SECONDS and (speed := _speed(detour.first, seen)):
         part = _CROWDED_PART if detour.cause is Cause.CROWDED else 1 / 2
         if speed * part < detour.peer_speed:  # the peers have cost nothing after all
-            return Patience((seen,), hub_speed=max(speed, detour.peer_speed))
+            until = seen.now + (seen.now - seen.began_at)  # so such detours become ever rarer
+            return Patience((seen,), hub_speed=max(speed, detour.peer_speed), hub_slow_until=until)
         patience, detour = replace(patience, hub_speed=speed), replace(detour, faster=True)
         if seen.received_bytes > 2 * speed * (seen.now - seen.began_at):
             # The peers have saved more than they have cost, as they do if a fleet shares the hub.

@@ -9,10 +9,11 @@ from gpustack_delivery.peers import server
 from gpustack_delivery.peers.client import PeerSource
 from gpustack_delivery.peers.directory import SMALL_FLEET
 from tests.network.faults import PROMISED_SECONDS
-from tests.unit.download.harness import MemorySource
+from tests.unit.download.harness import MemorySource, pattern
 from tests.unit.peers.harness import (
     FILES,
     MANIFEST,
+    PIECE,
     SIZE,
     hub_of,
     hub_total,
@@ -138,3 +139,14 @@ def test_a_node_that_cannot_start_its_watchdog_uses_the_hub(cluster, monkeypatch
     cold.start()
     cluster.finish(cold)
     assert cold.from_hub == SIZE
+
+
+def test_a_hub_that_answers_slowly_is_not_held_against_the_peers(cluster):
+    """The line pauses for five seconds after every few files."""
+    files = {f"file-{number}": pattern(PIECE, number) for number in range(48)}
+    nodes = cluster.nodes(4)
+    for node in nodes:
+        hub_of(node).answer_seconds = 5
+        node.start(files)
+    cluster.finish(*nodes, within_seconds=100)
+    assert hub_total(nodes) <= 1.1 * len(files) * PIECE
