@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from datetime import UTC, datetime
 from decimal import Decimal
 from functools import partial
@@ -10,7 +11,7 @@ from typing import Any, Final
 
 import pytest
 
-from emulator.contracts import Json
+from emulator.contracts import DeleteOptions, Json
 from emulator.errors import ApiError
 from spec_tests import contract
 from spec_tests.pods import Artifact
@@ -18,16 +19,55 @@ from spec_tests.scenario import World, Worlds
 from spec_tests.strict_dict import StrictDict
 
 NAMESPACE: Final = "team-a"
+_CLUSTER_SCOPED: Final = {"ModelStore", "NodeModelStore", "InstanceType"}
 
 
 class PrefetchWorld:
-    """Creates and reads the prefetch objects of one world."""
+    """Creates and reads the prefetch objects of one world.
+
+    It remembers its last write, so that a failed wait can say what the worker did not react to.
+    """
 
     def __init__(self, world: World) -> None:
         self.world = world
         self.api = world.api
+        self._last_step = "the test began"
 
     # writing
+
+    def did(self, step: str) -> None:
+        """Note a write for the messages of later waits, and let the worker see it."""
+        self._last_step = step
+        self.world.advance(0)
+
+    def model(self, name: str, size_bytes: int = 1_000, namespace: str = NAMESPACE) -> Artifact:
+        """Resolve an artifact of one file. Those of the same size have the same digest."""
+        tree = contract.one_file("model.bin", contract.pseudo_random(size_bytes, seed=3))
+        repository = self.world.repository(f"acme/{namespace}-{name}", tree)
+        artifact = self.world.artifact(name, repository=repository, namespace=namespace)
+        self.did(f"ModelArtifact {namespace}/{name} resolved with {size_bytes:,} bytes")
+        return artifact
+
+    def locked_model(
+        self, name: str, size_bytes: int = 1_000, namespace: str = NAMESPACE
+    ) -> Artifact:
+        """Like `model`, but the hub refuses the artifact's token until `unlock`."""
+        tree = contract.one_file("model.bin", contract.pseudo_random(size_bytes, seed=3))
+        repository = self.world.repository(f"acme/{namespace}-{name}", tree, private=True)
+        locked = replace(repository, token="unknown_token")
+        artifact = self.world.unresolved(name, locked, namespace=namespace)
+        self.did(f"ModelArtifact {namespace}/{name} was created with a wrong token")
+        return artifact.with_token(repository.token)
+
+    def unlock(self, artifact: Artifact) -> None:
+        """Give an artifact of `locked_model` its token, and wait until it has resolved."""
+        self.world.secret(f"{artifact.name}-token", artifact.token, namespace=artifact.namespace)
+        self.world.until(
+            lambda: self.world.resolved(artifact),
+            f"{artifact.name} resolves with the right token",
+            within_seconds=660,
+        )
+        self.did(f"ModelArtifact {artifact.name} resolved")
 
     def store(
         self, name: str = "pool", labels: Mapping[str, str] | None = None, **spec: Any
@@ -95,57 +135,86 @@ class PrefetchWorld:
 
     def change(self, kind: str, name: str, namespace: str = NAMESPACE, **spec: Any) -> None:
         """Change fields of an object's spec; None removes one."""
-        space = "" if kind == "ModelStore" else namespace
+        space = "" if kind in _CLUSTER_SCOPED else namespace
         self.api.patch(contract.API, kind, name, {"spec": spec}, namespace=space)
+        self.did(f"the spec of {kind} {name} was patched with {spec}")
 
     def delete(self, kind: str, name: str, namespace: str = NAMESPACE) -> None:
         """Delete an object."""
         self.api.delete(
-            contract.API, kind, name, namespace="" if kind == "ModelStore" else namespace
+            contract.API, kind, name, namespace="" if kind in _CLUSTER_SCOPED else namespace
         )
+        self.did(f"{kind} {name} was deleted")
+
+    def remove(self, kind: str, name: str, namespace: str = NAMESPACE) -> None:
+        """Delete an object, and wait until no finalizer holds it any more."""
+        self.delete(kind, name, namespace)
+        space, fields = "" if kind in _CLUSTER_SCOPED else namespace, f"metadata.name={name}"
+        self.world.until(
+            lambda: not self.api.list(contract.API, kind, namespace=space, fields=fields),
+            f"the deleted {kind} {name} is gone",
+            within_seconds=60,
+        )
+        self.world.advance(0)
+
+    def evict(self, pod: Json) -> None:
+        """Delete a warm-up Pod at once, unless the worker has just done so."""
+        name, space = pod["metadata"]["name"], pod["metadata"]["namespace"]
+        try:
+            self.api.delete(
+                "v1", "Pod", name, namespace=space, options=DeleteOptions(grace_period_seconds=0)
+            )
+        except ApiError as error:
+            if error.code != 404:
+                raise
+        self.did(f"the warm-up Pod of {node_of(pod)} was deleted")
 
     def refused(self, act: Callable[..., object], *given: Any, **named: Any) -> str:
         """Call a function, expect an API error, and return its message."""
-        try:
+        with pytest.raises(ApiError) as refusal:
             act(*given, **named)
-        except ApiError as error:
-            message = str(error.message)
-        else:
-            asked = [getattr(each, "name", each) for each in given]
-            pytest.fail(f"admitted, though it had to be refused: {act.__name__} {asked} {named}")
-        assert "failed calling webhook" not in message, f"no decision: {message}"
-        return message
+        return str(refusal.value.message)
 
     def register(self, node: str) -> None:
         """List the driver on a node's CSINode, as its plugin's registration would."""
-        found = self.api.get("storage.k8s.io/v1", "CSINode", node)
-        found["spec"] = {"drivers": [{"name": contract.DRIVER, "nodeID": node}]}
-        self.api.update(found)
+        spec = {"drivers": [{"name": contract.DRIVER, "nodeID": node}]}
+        self.api.patch("storage.k8s.io/v1", "CSINode", node, {"spec": spec})
         self.world.until(
-            lambda: self.world.nodes[node].store() or None, f"{node}'s object", within_seconds=60
+            lambda: self.world.nodes[node].store() or None,
+            f"{node} has a NodeModelStore",
+            within_seconds=60,
         )
 
-    def report(self, node: str, *models: Json) -> None:
+    def report(self, node: str, *models: Json, stored_bytes: int = 0) -> None:
         """Write a node's status as the plugin that runs there would."""
         found = self.world.until(
-            self.world.nodes[node].store, f"{node}'s object", within_seconds=60
+            self.world.nodes[node].store, f"{node} has a NodeModelStore", within_seconds=60
         )
-        capacity = {"totalBytes": 10**9, "storedBytes": 0, "usedPercent": 0}
+        capacity = {"totalBytes": 10**9, "storedBytes": stored_bytes, "usedPercent": 0}
         self.world.write_node_status(found, capacity=capacity, models=list(models))
-        self.world.advance(0)
+        listed = ", ".join(f"{model['digest'][:15]}… as {model['state']}" for model in models)
+        self.did(f"{node} reported {listed or 'no model'}")
 
     def label(self, node: str, labels: Mapping[str, str | None]) -> None:
         """Label a node; None removes a label."""
         self.api.patch(
             "v1", "Node", self.world.nodes[node].name, {"metadata": {"labels": dict(labels)}}
         )
-        self.world.advance(0)
+        self.did(f"the labels of {node} were patched with {dict(labels)}")
 
     # reading
 
+    def expect(
+        self, what: str, read: Callable[[], object], expected: object, *, within_seconds: int = 60
+    ) -> None:
+        """Wait until `read` returns what is expected; a timeout names the last write."""
+        self.world.expect(
+            f"{what} once {self._last_step}", read, expected, within_seconds=within_seconds
+        )
+
     def get(self, kind: str, name: str, namespace: str = NAMESPACE) -> Json:
         """Return an object."""
-        space = "" if kind == "ModelStore" else namespace
+        space = "" if kind in _CLUSTER_SCOPED else namespace
         found: Json = self.api.get(contract.API, kind, name, namespace=space)
         return StrictDict(found, f"{kind} {name}")
 
@@ -178,7 +247,9 @@ class PrefetchWorld:
             return found if found.get("status") == status else None
 
         return self.world.until(
-            poll, f"{condition} of {name} is {status}", within_seconds=within_seconds
+            poll,
+            f"{condition} of {kind} {name} is {status} once {self._last_step}",
+            within_seconds=within_seconds,
         )
 
     def pods(self, prefetch: str = "warm", namespace: str = NAMESPACE) -> list[Json]:
@@ -198,7 +269,9 @@ class PrefetchWorld:
             found = self.pods(prefetch)
             return found if len(found) >= count else None
 
-        return self.world.until(poll, f"{count} warm-up Pods", within_seconds=60)
+        return self.world.until(
+            poll, f"ModelPrefetch {prefetch} has {count} warm-up Pods", within_seconds=60
+        )
 
     def entry(
         self, artifact: Artifact, state: str = "Ready", *, unused_hours: int = 0, **more: Any
@@ -213,14 +286,21 @@ class PrefetchWorld:
 
     def wait_for_pins(self, node: str, *artifacts: Artifact) -> None:
         """Wait until a node's pins are these artifacts' digests, in any order."""
-        digests = sorted(artifact.digest for artifact in artifacts)
-        self.world.expect(f"spec.pinned of {node}", lambda: sorted(self.pinned(node)), digests)
+        names = {each.digest: f"the digest of {each.namespace}/{each.name}" for each in artifacts}
+        self.expect(
+            f"spec.pinned of {node}",
+            lambda: sorted(names.get(digest, digest) for digest in self.pinned(node)),
+            sorted(names.values()),
+        )
 
     def wait_for_targets(self, count: int, name: str = "warm", **where: str) -> None:
         """Wait until a prefetch has a status that counts this many targets."""
         status = partial(self.status, name, **where)
-        self.world.until(status, f"a status of {name}", within_seconds=60)
-        self.world.expect(f"desiredNodes of {name}", lambda: status().get("desiredNodes", 0), count)
+        self.world.until(status, f"ModelPrefetch {name} has a status", within_seconds=60)
+        self.expect(
+            f"desiredNodes of ModelPrefetch {name}", lambda: status().get("desiredNodes", 0), count
+        )
+        self.world.advance(0)  # Admission may read that status from a cache.
 
     def pinned(self, node: str) -> list[str]:
         """Return the digests that a node keeps."""
@@ -247,7 +327,7 @@ class PrefetchWorld:
             metadata["labels"] = dict(labels)
         body = {"apiVersion": contract.API, "kind": kind, "metadata": metadata, "spec": spec}
         created: Json = self.api.create(body)
-        self.world.advance(0)
+        self.did(f"{kind} {name} was created")
         return created
 
     def define(self, kind: str, scope: str = "Namespaced") -> None:
@@ -283,6 +363,11 @@ class PrefetchWorld:
             },
         }
         self.world.create_if_absent(definition)
+
+
+def in_pool(name: str) -> Json:
+    """Return a placement on the nodes whose label `pool` has a value."""
+    return {"nodeSelector": {"matchLabels": {"pool": name}}}
 
 
 def node_of(pod: Mapping[str, Any]) -> str:

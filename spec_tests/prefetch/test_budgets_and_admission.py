@@ -8,15 +8,14 @@ from typing import Final
 import pytest
 
 from emulator.contracts import Json
-from emulator.hubs.wrong_answers import Status
-from spec_tests.contract import one_file, pseudo_random
+from spec_tests.access import expect_refusal
 from spec_tests.judging import judging
 from spec_tests.pods import Artifact
 from spec_tests.scenario import Worlds
-from spec_tests.warming import PrefetchWorld, registered
+from spec_tests.warming import PrefetchWorld, in_pool, registered
 
 NODES: Final = ("node-a", "node-b")
-ONE_NODE: Final = {"nodeSelector": {"matchLabels": {"pool": "a"}}}
+ONE_NODE: Final = in_pool("a")
 
 
 @pytest.fixture
@@ -37,19 +36,15 @@ def granted(worlds: Worlds) -> PrefetchWorld:
     return warming
 
 
-def artifact_10k(
-    warming: PrefetchWorld, name: str = "ten", seed: int = 3, namespace: str = "team-a"
-) -> Artifact:
-    """Create an artifact of ten thousand bytes."""
-    tree = one_file("model.bin", pseudo_random(10_000, seed=seed))
-    repository = warming.world.repository(f"acme/{name}-{namespace}", tree)
-    return warming.world.artifact(name, repository=repository, namespace=namespace)
-
-
 def until_used(warming: PrefetchWorld, wanted: int | None, namespace: str = "team-a") -> None:
     """Wait until a grant's measured figure is the wanted one."""
     used = partial(warming.used, namespace=namespace)
-    warming.world.expect(f"usedBytes in {namespace}", used, wanted, within_seconds=120)
+    warming.expect(f"usedBytes of the binding in {namespace}", used, wanted, within_seconds=120)
+
+
+def until_over_quota(warming: PrefetchWorld, status: str) -> None:
+    """Wait until the grant's condition OverQuota has a status."""
+    warming.wait("OverQuota", status, "grant", "ModelStoreBinding")
 
 
 def everywhere(warming: PrefetchWorld) -> Json:
@@ -63,42 +58,42 @@ def deliver(warming: PrefetchWorld, artifact: Artifact) -> None:
         warming.report(node, warming.entry(artifact))
 
 
-def not_yet_on_the_hub(warming: PrefetchWorld) -> Artifact:
-    """Create an artifact of ten thousand bytes that stays unresolved until `appear`."""
-    tree = one_file("model.bin", pseudo_random(10_000, seed=8))
-    repository = warming.world.repository("acme/later", tree)
-    warming.world.hub.faults.add(Status(503), at="info")
-    return warming.world.unresolved("later", repository)
-
-
-def appear(warming: PrefetchWorld, artifact: Artifact) -> None:
-    """Let the hub answer, and wait until the artifact is resolved."""
-    world = warming.world
-    world.hub.faults.clear()
-    world.stay_idle(60)
-    world.until(lambda: world.resolved(artifact), "it is resolved", within_seconds=120)
-
-
 @pytest.mark.rule("MP-BUD-01")
 def test_usage_counts_each_digest_once_per_node(warming: PrefetchWorld) -> None:
-    """Two artifacts of one tree count once, another tree adds up, and one not asked for is free."""
+    """Both nodes hold a model of 10,000 bytes, and one also those of 3,000 and 500 bytes. While
+    prefetches under two bindings come, change and go, the namespace's usedBytes must count each
+    prefetched digest once for each node that holds it.
+    """
     warming.binding()
-    first, other = artifact_10k(warming), artifact_10k(warming, "other", seed=4)
-    unasked = artifact_10k(warming, "unasked", seed=5)
-    twin = artifact_10k(warming, "twin")
-    for artifact in (first, twin, other):
-        warming.prefetch(artifact, artifact.name)
-    warming.report("node-a", *map(warming.entry, (first, other, unasked)))
+    warming.binding("second")
+    first, twin = warming.model("first", 10_000), warming.model("twin", 10_000)
+    other, small = warming.model("other", 3_000), warming.model("small", 500)
+    warming.report("node-a", *map(warming.entry, (small, first, other)))
     warming.report("node-b", warming.entry(first))
+    for artifact in (first, twin):
+        warming.prefetch(artifact, artifact.name)
+    warming.prefetch(other, "other", bindingRef={"name": "second"})
     warming.world.stay_idle(5)
-    until_used(warming, 30_000)
+    until_used(warming, 23_000)
+    warming.delete("ModelPrefetch", "first")
+    warming.change("ModelPrefetch", "other", artifactRef={"name": small.name})
+    until_used(warming, 20_500)
+    warming.delete("NodeModelStore", "node-b")
+    until_used(warming, 10_500)
+    warming.expect("usedBytes of the second binding", partial(warming.used, "second"), 10_500)
+    warming.delete("ModelPrefetch", "twin")
+    until_used(warming, 500)
+    warming.delete("ModelPrefetch", "other")
+    until_used(warming, 0)
 
 
 @pytest.mark.rule("MP-BUD-01")
 def test_an_entry_counts_in_full_in_any_state(warming: PrefetchWorld) -> None:
-    """A copy that is downloading, and one that has failed, count with the full size."""
+    """One node has downloaded 100 of a model's 10,000 bytes, and another has failed. Each must be
+    charged with the full size for as long as it lists the digest.
+    """
     warming.binding()
-    artifact = artifact_10k(warming)
+    artifact = warming.model("ten", 10_000)
     warming.prefetch(artifact)
     warming.report("node-a", warming.entry(artifact, "Downloading", downloadedBytes=100))
     until_used(warming, 10_000)
@@ -110,10 +105,12 @@ def test_an_entry_counts_in_full_in_any_state(warming: PrefetchWorld) -> None:
 
 @pytest.mark.rule("MP-BUD-01")
 def test_a_copy_on_a_non_target_node_counts(warming: PrefetchWorld) -> None:
-    """A node that holds the digest without being a target is charged as well."""
+    """A prefetch targets one node, and two hold its model of 10,000 bytes. Both copies must be
+    charged.
+    """
     warming.label("node-a", {"pool": "a"})
     warming.binding()
-    artifact = artifact_10k(warming)
+    artifact = warming.model("ten", 10_000)
     warming.prefetch(artifact, placement=ONE_NODE)
     deliver(warming, artifact)
     until_used(warming, 20_000)
@@ -121,97 +118,159 @@ def test_a_copy_on_a_non_target_node_counts(warming: PrefetchWorld) -> None:
 
 @pytest.mark.rule("MP-BUD-02")
 def test_a_shared_tree_counts_fully_in_each_namespace(warming: PrefetchWorld) -> None:
-    """A tree that two namespaces prefetch counts in full for each."""
+    """Two namespaces prefetch one model of 10,000 bytes to two nodes, and team-b has another of its
+    own. Each must be charged for both shared copies, also after the other has left, and team-a for
+    nothing else.
+    """
     for namespace in ("team-a", "team-b"):
         warming.binding(namespace=namespace)
-        artifact = artifact_10k(warming, namespace=namespace)
-        warming.prefetch(artifact, namespace=namespace)
-    deliver(warming, artifact)
+        shared = warming.model("shared", 10_000, namespace)
+        warming.prefetch(shared, namespace=namespace)
+    own = warming.model("own", 500, "team-b")
+    warming.prefetch(own, "own", namespace="team-b")
+    warming.report("node-a", warming.entry(shared), warming.entry(own))
+    warming.report("node-b", warming.entry(shared))
     warming.world.stay_idle(5)
     until_used(warming, 20_000)
-    until_used(warming, 20_000, "team-b")
+    until_used(warming, 20_500, "team-b")
+    warming.delete("ModelPrefetch", "warm")
+    until_used(warming, 0)
+    warming.report("node-b")
+    until_used(warming, 10_500, "team-b")
 
 
 @pytest.mark.rule("MP-BUD-03", "MP-BUD-04")
 def test_usage_is_unknown_while_any_artifact_is_unresolved(warming: PrefetchWorld) -> None:
-    """Beside a resolved artifact too, the figure is absent and OverQuota Unknown; then it is 0."""
+    """A namespace with a measured usage prefetches an unresolved artifact, which later resolves and
+    is then deleted. usedBytes must be absent and OverQuota Unknown exactly while a prefetch of that
+    namespace names an artifact without a size.
+    """
+    later = warming.locked_model("later")
+    warming.binding(namespace="team-b")
+    warming.prefetch(warming.locked_model("theirs", namespace="team-b"), namespace="team-b")
     warming.binding()
-    warming.prefetch(artifact_10k(warming))
     with judging("MP-BUD-03"):
         until_used(warming, 0)
-    later = not_yet_on_the_hub(warming)
-    warming.prefetch(later, "later")
-    warming.world.stay_idle(5)
-    with judging("MP-BUD-03"):
-        until_used(warming, None)
-    with judging("MP-BUD-04"):
-        warming.wait("OverQuota", "Unknown", "grant", "ModelStoreBinding")
-    appear(warming, later)
+    artifact = warming.model("ten", 10_000)
+    warming.prefetch(artifact)
     with judging("MP-BUD-03"):
         until_used(warming, 0)
-    with judging("MP-BUD-04"):
-        warming.wait("OverQuota", "False", "grant", "ModelStoreBinding")
+    deliver(warming, artifact)
+    for step, used, over_quota in (
+        (partial(warming.prefetch, warming.model("another", 500), "another"), 20_000, "False"),
+        (partial(warming.prefetch, later, "later"), None, "Unknown"),
+        (partial(warming.unlock, later), 20_000, "False"),
+        (partial(warming.remove, "ModelArtifact", later.name), None, "Unknown"),
+    ):
+        step()
+        with judging("MP-BUD-03"):
+            until_used(warming, used)
+        with judging("MP-BUD-04"):
+            until_over_quota(warming, over_quota)
 
 
 @pytest.mark.rule("MP-BUD-04", "MP-BUD-10")
 def test_a_late_resolution_can_exceed_the_quota(warming: PrefetchWorld) -> None:
-    """An artifact admitted while unresolved is OverQuota by a byte, and not at the exact quota."""
+    """A prefetch is admitted while its artifact is unresolved, and its two copies then exceed the
+    quota by a byte. OverQuota must be True while both are held, until the quota equals the usage.
+    """
     warming.binding(quota=19_999)
-    later = not_yet_on_the_hub(warming)
+    later = warming.locked_model("later", 10_000)
     warming.prefetch(later)
-    appear(warming, later)
+    warming.unlock(later)
     deliver(warming, later)
     with judging("MP-BUD-10"):
         until_used(warming, 20_000)
     with judging("MP-BUD-04"):
-        warming.wait("OverQuota", "True", "grant", "ModelStoreBinding")
+        until_over_quota(warming, "True")
+        warming.report("node-b")
+        until_over_quota(warming, "False")
+        warming.report("node-b", warming.entry(later))
+        until_over_quota(warming, "True")
         warming.change("ModelStoreBinding", "grant", quota={"bytes": 20_000})
-        warming.wait("OverQuota", "False", "grant", "ModelStoreBinding")
+        until_over_quota(warming, "False")
 
 
 @pytest.mark.rule("MP-BUD-05")
 def test_a_missing_artifact_is_refused(granted: PrefetchWorld) -> None:
-    """A prefetch of a missing artifact is refused, on creation and on update."""
-    granted.refused(granted.prefetch, "nothing")
-    granted.prefetch(artifact_10k(granted))
-    granted.refused(granted.change, "ModelPrefetch", "warm", artifactRef={"name": "nothing"})
+    """A prefetch is created or updated to name an artifact that never existed or was deleted.
+    Admission must refuse it.
+    """
+    with expect_refusal("a prefetch of a missing artifact"):
+        granted.prefetch("nothing")
+    granted.prefetch(granted.model("model"))
+    with expect_refusal("an update of artifactRef to a missing artifact"):
+        granted.change("ModelPrefetch", "warm", artifactRef={"name": "nothing"})
+    granted.remove("ModelArtifact", "model")
+    with expect_refusal("a second prefetch of an artifact that was deleted since the first"):
+        granted.prefetch("model", "second")
 
 
 @pytest.mark.rule("MP-BUD-06")
 def test_a_missing_binding_is_refused(granted: PrefetchWorld) -> None:
-    """A prefetch with a missing binding is refused, on creation and on update."""
-    artifact = artifact_10k(granted)
-    absent = {"name": "absent"}
-    granted.refused(granted.prefetch, artifact, bindingRef=absent)
+    """A prefetch is created or updated to name a binding that never existed or was deleted.
+    Admission must refuse it, even if the namespace has another binding.
+    """
+    artifact, absent = granted.model("model"), {"name": "absent"}
+    for each in (artifact, granted.locked_model("unresolved")):
+        with expect_refusal(f"a prefetch of the artifact {each.name} under a missing binding"):
+            granted.prefetch(each, bindingRef=absent)
     granted.prefetch(artifact)
-    granted.refused(granted.change, "ModelPrefetch", "warm", bindingRef=absent)
+    with expect_refusal("an update of bindingRef to a missing binding"):
+        granted.change("ModelPrefetch", "warm", bindingRef=absent)
+    granted.remove("ModelPrefetch", "warm")
+    granted.remove("ModelStoreBinding", "grant")
+    with expect_refusal("a prefetch under a binding that was deleted"):
+        granted.prefetch(artifact)
 
 
 @pytest.mark.rule("MP-BUD-07")
 def test_targets_outside_the_binding_are_refused(granted: PrefetchWorld) -> None:
-    """Every target must be selected by one of the binding's stores, on creation and on update."""
-    artifact = artifact_10k(granted)
+    """Prefetches are created and updated under bindings of one or two small stores, which later
+    change. A prefetch may be admitted only if its binding's stores select every target now.
+    """
+    artifact, narrow, both = granted.model("model"), {"name": "narrow"}, {"name": "both"}
     granted.store("small", {"pool": "a"})
     granted.binding("narrow", stores=("small",))
-    narrow = {"name": "narrow"}
-    granted.refused(granted.prefetch, artifact, bindingRef=narrow)
+    for each in (artifact, granted.locked_model("unresolved")):
+        with expect_refusal(f"a prefetch of the artifact {each.name} to node-b, outside its grant"):
+            granted.prefetch(each, bindingRef=narrow, minReady=1)
     granted.prefetch(artifact, bindingRef=narrow, placement=ONE_NODE)
-    granted.refused(granted.change, "ModelPrefetch", "warm", placement=everywhere(granted))
+    with expect_refusal("an update that adds node-b, which is outside the binding's store"):
+        granted.change("ModelPrefetch", "warm", placement=everywhere(granted))
     granted.label("node-b", {"pool": "b"})
     granted.store("rest", {"pool": "b"})
     granted.binding("both", stores=("small", "rest"))
-    granted.prefetch(artifact, "over-both", bindingRef={"name": "both"})
+    granted.prefetch(artifact, "over-both", bindingRef=both)
+    with expect_refusal("an update of bindingRef to a binding whose store lacks node-b"):
+        granted.change("ModelPrefetch", "over-both", bindingRef=narrow)
+    granted.change("ModelStore", "small", **in_pool("b"))
+    with expect_refusal("a prefetch to node-a, which the binding's stores no longer select"):
+        granted.prefetch(artifact, "late", bindingRef=both)
+    granted.remove("ModelStore", "small")
+    with expect_refusal("a prefetch under a binding whose only store was deleted"):
+        granted.prefetch(artifact, "late", bindingRef=narrow, placement=in_pool("b"))
+    granted.prefetch(artifact, "late", bindingRef=both, placement=in_pool("b"))
 
 
 @pytest.mark.rule("MP-BUD-08")
 def test_pinning_requires_allow_pinned(granted: PrefetchWorld) -> None:
-    """It is refused, on creation and on update, until its own binding allows it."""
-    artifact = artifact_10k(granted)
-    pinned = {"pinned": True}
+    """Only one of a namespace's two bindings allows pinning. A pinned prefetch under the other must
+    be refused, on creation and on update, until that binding allows it too.
+    """
+    artifact, pinned, ttl = granted.model("model"), {"pinned": True}, {"ttlAfterLastUse": "48h"}
     granted.binding("another", allowPinned=True)
-    granted.refused(granted.prefetch, artifact, retention=pinned)
-    granted.prefetch(artifact)
-    granted.refused(granted.change, "ModelPrefetch", "warm", retention=pinned)
+    for each in (artifact, granted.locked_model("unresolved")):
+        for retention in (pinned, {**pinned, **ttl}):
+            with expect_refusal(f"{retention} for the artifact {each.name} without allowPinned"):
+                granted.prefetch(each, retention=retention)
+    granted.prefetch(artifact, retention={"pinned": False, **ttl})
+    granted.change("ModelStoreBinding", "grant", allowPinned=False)
+    with expect_refusal("an update that pins under a binding with allowPinned: false"):
+        granted.change("ModelPrefetch", "warm", retention=pinned)
+    granted.prefetch(artifact, "moved", retention=pinned, bindingRef={"name": "another"})
+    with expect_refusal("an update that moves a pinned prefetch to a binding without allowPinned"):
+        granted.change("ModelPrefetch", "moved", bindingRef={"name": "grant"})
     granted.change("ModelStoreBinding", "grant", allowPinned=True)
     granted.change("ModelPrefetch", "warm", retention=pinned)
     granted.prefetch(artifact, "other", retention=pinned)
@@ -219,36 +278,82 @@ def test_pinning_requires_allow_pinned(granted: PrefetchWorld) -> None:
 
 @pytest.mark.rule("MP-BUD-09")
 def test_projected_usage_over_the_budget_is_refused(warming: PrefetchWorld) -> None:
-    """Size times the widest node count of each distinct digest must fit, to the byte."""
+    """Three prefetches ask for 10,000 bytes on at most two nodes. A model of 7,000 bytes, which
+    another namespace has already warmed, is added. Each digest's size times its widest node count
+    must fit the quota, to the byte.
+    """
     warming.label("node-a", {"pool": "a"})
-    warming.binding(quota=29_999)
+    warming.binding(quota=26_999)
     warming.binding(namespace="team-b")
-    warming.prefetch(artifact_10k(warming, seed=6, namespace="team-b"), namespace="team-b")
-    first, twin = artifact_10k(warming), artifact_10k(warming, "twin")
-    second = artifact_10k(warming, "second", seed=4)
+    warming.prefetch(warming.model("theirs", 7_000, "team-b"), namespace="team-b")
+    first, twin = warming.model("first", 10_000), warming.model("twin", 10_000)
+    second = warming.model("second", 7_000)
+    warming.report("node-a", warming.entry(first), warming.entry(second))
     # The widest is neither the first nor the last, by name or by age.
     warming.prefetch(first, "a-narrow", placement=ONE_NODE)
-    warming.prefetch(first, "m-wide")
+    warming.prefetch(first, "m-wide", minReady=1)
     warming.prefetch(twin, "z-narrow", placement=ONE_NODE)
     for name, count in (("a-narrow", 1), ("m-wide", 2), ("z-narrow", 1)):
         warming.wait_for_targets(count, name)
-    warming.refused(warming.prefetch, second, "other", placement=ONE_NODE)
-    warming.change("ModelStoreBinding", "grant", quota={"bytes": 30_000})
-    warming.world.advance(0)
-    warming.refused(warming.prefetch, second, "other")
+    with expect_refusal("a prefetch that projects 27,000 bytes under a quota of 26,999"):
+        warming.prefetch(second, "other", placement=ONE_NODE)
+    warming.change("ModelStoreBinding", "grant", quota={"bytes": 27_000})
+    with expect_refusal("a prefetch with minReady 1 that projects 34,000 of 27,000 bytes"):
+        warming.prefetch(second, "other", minReady=1)
     warming.prefetch(second, "other", placement=ONE_NODE)
     warming.wait_for_targets(1, "other")
-    warming.refused(warming.change, "ModelPrefetch", "other", placement=everywhere(warming))
-    warming.change("ModelPrefetch", "other", minReady=1)  # its old self is not counted too
+    with expect_refusal("a wider placement that projects 34,000 of 27,000 bytes"):
+        warming.change("ModelPrefetch", "other", placement=everywhere(warming))
+    with expect_refusal(
+        "a wider prefetch of a counted digest that projects 34,000 of 27,000 bytes"
+    ):
+        warming.prefetch(second, "again")
+    warming.change("ModelPrefetch", "other", minReady=1)
+
+
+@pytest.mark.rule("MP-BUD-09")
+def test_the_projection_follows_the_namespaces_changes(granted: PrefetchWorld) -> None:
+    """Prefetches change their artifact or binding, gain a node and are deleted. Admission must
+    project what all prefetches of the namespace ask for now, against the named binding's quota.
+    """
+    granted.label("node-b", {"pool": "b"})
+    granted.binding("small", quota=15_000)
+    large, medium, tiny = (granted.model(f"of-{size}", size) for size in (16_000, 15_000, 1))
+    granted.prefetch(large, placement=ONE_NODE)
+    granted.wait_for_targets(1)
+    granted.prefetch(large, "beside", placement=in_pool("b"))  # The widest count is still one.
+    granted.wait_for_targets(1, "beside")
+    with expect_refusal("an update of artifactRef that projects 31,000 of 30,000 bytes"):
+        granted.change("ModelPrefetch", "beside", artifactRef={"name": medium.name})
+    granted.remove("ModelPrefetch", "beside")
+    granted.world.advance(10)  # Admission may reserve budget for what it has just admitted.
+    with expect_refusal("an update that moves 16,000 bytes to a binding of 15,000"):
+        granted.change("ModelPrefetch", "warm", bindingRef={"name": "small"})
+    granted.change("ModelPrefetch", "warm", artifactRef={"name": medium.name})
+    with expect_refusal("one more byte under a second binding of 15,000, beside 15,000 bytes"):
+        granted.prefetch(tiny, "tiny", placement=ONE_NODE, bindingRef={"name": "small"})
+    granted.label("node-b", {"pool": "a"})
+    granted.wait_for_targets(2)
+    with expect_refusal("a prefetch beside one that a new target has grown to the whole quota"):
+        granted.prefetch(tiny, "tiny")
+    granted.remove("ModelPrefetch", "warm")
+    granted.world.advance(10)
+    granted.prefetch(tiny, "tiny")
 
 
 @pytest.mark.rule("MP-BUD-10")
 def test_an_unresolved_artifact_counts_as_zero_at_admission(granted: PrefetchWorld) -> None:
-    """An unresolved artifact is admitted, and counts as zero against the budget."""
-    huge = one_file("model.bin", pseudo_random(100_000, seed=6))
-    repository = granted.world.repository("acme/huge", huge)
-    granted.world.hub.remove_repository("acme/huge")
-    granted.prefetch(granted.world.unresolved("huge", repository), "huge")
-    granted.prefetch(artifact_10k(granted))
-    granted.wait_for_targets(2)
-    granted.refused(granted.prefetch, artifact_10k(granted, "second", seed=4), "other")
+    """An unresolved artifact of 100,000 bytes is prefetched under a quota of 30,000. It must count
+    as zero, without suspending the budget, and in full once it has resolved.
+    """
+    huge = granted.locked_model("huge", 100_000)
+    granted.prefetch(huge, "huge")
+    granted.prefetch(granted.model("ten", 10_000))
+    for name in ("huge", "warm"):
+        granted.wait_for_targets(2, name)
+    second = granted.model("second", 7_000)
+    with expect_refusal("34,000 of 30,000 bytes beside an unresolved artifact"):
+        granted.prefetch(second, "other")
+    granted.unlock(huge)
+    with expect_refusal("a prefetch beside an artifact that has resolved to 100,000 bytes"):
+        granted.prefetch(second, "other", placement=ONE_NODE)

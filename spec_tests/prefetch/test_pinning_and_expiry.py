@@ -6,9 +6,12 @@ from typing import Final
 
 import pytest
 
+from emulator.contracts import Json
 from spec_tests.contract import one_file, pseudo_random
+from spec_tests.judging import judging
+from spec_tests.pods import Artifact
 from spec_tests.scenario import Worlds
-from spec_tests.warming import PrefetchWorld, registered
+from spec_tests.warming import PrefetchWorld, in_pool, registered
 
 NODES: Final = ("node-a", "node-b")
 PINNED: Final = {"pinned": True}
@@ -25,7 +28,9 @@ def warming(worlds: Worlds) -> PrefetchWorld:
 
 @pytest.mark.rule("MP-PIN-01")
 def test_a_pinned_copy_outlives_collection(worlds: Worlds) -> None:
-    """Over the high watermark the pinned copy stays, counts, and the saturation is reported."""
+    """A pinned prefetch is delivered, and the disk fills beyond the high watermark. The copy must
+    stay and count in storedBytes, and the node must report CapacityLow.
+    """
     world = worlds(worker=True)
     warming, node = PrefetchWorld(world), world.node
     node.disk.place(node.cache_root, "259:9", 10_000_000)
@@ -40,95 +45,155 @@ def test_a_pinned_copy_outlives_collection(worlds: Worlds) -> None:
     world.advance(900)
     world.until(
         lambda: node.condition("CapacityLow").get("status") == "True",
-        "the saturation is reported",
+        "CapacityLow is True at 85 % usage, with only a pinned model in the cache",
         within_seconds=60,
     )
-    assert node.entry(artifact.digest)["state"] == "Ready"
-    assert node.store()["status"]["capacity"]["storedBytes"] >= 5_000_000
+    assert node.entry(artifact.digest).get("state") == "Ready", (
+        "the state of the pinned copy after 15 minutes at 85 % usage"
+    )
+    assert node.store()["status"]["capacity"]["storedBytes"] >= 5_000_000, (
+        "storedBytes with a pinned model of 5,000,000 bytes"
+    )
 
 
 @pytest.mark.rule("MP-PIN-01")
 def test_every_target_is_pinned(warming: PrefetchWorld) -> None:
-    """Each copy is pinned until the retention is removed."""
-    artifact = warming.world.artifact()
-    warming.prefetch(artifact, retention=PINNED)
+    """A prefetch without a TTL pins long unused copies, and is updated to stop, to pin again and to
+    name another artifact. Every target's pins must follow each update.
+    """
+    first, second = warming.model("first"), warming.model("second", 2_000)
+    warming.prefetch(first, retention=PINNED)
     for node in NODES:
-        warming.report(node, warming.entry(artifact))
-        warming.wait_for_pins(node, artifact)
-    warming.change("ModelPrefetch", "warm", retention=None)
-    for node in NODES:
-        warming.wait_for_pins(node)
+        warming.report(node, *(warming.entry(each, unused_hours=9_000) for each in (first, second)))
+        warming.wait_for_pins(node, first)
+    updates: list[tuple[Json, list[Artifact]]] = [
+        ({"retention": {"pinned": False}}, []),
+        ({"retention": PINNED}, [first]),
+        ({"artifactRef": {"name": second.name}}, [second]),
+        ({"retention": None}, []),
+    ]
+    for update, pinned in updates:
+        warming.change("ModelPrefetch", "warm", **update)
+        for node in NODES:
+            warming.wait_for_pins(node, *pinned)
 
 
 @pytest.mark.rule("MP-PIN-01")
 def test_nothing_but_a_pinned_prefetchs_targets_is_pinned(warming: PrefetchWorld) -> None:
-    """A copy on another node gets no pin, and neither does one of a prefetch that asks for none."""
-    world = warming.world
-    tree = one_file("model.bin", pseudo_random(1_000, seed=9))
-    pinned, loose = world.artifact(), world.artifact("b", repository=world.repository("b/b", tree))
+    """Both nodes hold the models of a pinned and an unpinned prefetch, and the pinned one's targets
+    change. Only its model may be pinned, only on its current targets, and only while its binding
+    exists.
+    """
+    pinned, loose = warming.model("pinned"), warming.model("loose", 2_000)
     warming.label("node-a", {"pool": "a"})
-    warming.prefetch(loose, "loose")
-    placement = {"nodeSelector": {"matchLabels": {"pool": "a"}}}
-    warming.prefetch(pinned, retention=PINNED, placement=placement)
+    warming.prefetch(loose, "loose", retention={"ttlAfterLastUse": "48h"})
+    warming.prefetch(pinned, retention=PINNED, placement=in_pool("a"), minReady=1)
     for node in reversed(NODES):
         warming.report(node, warming.entry(pinned), warming.entry(loose))
     warming.wait_for_pins("node-a", pinned)
     warming.wait_for_pins("node-b")
+    warming.label("node-b", {"pool": "a"})
+    for node in NODES:
+        warming.wait_for_pins(node, pinned)
+    warming.label("node-a", {"pool": "b"})
+    warming.wait_for_pins("node-a")
+    warming.change("ModelPrefetch", "warm", placement=in_pool("b"))
+    warming.wait_for_pins("node-a", pinned)
+    warming.wait_for_pins("node-b")
+    warming.label("node-a", {"pool": None})
+    warming.wait_for_pins("node-a")
+    warming.label("node-a", {"pool": "b"})
+    warming.wait_for_pins("node-a", pinned)
+    warming.delete("ModelStoreBinding", "grant")
+    warming.wait_for_pins("node-a")
 
 
-@pytest.mark.rule("MP-PIN-02")
+@pytest.mark.rule("MP-PIN-02", "MP-RES-09")
 def test_a_new_worker_drops_no_pin(warming: PrefetchWorld) -> None:
-    """The spec is not written at all: a pin that is gone for a moment can be collected."""
-    artifact = warming.world.artifact()
-    warming.prefetch(artifact, retention=PINNED)
-    warming.report("node-a", warming.entry(artifact))
-    warming.wait_for_pins("node-a", artifact)
+    """Two namespaces pin a model each on node-a, and a prefetch that pins on node-b is deleted
+    while the worker is down. The new worker must remove that pin. It must not write the spec of
+    node-a at all, because a pin that is gone for a moment can be collected.
+    """
+    warming.binding(namespace="team-b", allowPinned=True)
+    mine, theirs = warming.model("mine"), warming.model("theirs", 2_000, "team-b")
+    for node in NODES:
+        warming.label(node, {"pool": node})
+        warming.report(node, warming.entry(mine), warming.entry(theirs))
+    for each in (mine, theirs):
+        warming.prefetch(
+            each, namespace=each.namespace, retention=PINNED, placement=in_pool("node-a")
+        )
+    warming.prefetch(mine, "deleted", retention=PINNED, placement=in_pool("node-b"))
+    warming.wait_for_pins("node-a", mine, theirs)
+    warming.wait_for_pins("node-b", mine)
     before = warming.world.node.store()["metadata"]["generation"]
-    warming.world.restart_worker()
+    with warming.world.worker_stopped():
+        warming.delete("ModelPrefetch", "deleted")
+    warming.did("a new worker started, after a prefetch was deleted while none ran")
     warming.world.stay_idle(30)
-    assert warming.pinned("node-a") == [artifact.digest]
-    assert warming.world.node.store()["metadata"]["generation"] == before
+    warming.wait_for_pins("node-a", mine, theirs)
+    writes = warming.world.node.store()["metadata"]["generation"] - before
+    assert writes == 0, "changes of the spec of node-a since the worker was stopped"
+    with judging("MP-RES-09"):
+        warming.wait_for_pins("node-b")
 
 
 @pytest.mark.rule("MP-PIN-02")
 def test_pins_of_all_namespaces_are_merged(warming: PrefetchWorld) -> None:
-    """spec.pinned is the union of all prefetches' pins."""
-    world = warming.world
+    """Prefetches of the same names in two namespaces pin two models, one of them three times, and
+    withdraw one by one. Each digest must stay in spec.pinned, once, until its last pin goes.
+    """
     warming.binding(namespace="team-b", allowPinned=True)
-    tree = one_file("model.bin", pseudo_random(1_000, seed=9))
-    theirs = world.artifact("theirs", namespace="team-b", repository=world.repository("b/b", tree))
-    mine = world.artifact()
-    warming.prefetch(mine, retention=PINNED)
-    warming.prefetch(theirs, namespace="team-b", retention=PINNED)
-    warming.prefetch(mine, "again", retention=PINNED)
+    mine, theirs = warming.model("model"), warming.model("model", 2_000, "team-b")
+    twin = warming.model("twin", namespace="team-b")
+    for artifact, name in ((mine, "warm"), (theirs, "warm"), (mine, "again"), (twin, "again")):
+        warming.prefetch(artifact, name, namespace=artifact.namespace, retention=PINNED)
     for node in NODES:
         warming.report(node, warming.entry(mine), warming.entry(theirs))
         warming.wait_for_pins(node, mine, theirs)
+    before = warming.world.node.store()["metadata"]["generation"]
     warming.delete("ModelPrefetch", "warm")
-    world.advance(60)
-    warming.wait_for_pins("node-a", mine, theirs)
-    warming.delete("ModelPrefetch", "again")
-    warming.wait_for_pins("node-a", theirs)
+    warming.change("ModelPrefetch", "again", retention=None)
+    warming.world.stay_idle(30)
+    warming.wait_for_pins("node-a", twin, theirs)
+    writes = warming.world.node.store()["metadata"]["generation"] - before
+    assert writes == 0, "changes of the spec of node-a while team-b kept pinning both digests"
+    warming.delete("ModelPrefetch", "again", "team-b")
+    for node in NODES:
+        warming.wait_for_pins(node, theirs)
 
 
 @pytest.mark.rule("MP-PIN-02")
 def test_pins_and_configuration_do_not_undo_each_other(warming: PrefetchWorld) -> None:
-    """A Setting drops no pin, a pin reverts no Setting, and a new object gets both."""
+    """A Setting and a store change while a model is pinned, the pin goes and returns, and the
+    NodeModelStore is deleted. Pins and configuration must each survive the other's changes, and the
+    new object must get both.
+    """
     artifact = warming.world.artifact()
+
+    def expect(count: int, *pinned: Artifact) -> None:
+        warming.expect("download.concurrency of node-a", lambda: concurrency(warming), count)
+        assert warming.pinned("node-a") == [each.digest for each in pinned], (
+            f"spec.pinned of node-a when its concurrency has become {count}"
+        )
+
     warming.prefetch(artifact, retention=PINNED)
     warming.report("node-a", warming.entry(artifact))
     warming.wait_for_pins("node-a", artifact)
     warming.world.set_setting("model-store-download-concurrency", "3")
-    warming.world.expect("download.concurrency", lambda: concurrency(warming), 3)
-    assert warming.pinned("node-a") == [artifact.digest]
-    warming.delete("ModelPrefetch", "warm")
+    warming.did("the Setting of the concurrency became 3")
+    expect(3, artifact)
+    warming.change("ModelStore", "pool", download={"concurrency": 4})
+    expect(4, artifact)
+    warming.remove("ModelPrefetch", "warm")
     warming.wait_for_pins("node-a")
-    assert concurrency(warming) == 3
+    assert concurrency(warming) == 4, "download.concurrency of node-a after its pin was removed"
     warming.prefetch(artifact, retention=PINNED)
-    warming.api.delete("worker.gpustack.ai/v1alpha1", "NodeModelStore", "node-a")
+    warming.wait_for_pins("node-a", artifact)
+    warming.delete("NodeModelStore", "node-a")
     warming.report("node-a", warming.entry(artifact))
     warming.wait_for_pins("node-a", artifact)
-    assert concurrency(warming) == 3
+    expect(4, artifact)
 
 
 def concurrency(warming: PrefetchWorld, node: str = "node-a") -> int:
@@ -139,28 +204,50 @@ def concurrency(warming: PrefetchWorld, node: str = "node-a") -> int:
 
 @pytest.mark.rule("MP-PIN-03")
 def test_a_copy_unused_for_the_ttl_is_unpinned(warming: PrefetchWorld) -> None:
-    """A copy is unpinned only on nodes where it was unused for the TTL."""
-    artifact = warming.world.artifact()
+    """Two copies were last used 50 and 46 hours ago, under a TTL of 48 hours that later changes. A
+    copy must be unpinned only while no Pod mounts it and its last use is older than the current TTL
+    of every prefetch that pins it.
+    """
+    artifact, other = warming.model("model"), warming.model("other", 2_000)
     warming.prefetch(artifact, retention={"pinned": True, "ttlAfterLastUse": "48h"})
-    warming.report("node-a", warming.entry(artifact, unused_hours=50))
-    warming.report("node-b", warming.entry(artifact, unused_hours=46))
+    for node, hours in (("node-a", 50), ("node-b", 46)):
+        warming.report(node, warming.entry(other), warming.entry(artifact, unused_hours=hours))
+    warming.did("node-a and node-b reported last uses 50 and 46 hours ago")
     warming.wait_for_pins("node-a")
     warming.wait_for_pins("node-b", artifact)
-    warming.report("node-a", warming.entry(artifact))
+    warming.report("node-a", warming.entry(other), warming.entry(artifact))
+    warming.did("node-a reported a use in this hour")
+    warming.wait_for_pins("node-a", artifact)
+    warming.report("node-a", warming.entry(artifact, unused_hours=50, referenced=True))
+    warming.change("ModelPrefetch", "warm", retention={"ttlAfterLastUse": "2400m"})
+    warming.wait_for_pins("node-b")
+    warming.did("a Pod has kept the copy of node-a mounted for longer than the TTL")
+    warming.wait_for_pins("node-a", artifact)
+    warming.report("node-a", warming.entry(artifact, unused_hours=50))
+    warming.wait_for_pins("node-a")
+    warming.change("ModelPrefetch", "warm", retention={"ttlAfterLastUse": "48h30m"})
+    warming.wait_for_pins("node-b", artifact)
+    warming.prefetch(artifact, "longer", retention={"pinned": True, "ttlAfterLastUse": "100h"})
     warming.wait_for_pins("node-a", artifact)
 
 
 @pytest.mark.rule("MP-PIN-03")
 def test_ttl_expiry_alone_removes_a_pin(warming: PrefetchWorld) -> None:
-    """A pin is removed when its TTL expires, without any other event."""
+    """One copy has an hour of its TTL left and another five, and nothing happens for two hours. The
+    first pin must go, though not in the first half hour, and the second must stay.
+    """
     while warming.world.now() % 3600 > 1500:  # the TTL may count from the beginning of this hour
         warming.world.advance(300)
     artifact = warming.world.artifact()
-    warming.prefetch(artifact, retention={"pinned": True, "ttlAfterLastUse": "1h"})
-    for node in NODES:
-        warming.report(node, warming.entry(artifact))
-    warming.wait_for_pins("node-a", artifact)
+    warming.prefetch(artifact, retention={"pinned": True, "ttlAfterLastUse": "5h"})
+    warming.report("node-a", warming.entry(artifact))
+    warming.report("node-b", warming.entry(artifact, unused_hours=4))
+    warming.wait_for_pins("node-b", artifact)
     warming.world.advance(1800)
-    assert warming.pinned("node-a") == [artifact.digest], "unpinned too early"
+    assert warming.pinned("node-b") == [artifact.digest], (
+        "spec.pinned of node-b before its TTL ends"
+    )
     warming.world.advance(5401)
-    warming.wait_for_pins("node-a")
+    warming.did("the copies of node-a and node-b were unused for 2 and 6 hours, with a TTL of 5h")
+    warming.wait_for_pins("node-b")
+    warming.wait_for_pins("node-a", artifact)

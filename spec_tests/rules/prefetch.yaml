@@ -28,8 +28,8 @@
   doc: prefetch#cache-resources
   seen: [api]
   text: >-
-    Creating a ModelStoreBinding in a namespace grants it quota.bytes and, with allowPinned, the right to pin,
-    over the stores it names, which must exist; there is no default grant.
+    Creating a ModelStoreBinding in a namespace grants it quota.bytes and, with allowPinned, the right to pin, over
+    the stores it names, which must exist; there is no default grant. A quota is more than zero.
 
 - id: MP-RES-05
   doc: prefetch#cache-resources
@@ -87,8 +87,6 @@
   text: >-
     With both absent the targets derive from the InstanceTypes of every role of the namespace's deployments that
     reference the artifact.
-  adds: >-
-    Nodes carry flavors by the labels of MP-PLC-01.
 
 - id: MP-PLC-04
   doc: prefetch#placement
@@ -108,9 +106,10 @@
   text: >-
     There is one warm-up pod per target node that waits for the content, and none on a node that is no target. The
     prefetch is its controlling owner. The pod is kept, across a restart of the worker too, unless it has ended, has
-    stalled or is out of date.
+    stalled or is out of date. A pod that is deleted or fails is replaced, and a NoSchedule taint does not keep it
+    off its node.
   adds: >-
-    A target that already holds the content gets none. The pod tolerates its node's taints.
+    A target that already holds the content gets none. The pod also tolerates its node's NoExecute taints.
 
 - id: MP-POD-02
   doc: prefetch#the-warm-up-pod
@@ -123,7 +122,8 @@
   doc: prefetch#the-warm-up-pod
   seen: [render]
   text: >-
-    Its security context satisfies the restricted Pod Security standard.
+    Its security context satisfies the restricted Pod Security standard. It names a user, so that it also starts
+    from an image whose user is root.
 
 - id: MP-POD-04
   doc: prefetch#the-warm-up-pod
@@ -155,6 +155,7 @@
   seen: [api]
   text: >-
     A budget counts each distinct digest at its full size for every node holding it, whatever the entry's state.
+    Every prefetch of the namespace counts, whichever binding it names.
 
 - id: MP-BUD-02
   doc: prefetch#budgets-and-admission
@@ -203,7 +204,7 @@
   seen: [api]
   text: >-
     Admission refuses a projection past the budget: per distinct digest, the resolved size times the widest node
-    count asked of it.
+    count asked of it. Every prefetch of the namespace counts, whichever binding it names.
 
 - id: MP-BUD-10
   doc: prefetch#budgets-and-admission
@@ -216,8 +217,9 @@
   doc: prefetch#pinning-and-expiry
   seen: [api, disk]
   text: >-
-    retention.pinned keeps the content on every target node against collection; it still counts toward usage, so
-    a cache full of pinned content reports its saturation.
+    retention.pinned keeps the content on every target node against collection; it still counts toward usage, so a
+    cache full of pinned content reports its saturation. Pinning requires the grant, so the pins leave with a
+    deleted binding.
 
 - id: MP-PIN-02
   doc: prefetch#pinning-and-expiry
@@ -230,8 +232,8 @@
   seen: [api]
   clock: true
   text: >-
-    retention.ttlAfterLastUse unpins a node's copy once nothing mounted it for that long, at the hour
-    granularity of lastUsedTime.
+    retention.ttlAfterLastUse unpins a node's copy once nothing mounted it for that long, at the hour granularity of
+    lastUsedTime. A copy that a Pod still mounts stays pinned.
 
 - id: MP-STA-01
   doc: prefetch#status-and-views
@@ -260,9 +262,8 @@
   clock: true
   text: >-
     Lapsed is True when a shortfall below the bar is the TTL's doing: the missing copies lapsed, were unpinned and
-    are not re-warmed; the message says how many.
-  adds: >-
-    A lapsed copy stays lapsed after its node has collected it.
+    are not re-warmed; the message says how many. A lapsed copy is not re-warmed after its node has collected it
+    either.
 
 - id: MP-STA-05
   doc: prefetch#status-and-views

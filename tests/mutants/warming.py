@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 from gpustack_delivery.decisions.pods import rendering as pods
@@ -26,6 +27,24 @@ def keeps_the_pins_of_deleted_prefetches(patch: Patch) -> None:
 @breaks("MP-PLC-01")
 def matches_every_instance_type(patch: Patch) -> None:
     patch.setattr("gpustack_delivery.decisions.prefetches.placement.covers", lambda *_: True)
+
+
+@breaks("MP-PLC-01")
+@wrapping(targets, "matcher")
+def expands_only_the_first_instance_type(original: Any, placement: Any, *given: Any) -> Any:
+    return original(replace(placement, instance_types=placement.instance_types[:1]), *given)
+
+
+@breaks("MP-PLC-03")
+@wrapping(targets, "derive")
+def derives_only_from_the_first_role(original: Any, deployments: Any, name: str) -> Any:
+    return tuple(kind for found in deployments for kind in original([found], name)[:1])
+
+
+@breaks("MP-PLC-03")
+@wrapping(targets, "derive")
+def derives_only_from_the_first_deployment(original: Any, deployments: Any, name: str) -> Any:
+    return original([found for found in deployments if name in found.artifact_names][:1], name)
 
 
 @breaks("MP-PLC-02")
@@ -116,6 +135,19 @@ def shares_a_field_manager(patch: Patch) -> None:
 def never_lapses(patch: Patch) -> None:
     """Keep every copy for ever."""
     patch.setattr(prefetching, "_lapses_in", lambda *_: None)
+
+
+@breaks("MP-PIN-03")
+@wrapping(prefetching, "_lapses_in")
+def unpins_a_mounted_copy(original: Any, facts: Any, entry: Any, now: float) -> Any:
+    return original(facts, replace(entry, referenced=False), now)
+
+
+@breaks("MP-STA-04")
+@wrapping(prefetching._Pods, "__init__")
+def warms_lapsed_copies(original: Any, self: Any, facts: Any, states: Any, now: float) -> None:
+    lapsed = [node for node, state in states.items() if state is TargetState.LAPSED]
+    original(self, facts, states | dict.fromkeys(lapsed, TargetState.WAITING), now)
 
 
 @breaks("MP-STA-04")
