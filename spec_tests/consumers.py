@@ -53,8 +53,8 @@ def rendered(world: World, consumer: Created) -> Json:
         new = [pod for pod in pods if pod["metadata"]["uid"] not in consumer.earlier_pods]
         return [pod for pod in new if not _serves_another_pod(pod)]
 
-    found = world.until(new_pods, "its Pod is rendered", within_seconds=60)
-    return StrictDict(only(found, "Pod"), "the Pod")
+    found = world.until(new_pods, "the consumer has a Pod", within_seconds=60)
+    return StrictDict(only(found, "new Pod of the consumer"), "the Pod")
 
 
 def _serves_another_pod(pod: Json) -> bool:
@@ -70,10 +70,10 @@ def mount(pod: Json, kind: str) -> Json:
     """Return how a Pod's first container mounts its one volume of a kind."""
     name = only(
         (volume["name"] for volume in pod["spec"]["volumes"] if kind in volume),
-        "volume of its kind",
+        f"{kind} volume in the Pod",
     )
     mounts = pod["spec"]["containers"][0]["volumeMounts"]
-    found = only((each for each in mounts if each["name"] == name), "volume mount")
+    found = only((each for each in mounts if each["name"] == name), f"mount of the volume {name}")
     return StrictDict(found, "the volume mount")
 
 
@@ -84,14 +84,17 @@ def preferred(pod: Json) -> list[list[str]]:
     """
     affinity = pod["spec"].get("affinity", {}).get("nodeAffinity", {})
     required = affinity.get("requiredDuringSchedulingIgnoredDuringExecution")
+    demands = str([required, pod["spec"].get("nodeSelector")])
     for key in (_HOSTNAME, "metadata.name"):
-        assert key not in str([required, pod["spec"].get("nodeSelector")]), "a node is required"
+        assert key not in demands, f"the Pod must require no node by {key}, but requires {demands}"
     found = []
     for term in affinity.get("preferredDuringSchedulingIgnoredDuringExecution", []):
         if _HOSTNAME not in str(term):
             continue
         expression = only(term["preference"]["matchExpressions"], "match expression")
-        assert (expression["key"], expression["operator"]) == (_HOSTNAME, "In")
+        assert (expression["key"], expression["operator"]) == (_HOSTNAME, "In"), (
+            f"a preferred term must be {_HOSTNAME} In, but is {expression}"
+        )
         found.append(list(expression["values"]))
     return found
 
@@ -99,9 +102,10 @@ def preferred(pod: Json) -> list[list[str]]:
 def report_model(
     world: World, node: str, artifact: Artifact, *, ready: bool = True, **entry: Any
 ) -> None:
-    """Have a node report that it holds an artifact's digest, as its plugin would."""
+    """Have a node report that it holds an artifact's digest, after another that is in use."""
     found = world.nodes[node].store()
     entry = {"digest": artifact.digest, "state": "Ready", "sizeBytes": 1} | entry
+    other = {"digest": "sha256:" + "00" * 32, "state": "Ready", "sizeBytes": 1, "referenced": True}
     condition = {
         "type": "Ready",
         "status": "True" if ready else "False",
@@ -110,7 +114,7 @@ def report_model(
         "lastTransitionTime": "2026-01-01T00:00:00Z",
     }
     capacity = {"totalBytes": 10**9, "storedBytes": 1, "usedPercent": 0}
-    world.write_node_status(found, capacity=capacity, models=[entry], conditions=[condition])
+    world.write_node_status(found, capacity=capacity, models=[other, entry], conditions=[condition])
     world.advance(0)
 
 

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import base64
 import re
+from functools import partial
 from typing import Any, Final
 
 import pytest
@@ -43,6 +45,20 @@ def patch(world: World, name: str, value: str | None) -> tuple[int, dict[str, An
     return world.admin.request("PATCH", f"{SETTINGS}/{name}", body, content_type=MERGE)
 
 
+def accepted(world: World, name: str, value: str | None) -> None:
+    """Patch a Setting's value, and expect that to succeed."""
+    code, answer = patch(world, name, value)
+    assert code == 200, f"the HTTP status for the valid {name}={value!r} ({answer.get('message')})"
+    world.advance(0)
+
+
+def refused(world: World, name: str, value: str, when: str = "as invalid") -> str:
+    """Patch a Setting's value, expect a refusal, and return its message."""
+    code, answer = patch(world, name, value)
+    assert code in REFUSED, f"{name}={value!r} must be refused {when}, but got HTTP {code}"
+    return str(answer.get("message", ""))
+
+
 def value_of(world: World, name: str) -> str:
     """Return a Setting's effective value."""
     return str(world.admin.read(f"{SETTINGS}/{name}")["status"]["value"])
@@ -51,13 +67,15 @@ def value_of(world: World, name: str) -> str:
 @pytest.mark.rule("OP-SET-01")
 @ADDITION
 def test_every_setting_has_its_default(world: World) -> None:
-    """All of them are listed, with the documented defaults where neither value nor seed is."""
+    """The Settings are listed before any edit. Each must show its documented default, unless the
+    installation has seeded or stored a value.
+    """
     items = world.admin.read(SETTINGS)["items"]
     values = {item["metadata"]["name"]: item["status"]["value"] for item in items}
     endpoint = values.pop("model-artifact-huggingface-endpoint")
-    assert endpoint == world.hub.url  # the suite has set this one, to keep off the real hub
-    assert values.get("model-artifact-delivery-mode") in {"Engine", "Node"}  # a chart seeds Node
-    assert {name: values.get(name) for name in DEFAULTS} == DEFAULTS  # there may be more
+    assert endpoint == world.hub.url, "the endpoint of Hugging Face, which the suite has set"
+    assert values.get("model-artifact-delivery-mode") in {"Engine", "Node"}, "the delivery mode"
+    assert {name: values.get(name) for name in DEFAULTS} == DEFAULTS, "status.value of the Settings"
 
 
 # A Setting, an invalid value, and a pattern for the ways to name the check that it fails.
@@ -75,60 +93,101 @@ BAD_VALUES: Final = (
     ("model-store-download-concurrency", "65", "64"),
     ("model-store-download-bandwidth", "-1", "negative|0|zero"),
     ("model-store-download-bandwidth", "fast", "quantit|number|bytes"),
+    ("model-store-download-concurrency", "0", "1|positive|than 0"),
+    ("model-store-download-concurrency", "1.5", "whole|integer|number"),
+    ("model-artifact-https-proxy", "http://user@proxy.example", "credential|user|password"),
+    ("model-artifact-https-proxy", "socks5://proxy.example", "http|url|scheme"),
+    ("model-artifact-huggingface-endpoint", "https://", "host|url"),
+    ("model-artifact-revalidate-interval", "daily", "duration|1m"),
     ("model-store-peer-sync", "maybe", "true|bool"),
 )
 
 
 @pytest.mark.rule("OP-SET-01")
 def test_a_bad_value_is_refused(world: World) -> None:
-    """An edit that fails a documented check is refused."""
-    undocumented = ("-endpoint", "-ca-bundle", "-peer-sync")
+    """Settings are patched and replaced with values that fail a documented check. Every edit must
+    be refused, and none may be stored.
+    """
+    secret = partial(
+        world.api.get,
+        "v1",
+        "Secret",
+        contract.SETTINGS_SECRET,
+        namespace=contract.OPERATOR_NAMESPACE,
+    )
     for name, bad, _ in BAD_VALUES:
-        if not name.endswith(undocumented):
-            assert patch(world, name, bad)[0] in REFUSED, f"{name}={bad!r} was not refused"
+        if not name.endswith("-ca-bundle"):
+            refused(world, name, bad)
+            stored = base64.b64decode(secret().get("data", {}).get(name, "")).decode()
+            assert stored != bad, f"the stored value of {name} after a refused edit"
+    path = f"{SETTINGS}/model-store-download-concurrency"
+    code, _ = world.admin.put(path, {**world.admin.read(path), "spec": {"value": "65"}})
+    assert code in {*REFUSED, 409}, (
+        f"a PUT of a concurrency of 65 must be refused, but got HTTP {code}"
+    )
 
 
 @pytest.mark.rule("OP-SET-01")
 @ADDITION
 def test_a_bad_value_is_refused_and_the_check_named(world: World) -> None:
-    """The edit is refused at admission, the message names the check, nothing is stored."""
+    """Settings are patched with invalid values. Each refusal must name the check that failed, and
+    status.value must stay as it was.
+    """
     for name, bad, check in BAD_VALUES:
         before = value_of(world, name)
-        code, answer = patch(world, name, bad)
-        assert code in REFUSED, f"{name}={bad!r} was not refused"
-        message = answer["message"].replace(name, "")
-        assert re.search(check, message, re.I), f"the check of {name} is not named: {message}"
-        assert value_of(world, name) == before, (name, bad)
+        message = refused(world, name, bad).replace(name, "")
+        assert re.search(check, message, re.I), (
+            f"the refusal of {name}={bad!r} must mention {check}, but is {message!r}"
+        )
+        assert value_of(world, name) == before, f"status.value of {name} after {bad!r} was refused"
 
 
 @pytest.mark.rule("OP-SET-01")
 @WITH_ADDITION
 def test_an_edit_reaches_the_nodes(world: World, *, addition: bool) -> None:
-    """A stored value is in force within a minute; with our addition, null restores the default."""
+    """Several Settings are edited in turn, up to their limits. A watermark must be checked against
+    the other's current value, and all edits must reach the node within a minute. With our addition,
+    null restores the default.
+    """
     PrefetchWorld(world).register("node-a")
 
-    def concurrency() -> int:
-        return int(world.node.store()["spec"]["download"]["concurrency"])
+    def configured() -> dict[str, int]:
+        spec = world.node.store()["spec"]
+        return {"concurrency": spec["download"]["concurrency"], **spec["watermarks"]}
 
-    assert concurrency() == 8
-    assert patch(world, "model-store-download-concurrency", "6")[0] == 200
-    world.until(lambda: concurrency() == 6, "the new value", within_seconds=60)
+    assert configured()["concurrency"] == 8, "the node's download concurrency before any edit"
+    accepted(world, "model-artifact-revalidate-interval", "1m")
+    accepted(world, "model-store-download-bandwidth", "100Mi")
+    accepted(world, "model-store-download-bandwidth", "0")
+    accepted(world, "model-store-download-concurrency", "1")
+    accepted(world, "model-store-download-concurrency", "64")
+    expected = {"concurrency": 64, "highPercent": 80, "lowPercent": 70}
+    for mark, percent in (("high", 95), ("low", 94)):
+        accepted(world, f"model-store-{mark}-watermark", str(percent))
+        expected[f"{mark}Percent"] = percent
+        world.expect(f"the node's spec after an edit of the {mark} watermark", configured, expected)
+    refused(world, "model-store-high-watermark", "90", "while the low watermark is 94")
     if addition:
-        assert patch(world, "model-store-download-concurrency", None)[0] == 200
-        world.until(lambda: concurrency() == 8, "the default again", within_seconds=60)
+        accepted(world, "model-store-download-concurrency", None)
+        expected["concurrency"] = 8
+        world.expect("the node's spec after the concurrency was set to null", configured, expected)
 
 
 @pytest.mark.rule("OP-SET-01")
 @WITH_ADDITION
 def test_node_delivery_needs_the_driver(world: World, *, addition: bool) -> None:
-    """Without the CSIDriver, Node is refused; Engine is not."""
+    """The delivery mode is edited before and after the CSIDriver is deleted. Node must be accepted
+    only while the driver exists, and Engine always.
+    """
     name = "model-artifact-delivery-mode"
-    assert patch(world, name, "Engine")[0] == 200
+    for mode in ("Engine", "Node"):
+        accepted(world, name, mode)
     world.api.delete("storage.k8s.io/v1", "CSIDriver", contract.DRIVER)
-    if not addition:
-        world.advance(1)  # a worker may know the driver from a watch
-    code, answer = patch(world, name, "Node")
-    assert code in REFUSED
+    world.advance(1)  # a worker may know the driver from a watch
+    accepted(world, name, "Engine")
+    message = refused(world, name, "Node", "after the CSIDriver was deleted")
     if addition:
-        assert re.search("csi|driver", answer["message"], re.I), "the check is not named"
-        assert value_of(world, name) == "Engine"
+        assert re.search("csi|driver", message, re.I), (
+            f"the refusal must name the driver, but is {message!r}"
+        )
+        assert value_of(world, name) == "Engine", "the delivery mode after Node was refused"

@@ -13,7 +13,10 @@ from spec_tests.scenario import World, Worlds
 
 @pytest.mark.rule("OP-UNI-01")
 def test_uninstall_deletes_node_stores_and_keeps_the_cache(worlds: Worlds) -> None:
-    """Every NodeModelStore is deleted; the cache is used again after a reinstall."""
+    """The CSIDriver and the plugins of two nodes with a cached model are removed, and return ten
+    minutes later. Every NodeModelStore must be gone in between, and both nodes must then mount the
+    model without a download.
+    """
     world = worlds(nodes=("node-a", "node-b"), worker=True)
     artifact = world.artifact()
     for name in ("node-a", "node-b"):
@@ -27,27 +30,30 @@ def test_uninstall_deletes_node_stores_and_keeps_the_cache(worlds: Worlds) -> No
         node.stop_plugin()
     world.until(
         lambda: not any(node.store() for node in world.nodes.values()),
-        "every object is gone",
+        "every NodeModelStore is gone after the CSIDriver was deleted",
         within_seconds=60,
     )
     world.advance(600)
-    assert not any(node.store() for node in world.nodes.values())
-    assert before, "no file of the cache held the weights"
-    assert before <= set(files_containing(world.node.cache_root, weights))
+    back = [name for name, node in world.nodes.items() if node.store()]
+    assert back == [], "the NodeModelStores ten minutes after the CSIDriver was deleted"
+    assert before, "no file of the cache held model.safetensors after it had been mounted"
+    lost = before - set(files_containing(world.node.cache_root, weights))
+    assert sorted(map(str, lost)) == [], "the cached files that the uninstallation removed"
     world.hub.requests.clear()
     driver["metadata"] = {"name": contract.DRIVER}
     world.api.create(driver)
     for node in world.nodes.values():
         node.start_plugin()
         wait_and_mount(world, node, artifact)
-    assert world.hub_requests("*", host="cdn") == [], "it was downloaded again"
+    assert len(world.hub_requests(host="cdn")) == 0, "download requests after the reinstallation"
 
 
 def wait_and_mount(world: World, node: SpecNode, artifact: Artifact) -> None:
     """Wait until a node reports its copy again, and mount it."""
     world.until(
         lambda: node.entry(artifact.digest).get("state") == "Ready",
-        "the copy is picked up",
+        f"{node.name} lists its old copy as Ready after the reinstallation",
         within_seconds=120,
     )
-    assert node.publish(node.call(artifact)).ok
+    answer = node.publish(node.call(artifact))
+    assert answer.ok, f"a mount of the old copy on {node.name}: {answer}"

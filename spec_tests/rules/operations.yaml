@@ -34,18 +34,18 @@
     download concurrency and bandwidth, peer sync, warm-up image) are edited as spec.value of gpustack.ai/v1
     settings in the operator namespace; an edit that fails a documented check is refused at admission.
   adds: >-
-    Endpoints, the CA bundle and peer sync are checked too, and a refusal names the check. status.value shows the
-    value or its documented default, which null restores.
+    The name of the CA bundle is checked too, and a refusal names the check. status.value shows the value or its
+    documented default, which null restores.
 
 - id: OP-SET-02
   doc: operations#where-the-configuration-comes-from
   seen: [log]
   text: >-
     A default seeded from the environment (GPUSTACK_ and the Setting's name in upper snake case) is checked where it
-    is used: the worker refuses to start on an invalid one.
+    is used: the worker refuses to start on an invalid one. A seed applies only where no value is stored, also after
+    a restart.
   adds: >-
-    The refusal names the variable or the Setting. A seed applies only where no value is stored, also after a
-    restart.
+    The refusal names the variable or the Setting.
 
 - id: OP-UNI-01
   doc: operations#uninstall-and-moving-the-cache

@@ -7,8 +7,9 @@
   seen: [api]
   text: >-
     GET .../modelartifacts/<name>/progress answers ModelArtifactProgress computed on request and stores nothing:
-    digest, size, ready, downloading, failed, downloadingPercent, downloadingBytes, live, failureReasons,
-    timestamp.
+    digest, size, ready, downloading, failed, downloadingPercent, downloadingBytes, live, failureReasons, timestamp.
+    The percentage is the downloading nodes' mean, rounded down, and absent while none downloads; failureReasons is
+    sorted by reason.
 
 - id: VW-PRG-02
   doc: views#the-progress-subresource
@@ -45,6 +46,7 @@
   seen: [api]
   text: >-
     kubectl tables: modelartifacts print Name, Source, Revision (12 characters), Size, Ready, Downloading, Resolved;
-    nodemodelstores print Name, Ready, Used, Models, Downloading; Age with -o wide.
+    nodemodelstores print Name, Ready, Used, Models, Downloading; Age with -o wide. modelprefetches print Name,
+    Artifact, Binding, Ready, Desired, and then Pinned, as their CRD does, or Available.
   adds: >-
     Counts are numbers, not text, and a count of zero is shown.

@@ -22,10 +22,11 @@ from spec_tests.judging import WITH_ADDITION
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World, Worlds
 from spec_tests.strict_dict import only
-from spec_tests.warming import registered
+from spec_tests.targets import Inapplicable
+from spec_tests.warming import PrefetchWorld, registered
 
 NODES: Final = ("node-a", "node-b", "node-c")
-MANY_NODES: Final = tuple(f"node-{number:02d}" for number in range(18))
+MANY_NODES: Final = tuple(f"node-{number:02d}" for number in range(19))
 
 
 @pytest.fixture
@@ -42,7 +43,9 @@ def artifact(world: World) -> Artifact:
 
 @pytest.mark.rule("SC-PRF-01")
 def test_each_digest_with_a_holder_adds_one_term(world: World, artifact: Artifact) -> None:
-    """Two artifacts of one digest share a term, another has its own, an uncached one none."""
+    """An Instance mounts two artifacts of one digest, one of another, and one that no node holds.
+    Its Pod must get one preferred term for each held digest, with the holder's hostname label.
+    """
     world.artifact("twin")
     other, _ = (
         world.artifact(
@@ -52,45 +55,91 @@ def test_each_digest_with_a_holder_adds_one_term(world: World, artifact: Artifac
     )
     report_model(world, "node-a", artifact)
     report_model(world, "node-b", other)
-    pod = rendered(world, instance(world, artifact.name, "twin", "other", "uncached"))
-    assert sorted(preferred(pod)) == [["node-a"], ["node-b"]]
+    PrefetchWorld(world).label("node-b", {"kubernetes.io/hostname": "host-b"})
+    pod = rendered(world, instance(world, artifact.name, "uncached", "twin", "other"))
+    assert sorted(preferred(pod)) == [["host-b"], ["node-a"]], (
+        "the hosts of the Pod's preferred terms, where node-b has the hostname host-b"
+    )
 
 
 @pytest.mark.rule("SC-PRF-01")
 def test_a_term_names_the_16_best_holders(worlds: Worlds) -> None:
-    """Of eighteen holders, the least recently used and the last by name are left out."""
+    """Nineteen nodes hold a model, and one of them lacks the driver. The term must name 16 of the
+    others: first the one that mounts it, then the most recently used, and then by name.
+    """
     world = registered(worlds, MANY_NODES).world
     artifact = world.artifact()
-    oldest, *others, last_by_name, newest, mounting = MANY_NODES
+    no_driver, oldest, *others, last_by_name, newest, mounting = MANY_NODES
+    report_model(world, no_driver, artifact, lastUsedTime="2025-12-04T00:00:00Z", referenced=True)
+    lose_driver(world, no_driver)
     report_model(world, oldest, artifact, lastUsedTime="2025-12-02T00:00:00Z")
-    for node in (*others, last_by_name):
+    for node in (last_by_name, *others):
         report_model(world, node, artifact, lastUsedTime="2025-12-03T00:00:00Z")
     report_model(world, newest, artifact, lastUsedTime="2025-12-04T00:00:00Z")
+    report_model(world, mounting, artifact, lastUsedTime="2025-12-01T00:00:00Z")
     report_model(world, mounting, artifact, lastUsedTime="2025-12-01T00:00:00Z", referenced=True)
     hosts = only(preferred(rendered(world, deploy(world, artifact.name))), "preferred term")
-    assert sorted(hosts) == [*others, newest, mounting]
+    assert sorted(hosts) == [*others, newest, mounting], (
+        f"the preferred hosts, where {mounting} mounts the model and {newest} used it last"
+    )
 
 
 def lose_driver(world: World, node: str) -> None:
-    """Take the driver from a node's CSINode."""
-    found = world.api.get("storage.k8s.io/v1", "CSINode", node)
-    found["spec"] = {"drivers": []}
-    world.api.update(found)
+    """Leave only another driver on a node's CSINode."""
+    spec = {"drivers": [{"name": "other.csi.example.com", "nodeID": node}]}
+    world.api.patch("storage.k8s.io/v1", "CSINode", node, {"spec": spec})
     world.advance(0)
 
 
 @pytest.mark.rule("SC-PRF-02")
 def test_only_ready_nodes_with_a_complete_copy_are_preferred(worlds: Worlds) -> None:
-    """A node is preferred only with the driver, Ready=True and a complete copy."""
-    world = registered(worlds, ("holder", "no-driver", "not-ready", "downloading", "failed")).world
+    """All but one of the nodes that held a model lose the driver, their Ready condition or the
+    copy. A Pod must prefer only that one. When others recover and it loses its copy, a new Pod must
+    prefer those, and the first Pod must not be replaced.
+    """
+    lacking = ("no-driver", "not-ready", "no-condition", "downloading", "failed", "deleted")
+    warming = registered(worlds, ("holder", *lacking))
+    world = warming.world
     artifact = world.artifact()
     for node in world.nodes:
         report_model(world, node, artifact)
     lose_driver(world, "no-driver")
     report_model(world, "not-ready", artifact, ready=False)
+    warming.report("no-condition", warming.entry(artifact))
     report_model(world, "downloading", artifact, state="Downloading")
     report_model(world, "failed", artifact, state="Failed", reason="SourceUnavailable")
-    assert preferred(rendered(world, deploy(world, artifact.name))) == [["holder"]]
+    warming.delete("NodeModelStore", "deleted")
+    consumer = deploy(world, artifact.name)
+    first = rendered(world, consumer)
+    assert preferred(first) == [["holder"]], "the preferred nodes, each named after its state"
+    warming.register("no-driver")
+    for node in ("not-ready", "downloading"):
+        report_model(world, node, artifact)
+    report_model(world, "holder", artifact.with_digest("sha256:" + "cd" * 32))
+    assert rendered(world, consumer)["metadata"]["uid"] == first["metadata"]["uid"], (
+        "the UID of the deployment's Pod after the holders changed"
+    )
+    terms = preferred(rendered(world, instance(world, artifact.name)))
+    assert [*map(sorted, terms)] == [["downloading", "no-driver", "not-ready"]], (
+        "the preferred nodes of a later Pod, after three recovered and holder lost its copy"
+    )
+
+
+@pytest.mark.rule("SC-PRF-01")
+def test_a_pod_with_a_preferred_topology_gets_no_term(world: World, artifact: Artifact) -> None:
+    """A Pod's template asks Kueue for a preferred topology, and a node holds its model. The Pod
+    must get no preference for that node.
+    """
+    if "ModelDeployment" in world.consumer_specs:
+        raise Inapplicable("the suite cannot annotate the Pods of the manifest's ModelDeployment")
+    report_model(world, "node-c", artifact)
+    annotations = {"kueue.x-k8s.io/podset-preferred-topology": "topology.kubernetes.io/zone"}
+    pod = rendered(
+        world, deploy(world, artifact.name, {**TEMPLATE, "metadata": {"annotations": annotations}})
+    )
+    if not annotations.items() <= pod["metadata"].get("annotations", {}).items():
+        raise Inapplicable("the annotations of a template do not reach its Pod")
+    assert preferred(pod) == [], f"the preferred hosts of a Pod with the annotation {annotations}"
 
 
 @pytest.mark.rule("NS-REQ-04")
@@ -99,10 +148,14 @@ def test_only_ready_nodes_with_a_complete_copy_are_preferred(worlds: Worlds) -> 
 def test_a_holder_is_preferred_and_not_required(
     world: World, artifact: Artifact, consumer: Callable[[World, str], Created], *, addition: bool
 ) -> None:
-    """The Pod prefers the node that holds its digest, and may run on any other."""
+    """One of three nodes holds a model, and a consumer of it is created. Its Pod must prefer that
+    node, and require none.
+    """
     report_model(world, "node-c", artifact)
     pod = rendered(world, consumer(world, artifact.name))
-    assert preferred(pod) == [["node-c"]]
+    assert preferred(pod) == [["node-c"]], (
+        "the Pod's preferred hosts, while only node-c holds its model"
+    )
     if addition:
         assert_only_preferences(pod, 1)
 
@@ -110,8 +163,10 @@ def test_a_holder_is_preferred_and_not_required(
 def assert_only_preferences(pod: dict[str, Any], count: int) -> None:
     """Check that so many preferred terms are all that places a Pod."""
     terms = {kind: len(found) for kind, found in pod["spec"]["affinity"]["nodeAffinity"].items()}
-    assert terms == {"preferredDuringSchedulingIgnoredDuringExecution": count}
-    assert not pod["spec"].get("nodeSelector")
+    assert terms == {"preferredDuringSchedulingIgnoredDuringExecution": count}, (
+        "the numbers of the Pod's node affinity terms"
+    )
+    assert pod["spec"].get("nodeSelector", {}) == {}, "the Pod's nodeSelector"
 
 
 @pytest.mark.rule("NS-REQ-04")
@@ -119,7 +174,9 @@ def assert_only_preferences(pod: dict[str, Any], count: int) -> None:
 def test_the_preference_is_added_to_the_templates_affinity(
     world: World, artifact: Artifact
 ) -> None:
-    """The template's own preferences are kept, and no requirement is added."""
+    """A Pod's template has a preferred node of its own. The Pod must keep that term beside the one
+    for the model's holder, and get no requirement.
+    """
     own: dict[str, Any] = {
         "weight": 7,
         "preference": {
@@ -132,6 +189,8 @@ def test_the_preference_is_added_to_the_templates_affinity(
     template = {"spec": {**TEMPLATE["spec"], "affinity": affinity}}
     report_model(world, "node-c", artifact)
     pod = rendered(world, deploy(world, artifact.name, template))
-    assert sorted(preferred(pod)) == [["elsewhere"], ["node-c"]]
+    assert sorted(preferred(pod)) == [["elsewhere"], ["node-c"]], (
+        "the preferred hosts of a Pod whose template prefers elsewhere"
+    )
     assert_only_preferences(pod, 2)
-    assert contract.DRIVER in str(pod["spec"]["volumes"])
+    assert contract.DRIVER in str(pod["spec"]["volumes"]), "the Pod's volumes"

@@ -10,13 +10,14 @@ import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
+from datetime import datetime
 from typing import Any, Final
 
 import pytest
 
 from emulator.hubs.broken_bodies import Stall
 from spec_tests import contract
-from spec_tests.conditions import served, stalled
+from spec_tests.conditions import healthy, permitted, served, stalled
 from spec_tests.judging import WITH_ADDITION, judging
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World, Worlds
@@ -46,139 +47,199 @@ def progress(world: World, artifact: Artifact) -> dict[str, Any]:
     return world.admin.read(path_of(artifact))
 
 
-def counts(answer: dict[str, Any]) -> tuple[Any, ...]:
-    """Return the counts of a response."""
-    return tuple(answer.get(key, 0) for key in ("ready", "downloading", "failed", "live"))
+def figures(answer: dict[str, Any]) -> dict[str, Any]:
+    """Return the figures of a response. Zeros are left out, except for the percentage."""
+    fields = ("ready", "downloading", "failed", "live", "downloadingBytes", "failureReasons")
+    percent = {key: answer[key] for key in answer.keys() & {"downloadingPercent"}}
+    return {field: answer[field] for field in fields if answer.get(field)} | percent
 
 
-def report(world: World, artifact: Artifact) -> int:
-    """Have one node hold the digest, one fail and two download a tenth and a half of it."""
-    warming = PrefetchWorld(world)
-    for node in NODES:
-        warming.register(node)
-    size = sum(len(file.content) for file in artifact.tree.files)
-    entry = {"digest": artifact.digest, "sizeBytes": size}
-    other = {"digest": "sha256:" + "ab" * 32, "state": "Ready", "sizeBytes": 1}
-    failed = {"state": "Failed", "reason": "SourceUnavailable", "message": "HTTP 503"}
-    warming.report("node-a", {**entry, "state": "Ready"}, other)
-    warming.report("node-b", {**entry, **failed})
-    warming.report("node-c", {**entry, "state": "Downloading", "downloadedBytes": size // 10})
-    warming.report("node-d", {**entry, "state": "Downloading", "downloadedBytes": size // 2})
-    world.until(
-        lambda: counts(progress(world, artifact))[:3] == (1, 2, 1),
-        "every report is counted",
-        within_seconds=10,
+def wait_for_figures(warming: PrefetchWorld, artifact: Artifact, **expected: object) -> None:
+    """Wait until an artifact's progress has these figures, whatever `live` is."""
+
+    def read() -> dict[str, Any]:
+        return figures(progress(warming.world, artifact) | {"live": 0})
+
+    warming.expect(
+        f"the progress of {artifact.namespace}/{artifact.name}", read, expected, within_seconds=10
     )
-    return size
 
 
 @pytest.mark.rule("VW-PRG-01", "VW-PRG-02", "VW-PRG-03")
 def test_progress_sums_node_statuses(world: World) -> None:
-    """Progress sums the nodes' statuses; nodes without a reachable plugin are not live."""
-    artifact = world.artifact()
-    assert counts(progress(world, artifact)) == (0, 0, 0, 0), "counts before any node reported"
-    size = report(world, artifact)
+    """Four nodes without reachable plugins report a model as ready, downloading and failed, and
+    then report again. Each answer must sum up the current reports of that digest, for any
+    namespace's artifact of it, count no node as live, and name none.
+    """
+    warming = PrefetchWorld(world)
+    artifact, twin = warming.model("model", 10_000), warming.model("twin", 10_000, "team-b")
+    other = warming.model("model", 500, "team-b")
+    for node in NODES:
+        warming.register(node)
+    wait_for_figures(warming, artifact)
+    warming.report("node-a", warming.entry(other, "Downloading"), warming.entry(artifact))
+    warming.report(
+        "node-b",
+        warming.entry(artifact, "Failed", reason="SourceUnavailable", message="from node-b"),
+    )
+    for node, received in (("node-c", 1_360), ("node-d", 5_000)):
+        warming.report(
+            node, warming.entry(artifact, "Downloading", sizeBytes=10_000, downloadedBytes=received)
+        )
+    warming.expect(
+        "downloading", lambda: progress(world, artifact).get("downloading"), 2, within_seconds=10
+    )
     answer = progress(world, artifact)
     with judging("VW-PRG-03"):
-        assert not [node for node in NODES if node in json.dumps(answer)]
-    assert answer["kind"] == "ModelArtifactProgress"
-    assert answer["metadata"]["name"] == artifact.name
-    assert answer["metadata"]["namespace"] == artifact.namespace
-    assert answer["manifestDigest"] == artifact.digest
-    assert answer["sizeBytes"] == size
+        assert [node for node in NODES if node in json.dumps(answer)] == [], (
+            f"the nodes in {answer}"
+        )
     with judging("VW-PRG-02"):
-        assert counts(answer) == (1, 2, 1, 0)
-    assert answer["downloadingBytes"] == size // 10 + size // 2
-    assert answer["downloadingPercent"] == int(
-        (size // 10 * 100 / size + size // 2 * 100 / size) / 2
+        assert answer.get("live", 0) == 0, "live, while no node runs a plugin"
+    reasons = [{"reason": "SourceUnavailable", "count": 1}]
+    sums = {"downloading": 2, "downloadingBytes": 6_360, "downloadingPercent": 31}
+    for each in (artifact, twin):
+        wait_for_figures(warming, each, ready=1, failed=1, failureReasons=reasons, **sums)
+    wait_for_figures(warming, other, downloading=1, downloadingPercent=0)
+    identity = {
+        "kind": "ModelArtifactProgress",
+        "name": artifact.name,
+        "namespace": artifact.namespace,
+        "manifestDigest": artifact.digest,
+        "sizeBytes": 10_000,
+        "reason": "",
+    }
+    found = {**answer, **answer["metadata"]}
+    assert {key: found.get(key, "") for key in identity} == identity, "the progress of team-a/model"
+    for node, reason in (("node-c", "AccessDenied"), ("node-d", "SourceUnavailable")):
+        warming.report(node, warming.entry(artifact, "Failed", reason=reason))
+    reasons = [{"reason": "AccessDenied", "count": 1}, {"reason": "SourceUnavailable", "count": 2}]
+    wait_for_figures(warming, artifact, ready=1, failed=3, failureReasons=reasons)
+    world.advance(2)
+    first, second = (
+        datetime.fromisoformat(each["timestamp"]) for each in (answer, progress(world, artifact))
     )
-    assert answer["failureReasons"] == [{"reason": "SourceUnavailable", "count": 1}]
-    assert answer["timestamp"].endswith("Z")
-    assert not answer.get("reason")
+    assert second > first, "the timestamps of two answers that are seconds apart"
 
 
 @pytest.mark.rule("VW-PRG-01")
 def test_progress_is_read_only(world: World) -> None:
-    """Asking changes no object, and no other verb is served."""
+    """A client reads an artifact's progress, tries to write it, and asks for that of a missing
+    artifact. The read must change nothing, the writes must fail, and the last must get 404.
+    """
     artifact = world.artifact()
-    before = world.stored(artifact)
+    world.advance(1)
+
+    def stored() -> dict[str, Any]:
+        found = world.stored(artifact)  # The worker may write its first node counts at any time.
+        marks = {key: found["metadata"].get(key) for key in ("labels", "annotations")}
+        return {**marks, "spec": found["spec"], "status": {**found["status"], "nodes": None}}
+
+    before = stored()
     progress(world, artifact)
     world.advance(1)
-    assert world.stored(artifact) == before
-    admin = world.admin
+    assert stored() == before, "the artifact after a request for its progress"
     for method in ("PUT", "PATCH", "DELETE", "POST"):
-        code, _ = admin.request(method, path_of(artifact), {"ready": 9})
-        assert code >= 400, method
-    assert admin.request("GET", path_of(artifact).replace(artifact.name, "other"))[0] == 404
+        code, _ = world.admin.request(method, path_of(artifact), {"ready": 9})
+        assert code >= 400, f"the HTTP status of a {method} of the progress"
+    for missing in (replace(artifact, name="other"), replace(artifact, namespace="team-b")):
+        code, _ = world.admin.request("GET", path_of(missing))
+        assert code == 404, f"the HTTP status of GET {path_of(missing)}, whose artifact is missing"
 
 
 @pytest.mark.rule("VW-PRG-03")
 def test_unresolved_and_claim_artifacts_report_zeros_and_a_reason(world: World) -> None:
-    """An artifact that is not resolved, and one of a claim, say why; nothing downloads."""
-    repository = world.repository("acme/hidden", private=True)
-    hidden = world.unresolved("hidden", replace(repository, token="hf_nobody"), spec={})
-    claim = {"source": {"persistentVolumeClaim": {"claimName": "weights"}}}
+    """A client asks for the progress of an unresolved artifact and of a resolved claim. Both must
+    answer zeros and a reason, and the first must lose its reason when it resolves.
+    """
+    warming = PrefetchWorld(world)
+    locked = warming.locked_model("unresolved")
+    spec = {"accessModes": ["ReadOnlyMany"], "resources": {"requests": {"storage": "1Gi"}}}
+    metadata = {"name": "weights", "namespace": "team-a"}
     world.api.create(
-        {
-            "apiVersion": contract.API,
-            "kind": "ModelArtifact",
-            "metadata": {"name": "claimed", "namespace": "team-a"},
-            "spec": claim,
-        }
+        {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata, "spec": spec}
     )
-    for name in (hidden.name, "claimed"):
-        path = f"{ROOT}/namespaces/team-a/modelartifacts/{name}/progress"
-        answer = world.admin.read(path)
-        assert counts(answer) == (0, 0, 0, 0), name
-        assert (answer.get("downloadingBytes", 0), answer.get("sizeBytes", 0)) == (0, 0), name
-        assert answer.get("reason"), name
-        assert "downloadingPercent" not in answer, name
+    source = {"source": {"persistentVolumeClaim": {"claimName": "weights"}}}
+    claimed = world.unresolved("claimed", world.default_repository(), spec=source)
+    healthy(world, claimed)
+    for artifact in (locked, claimed):
+        answer, what = progress(world, artifact), f"the progress of the artifact {artifact.name}"
+        assert figures(answer) == {}, what
+        assert answer.get("sizeBytes", 0) == 0, f"sizeBytes in {what}"
+        assert answer.get("reason"), f"{what} must have a reason, but is {answer}"
+    warming.unlock(locked)
+    warming.expect(
+        "the reason in its progress", lambda: progress(world, locked).get("reason", ""), ""
+    )
 
 
 @pytest.mark.rule("VW-AUT-01")
 def test_progress_requires_its_own_permission(world: World) -> None:
-    """Progress needs `get` on modelartifacts/progress; access to artifacts is not enough."""
-    artifact = world.artifact()
-    reader = world.as_user("reader", {})
-    world.allow("reader", "modelartifacts", "get")
+    """One user may get artifacts, and another may get their progress in team-a. Each must be able
+    to read just that, and the second must be refused the progress in team-b.
+    """
+    artifact, theirs = world.artifact(), world.artifact(namespace="team-b")
     own = path_of(artifact).removesuffix("/progress")
-    assert reader.request("GET", own)[0] == 200
-    code, refused = reader.request("GET", path_of(artifact))
-    assert (code, refused.get("reason")) == (403, "Forbidden")
-    watcher = world.as_user("watcher", {})
-    world.allow("watcher", "modelartifacts/progress", "get")
-    assert watcher.request("GET", path_of(artifact))[0] == 200
-    assert watcher.request("GET", own)[0] == 403
+    for name, resource, allowed, forbidden in (
+        ("watcher", "modelartifacts/progress", path_of(artifact), (own, path_of(theirs))),
+        ("reader", "modelartifacts", own, (path_of(artifact),)),
+    ):
+        user, grant = world.as_user(name, {}), f"only get on {resource} in team-a"
+        world.allow(name, resource, "get", "team-a")
+        permitted(world, user, allowed, grant)
+        for path in forbidden:
+            assert user.request("GET", path)[0] == 403, (
+                f"the HTTP status of GET {path} with {grant}"
+            )
 
 
 @pytest.mark.rule("VW-PRG-02", "NS-MET-09")
 @WITH_ADDITION
 def test_live_bytes_come_from_the_plugin_itself(worlds: Worlds, *, addition: bool) -> None:
-    """Between status writes, progress is read from the plugin while that is reachable."""
+    """Two downloads on a node stall at different offsets before their progress is stored. Each
+    artifact must show its own bytes as live. When the plugin has stopped, only the stored bytes may
+    count.
+    """
     world = served(worlds(worker=True), ROOT)
-    artifact = world.artifact()
-    world.hub.faults.add(Stall(offset=200_000), path=MODEL)
-    assert world.node.publish(world.node.call(artifact)).code == "ABORTED"
+    warming = PrefetchWorld(world)
+    artifact, other = world.artifact(), warming.model("other", 700_000)
+    stalls = ((artifact, MODEL, 200_000), (other, "model.bin", 600_000))
+    for each, path, offset in stalls:
+        world.hub.faults.add(Stall(offset=offset), path=path)
+        answer = world.node.publish(world.node.call(each, pod=each.name))
+        assert answer.code == "ABORTED", f"the first mount of {each.name} {answer}"
     stalled(world)
-    warming_entry = world.until(
-        lambda: world.node.entry(artifact.digest) or None, "it is reported", within_seconds=60
-    )
-    assert warming_entry["state"] == "Downloading"
-    world.until(
-        lambda: progress(world, artifact).get("live") == 1, "the plugin answers", within_seconds=60
-    )
-    live = progress(world, artifact)
-    arrived = 200_000 if addition else 100_000  # the rest may be in a read buffer
-    assert live["downloadingBytes"] >= max(arrived, warming_entry.get("downloadedBytes", 0))
+    for each, _, offset in stalls:
+        # Without our addition, some of the bytes may wait in a read buffer.
+        wait_for_live_bytes(world, each, offset if addition else offset - 100_000)
     world.node.stop_plugin()
-    entry = {"digest": artifact.digest, "sizeBytes": 300_000, "downloadedBytes": 1_000}
-    PrefetchWorld(world).report(world.node.name, {**entry, "state": "Downloading"})
-    world.until(
-        lambda: progress(world, artifact)["downloadingBytes"] == 1_000,
-        "the stored bytes alone count",
-        within_seconds=10,
+    size = artifact.tree.size_bytes
+    warming.report(
+        world.node.name,
+        warming.entry(artifact, "Downloading", sizeBytes=size, downloadedBytes=4_000),
     )
-    assert progress(world, artifact).get("live", 0) == 0
+    warming.did("the plugin stopped, with 4,000 bytes in its node's status")
+    wait_for_figures(warming, artifact, downloading=1, downloadingBytes=4_000, downloadingPercent=1)
+    assert progress(world, artifact).get("live", 0) == 0, "live, after the only plugin stopped"
+
+
+def wait_for_live_bytes(world: World, artifact: Artifact, least_bytes: int) -> None:
+    """Wait for a live reading of a stalled download, and check its percentage."""
+    size = artifact.tree.size_bytes
+    expected = f"live: 1, and downloadingBytes from {least_bytes:,} to below {size:,}"
+
+    def read() -> object:
+        found = figures(progress(world, artifact))
+        received = found.get("downloadingBytes", 0)
+        if found.get("live") != 1 or not least_bytes <= received < size:
+            return found
+        assert found.get("downloadingPercent") == 100 * received // size, (
+            f"downloadingPercent at {received:,} live bytes of {size:,}"
+        )
+        return expected
+
+    # After 30 seconds the stored bytes would catch up.
+    world.expect(f"the progress of {artifact.name} in a stall", read, expected, within_seconds=10)
 
 
 @contextmanager
@@ -213,7 +274,7 @@ def add_downloading_nodes(world: World, artifact: Artifact, https_ports: list[in
     """Add Nodes that report 1,000 bytes, each with a copy of the plugin's Pod on another port."""
     space, names = contract.OPERATOR_NAMESPACE, {f"at-{port}": port for port in https_ports}
     pod = only(world.api.list("v1", "Pod", namespace=space, fields="spec.nodeName=node-a"), "Pod")
-    store = world.until(world.node.store, "the node's object", within_seconds=60)
+    store = world.until(world.node.store, "the node has a NodeModelStore", within_seconds=60)
     entry = {"digest": artifact.digest, "state": "Downloading", "downloadedBytes": 1_000}
     address = {"podIP": HOST, "podIPs": [{"ip": HOST}]}
     for name in names:
@@ -237,7 +298,9 @@ def add_downloading_nodes(world: World, artifact: Artifact, https_ports: list[in
 
 @pytest.mark.rule("VW-PRG-02")
 def test_many_nodes_neither_widen_nor_delay_the_answer(worlds: Worlds, target: Any) -> None:
-    """Of 65 downloading nodes at most 64 are asked, and 8 silent ones are not awaited in turn."""
+    """Of 65 downloading nodes, 8 never answer and the others hang up. At most 64 may be asked, and
+    the answer must come within 13 seconds with the stored bytes of all.
+    """
     if target.kind == "cluster":
         raise Unsupported(
             "the test runs a server on loopback, which a worker in a cluster cannot reach"
@@ -250,7 +313,10 @@ def test_many_nodes_neither_widen_nor_delay_the_answer(worlds: Worlds, target: A
         try:
             answer = progress(world, artifact)
         except OSError:
-            pytest.fail("plugins that never answer hold the answer up")
-        assert time.monotonic() - began <= 13, "seconds until the answer"
-    assert 0 < len(called) <= 64, f"{len(called)} plugins were asked"
-    assert (counts(answer), answer["downloadingBytes"]) == ((0, 65, 0, 0), 65_000)
+            pytest.fail("progress must answer within 13 s beside 8 silent plugins, but timed out")
+        assert time.monotonic() - began <= 13, "seconds until the answer, with 8 silent plugins"
+    assert 0 < len(called) <= 64, "the number of the 65 plugins that were asked"
+    expected = {"downloading": 65, "downloadingBytes": 65_000, "live": 0}
+    assert {key: answer.get(key, 0) for key in expected} == expected, (
+        "the progress of 65 nodes that stored 1,000 bytes each and do not answer"
+    )

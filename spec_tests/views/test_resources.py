@@ -1,17 +1,15 @@
-"""views#resources, views#table-columns: the public API, called through the cluster's API server."""
+"""views#resources: the public API, called through the cluster's API server."""
 
 from __future__ import annotations
 
-import re
 from contextlib import ExitStack
 from typing import Any, Final
 
 import pytest
 
 from spec_tests import contract
-from spec_tests.conditions import served
+from spec_tests.conditions import permitted, served
 from spec_tests.judging import WITH_ADDITION
-from spec_tests.pods import Artifact
 from spec_tests.scenario import World, Worlds
 from spec_tests.strict_dict import only
 from spec_tests.warming import PrefetchWorld
@@ -21,8 +19,6 @@ ROOT: Final = f"/apis/{PUBLIC}"
 ARTIFACTS: Final = f"{ROOT}/namespaces/team-a/modelartifacts"
 MERGE: Final = "application/merge-patch+json"
 EVERY_VERB: Final = {"create", "get", "list", "watch", "update", "patch", "delete"}
-NONE: Final = {0, "0", "", "<none>", None}
-"""The ways in which a table's cell may show a count of zero."""
 
 
 @pytest.fixture
@@ -37,27 +33,61 @@ def artifact_spec(world: World) -> dict[str, Any]:
     return {"source": {"huggingFace": {"repository": name, "revision": "main"}}}
 
 
-def public(world: World, artifact: Artifact) -> dict[str, Any]:
-    """Return an artifact as the public API shows it."""
-    return world.admin.read(f"{ARTIFACTS}/{artifact.name}")
+def expect_status(
+    world: World, code: int, method: str, path: str, body: Any = None, why: str = ""
+) -> dict[str, Any]:
+    """Send a request as the administrator, check its HTTP status, and return the response."""
+    content_type = MERGE if method == "PATCH" else "application/json"
+    found, answer = world.admin.request(method, path, body, content_type=content_type)
+    said = f"({answer['message']})" if "message" in answer else ""
+    assert found == code, " ".join(filter(None, ("the HTTP status of", method, path, why, said)))
+    return answer
+
+
+def replace_labels(world: World, path: str, labels: dict[str, str], **fields: Any) -> None:
+    """PUT an object with other labels and fields, reading it again if the worker wrote first."""
+
+    def put() -> int:
+        current = world.admin.read(path)
+        current["metadata"]["labels"] = labels
+        return world.admin.request("PUT", path, {**current, **fields})[0]
+
+    world.expect(f"the HTTP status of PUT {path}", put, 200, within_seconds=0)
 
 
 @pytest.mark.rule("VW-RES-01")
 def test_discovery_lists_the_resources_and_their_verbs(world: World) -> None:
-    """The five kinds have the rule's verbs, and an artifact's status has none that writes."""
+    """A client reads the public API's discovery document. It must list the five resources with
+    their verbs, and no verb that writes an artifact's status.
+    """
     listed = world.admin.read(ROOT)["resources"]
     verbs = {resource["name"]: set(resource["verbs"]) for resource in listed}
-    assert verbs.get("modelartifacts") == EVERY_VERB
-    assert verbs.get("nodemodelstores") == {"get", "list", "watch", "delete"}
+    assert verbs.get("modelartifacts") == EVERY_VERB, "the verbs of modelartifacts"
+    assert verbs.get("nodemodelstores") == {"get", "list", "watch", "delete"}, (
+        "the verbs of nodemodelstores"
+    )
     for resource in ("modelstores", "modelstorebindings", "modelprefetches"):
-        assert verbs.get(resource, set()) >= EVERY_VERB, resource
-    assert not verbs.get("modelartifacts/status", set()) & {"update", "patch"}
+        assert sorted(EVERY_VERB - verbs.get(resource, set())) == [], (
+            f"the verbs that {resource} lacks"
+        )
+    writing = verbs.get("modelartifacts/status", set()) & {"update", "patch"}
+    assert sorted(writing) == [], "the verbs that write modelartifacts/status"
+    found = {resource["name"]: resource for resource in listed}
+    for resource, short_name, namespaced in (
+        ("modelartifacts", "mart", True),
+        ("nodemodelstores", "nms", False),
+    ):
+        assert short_name in found[resource]["shortNames"], f"the short names of {resource}"
+        assert found[resource]["namespaced"] is namespaced, f"whether {resource} is namespaced"
 
 
 @pytest.mark.rule("VW-RES-01")
 @WITH_ADDITION
 def test_objects_are_created_updated_listed_and_deleted(world: World, *, addition: bool) -> None:
-    """What is made in one version is the same object in the other, and goes from both."""
+    """An object of each writable kind is created, patched, replaced, listed and deleted through the
+    public API. It must be the same object in the stored version, and an update from an old
+    resourceVersion must conflict.
+    """
     world.namespace("team-a")
     grant = {"storeRefs": [{"name": "pool"}], "quota": {"bytes": "1Gi"}}
     prefetch = {
@@ -77,7 +107,9 @@ def test_objects_are_created_updated_listed_and_deleted(world: World, *, additio
             stack.callback(item.remove)
             listed = item.change()
             # Kubernetes' own server library leaves the version out of a list's items.
-            assert listed.get("apiVersion") in ({PUBLIC} if addition else {PUBLIC, None})
+            assert listed.get("apiVersion") in ({PUBLIC} if addition else {PUBLIC, None}), (
+                f"apiVersion of a listed {item.kind}"
+            )
 
 
 class PublicObject:
@@ -98,60 +130,84 @@ class PublicObject:
         """Create it, and find it under the stored version."""
         body = {"apiVersion": PUBLIC, "kind": self.kind, "metadata": {"name": self.name}}
         made = self.admin.create(self.collection, {**body, "spec": self.spec})
-        assert made["apiVersion"] == PUBLIC
+        assert made["apiVersion"] == PUBLIC, f"apiVersion of the created {self.kind}"
         stored = self.world.api.get(contract.API, self.kind, self.name, namespace=self.namespace)
         self.uid = made["metadata"]["uid"]
-        assert stored["metadata"]["uid"] == self.uid
+        assert stored["metadata"]["uid"] == self.uid, (
+            f"the UID of the {self.kind} in {contract.API}"
+        )
 
     def change(self) -> dict[str, Any]:
         """Patch its labels, replace it with others, and return its item of the list."""
         patch = {"apiVersion": PUBLIC, "metadata": {"labels": {"team": "a"}}}
-        code, patched = self.admin.request("PATCH", self.path, patch, content_type=MERGE)
-        assert (code, patched["apiVersion"]) == (200, PUBLIC), patched
-        self.world.until(self._replaced, "the object is replaced")
+        patched = expect_status(self.world, 200, "PATCH", self.path, patch)
+        assert patched["apiVersion"] == PUBLIC, f"apiVersion of the patched {self.kind}"
+        replace_labels(self.world, self.path, {"team": "b"})
+        expect_status(self.world, 409, "PUT", self.path, patched, "with an old resourceVersion")
         listed = self.admin.read(self.everywhere)
-        assert (listed["kind"], listed["apiVersion"]) == (f"{self.kind}List", PUBLIC)
+        assert (listed["kind"], listed["apiVersion"]) == (f"{self.kind}List", PUBLIC), (
+            f"kind and apiVersion of GET {self.everywhere}"
+        )
         found = only(
             (item for item in listed["items"] if item["metadata"]["uid"] == self.uid),
-            "listed object",
+            f"{self.kind} {self.name} in the list",
         )
-        assert found["metadata"]["labels"] == {"team": "b"}
+        assert found["metadata"]["labels"] == {"team": "b"}, (
+            f"the labels of the {self.kind} after a PUT"
+        )
         return dict(found)
-
-    def _replaced(self) -> bool:
-        # The worker writes the status meanwhile: on a conflict, read again and retry.
-        current = self.admin.read(self.path)
-        current["metadata"]["labels"]["team"] = "b"
-        return bool(self.admin.request("PUT", self.path, current)[0] == 200)
 
     def remove(self) -> None:
         """Delete it, and find it in neither version."""
-        assert self.admin.request("DELETE", self.path)[0] == 200
+        expect_status(self.world, 200, "DELETE", self.path)
         self.world.until(
-            lambda: self.admin.request("GET", self.path)[0] == 404, "it is gone", within_seconds=60
+            lambda: self.admin.request("GET", self.path)[0] == 404,
+            f"GET {self.path} answers 404 after the deletion",
+            within_seconds=60,
         )
-        assert self.world.api.list(contract.API, self.kind, namespace=self.namespace) == []
+        left = self.world.api.list(contract.API, self.kind, namespace=self.namespace)
+        assert self.name not in [each["metadata"]["name"] for each in left], (
+            f"the {self.kind} objects in {contract.API} after the deletion"
+        )
 
 
 @pytest.mark.rule("VW-RES-01")
 def test_a_watch_resumes_from_a_lists_resource_version(world: World) -> None:
-    """It tells what happened since the list's version, in the public version."""
+    """Artifacts are created in two namespaces, and one is labelled after a list. Lists and watches
+    must keep to their namespace and selector, and a watch from the list's version must begin with
+    what happened since, in the public version.
+    """
     admin = world.admin
-    artifact = world.unresolved("one", world.default_repository())
+    world.artifact("one")
     version = admin.read(ARTIFACTS)["metadata"]["resourceVersion"]
-    world.unresolved("two", world.default_repository())
-    path = f"{ARTIFACTS}?watch=1&resourceVersion={version}&fieldSelector=metadata.name%3Dtwo"
-    event = admin.watch_events(path, 1)[0]
-    seen = (event["type"], event["object"]["metadata"]["name"], event["object"]["apiVersion"])
-    assert seen == ("ADDED", "two", PUBLIC)
-    first = admin.watch_events(f"{ARTIFACTS}?watch=1&timeoutSeconds=5", 1)[0]
-    assert first["object"]["metadata"]["name"] == artifact.name
+    for namespace in ("team-b", "team-a"):
+        world.unresolved("two", world.default_repository(), namespace=namespace)
+    expect_status(world, 200, "PATCH", f"{ARTIFACTS}/one", {"metadata": {"labels": {"by": "a"}}})
+    world.advance(0)
+    for query, names in (("", ["one", "two"]), ("?labelSelector=by%3Da", ["one"])):
+        items = admin.read(ARTIFACTS + query)["items"]
+        assert sorted(item["metadata"]["name"] for item in items) == names, (
+            f"the items of GET {ARTIFACTS}{query}"
+        )
+    since = f"&resourceVersion={version}"
+    for name, start, kind in (
+        ("two", since, "ADDED"),
+        ("one", since, "MODIFIED"),
+        ("one", "", "ADDED"),
+    ):
+        path = f"{ARTIFACTS}?watch=1{start}&fieldSelector=metadata.name%3D{name}"
+        event = admin.watch_events(path, 1)[0]
+        found = {**event, **event["object"], **event["object"]["metadata"]}
+        expected = {"type": kind, "apiVersion": PUBLIC, "namespace": "team-a", "name": name}
+        assert {key: found.get(key) for key in expected} == expected, f"the first event of {path}"
 
 
 @pytest.mark.rule("VW-RES-01")
 @pytest.mark.feature("additions")
 def test_a_protobuf_metadata_request_gets_json(world: World) -> None:
-    """A metadata request that prefers protobuf, as Kubernetes' controllers send, gets JSON."""
+    """A client asks for metadata alone and prefers protobuf, as Kubernetes' controllers do. It must
+    get the metadata as JSON.
+    """
     artifact = world.artifact()
     admin, path = world.admin, f"{ARTIFACTS}/{artifact.name}"
     one, many = (
@@ -159,19 +215,19 @@ def test_a_protobuf_metadata_request_gets_json(world: World) -> None:
         _go_accept_header("PartialObjectMetadataList"),
     )
     listed = admin.read(ARTIFACTS, many)
-    assert listed["kind"] == "PartialObjectMetadataList"
+    assert listed["kind"] == "PartialObjectMetadataList", "the kind of a list of metadata"
     event = admin.watch_events(f"{ARTIFACTS}?watch=1", 1, one)[0]
     read = admin.read(path, one)
     patch = {"metadata": {"labels": {"by": "go"}}}
     code, patched = admin.request("PATCH", path, patch, content_type=MERGE, accept=one)
-    assert code == 200, patched
+    assert code == 200, f"the HTTP status of a PATCH that asks for metadata ({patched})"
     for found in (listed["items"][0], event["object"], read, patched):
-        assert found["kind"] == "PartialObjectMetadata"
-        assert found["metadata"]["name"] == artifact.name
-        assert "spec" not in found
+        assert found["kind"] == "PartialObjectMetadata", "the kind of an answer with metadata"
+        assert found["metadata"]["name"] == artifact.name, "the name in an answer with metadata"
+        assert "spec" not in found, "an answer with metadata alone"
     whole = "application/vnd.kubernetes.protobuf,application/json"
     code, deleted = admin.request("DELETE", path, accept=whole)
-    assert code == 200, deleted
+    assert code == 200, f"the HTTP status of a DELETE that prefers protobuf ({deleted})"
 
 
 def _go_accept_header(kind: str) -> str:
@@ -182,110 +238,83 @@ def _go_accept_header(kind: str) -> str:
 
 @pytest.mark.rule("VW-RES-01")
 def test_an_update_keeps_the_status_and_cannot_write_it(world: World) -> None:
-    """A status in the body is ignored, and no status subresource takes one."""
+    """A resolved artifact is written with a forged status, without one, with another spec, and as a
+    dry run. Only its labels may change, and there must be no status subresource to write to.
+    """
     artifact = world.artifact()
-    admin = world.admin
-    before = public(world, artifact)
-    forged = {"resolved": {"manifestDigest": "sha256:" + "ab" * 32}}
-    changed = {**before, "status": forged}
-    changed["metadata"]["labels"] = {"touched": "yes"}
-    code, answer = admin.request("PUT", f"{ARTIFACTS}/{artifact.name}", changed)
-    assert code == 200, answer
-    assert answer["metadata"]["labels"] == {"touched": "yes"}
-    assert world.resolved(artifact)["manifestDigest"] == artifact.digest
-    patch = {"status": forged}
-    path = f"{ARTIFACTS}/{artifact.name}"
-    assert admin.request("PATCH", path, patch, content_type=MERGE)[0] == 200
-    assert world.resolved(artifact)["manifestDigest"] == artifact.digest
-    for method in ("PUT", "PATCH"):
-        code, _ = admin.request(method, f"{path}/status", changed, content_type=MERGE)
-        assert code in {404, 405}, method
+    path, before = f"{ARTIFACTS}/{artifact.name}", world.resolved(artifact)
+    world.default_repository().hub.commit({"config.json": b"a new resolution would show"})
+    forged = {"resolved": {**before, "manifestDigest": "sha256:" + "ab" * 32}}
+    for kind, status in (("forged", forged), ("empty", {})):
+        replace_labels(world, path, {"status": kind}, status=status)
+        assert world.resolved(artifact) == before, f"status.resolved after a PUT with it {kind}"
+    expect_status(world, 200, "PATCH", path, {"status": forged})
+    assert world.resolved(artifact) == before, "status.resolved after a PATCH that forged it"
+    for method, content_type in (("PUT", "application/json"), ("PATCH", MERGE)):
+        body = {**world.admin.read(path), "status": forged}
+        code, _ = world.admin.request(method, f"{path}/status", body, content_type=content_type)
+        assert code in {404, 405}, f"the HTTP status of {method} {path}/status"
+    code, _ = world.admin.request(
+        "PATCH", path, {"spec": {"allowPatterns": ["*"]}}, content_type=MERGE
+    )
+    assert code in {400, 403, 422}, "the HTTP status of a PATCH of the immutable spec"
+    expect_status(world, 200, "PATCH", f"{path}?dryRun=All", {"metadata": {"labels": None}})
+    assert world.stored(artifact)["metadata"].get("labels") == {"status": "empty"}, (
+        "the labels after a PUT that set them and a dry run that removed them"
+    )
 
 
 @pytest.mark.rule("VW-RES-01")
 def test_every_verb_requires_its_own_permission(world: World) -> None:
-    """A user with only `list` is refused the other verbs."""
+    """A user is allowed only to list the artifacts of team-a. That must work, and any other verb,
+    or a list of all namespaces, must be forbidden.
+    """
     world.namespace("team-a")
-    reader = world.as_user("reader", {})
-    assert reader.request("GET", ARTIFACTS)[0] == 403
-    world.allow("reader", "modelartifacts", "list")
-    assert reader.request("GET", ARTIFACTS)[0] == 200
-    assert reader.request("GET", f"{ARTIFACTS}?watch=1")[0] == 403
-    body = {
+    reader, grant = world.as_user("reader", {}), "only list in team-a"
+    assert reader.request("GET", ARTIFACTS)[0] == 403, "the HTTP status of a list without any right"
+    world.allow("reader", "modelartifacts", "list", "team-a")
+    permitted(world, reader, ARTIFACTS, grant)
+    artifact = {
         "apiVersion": PUBLIC,
         "kind": "ModelArtifact",
         "metadata": {"name": "model"},
         "spec": artifact_spec(world),
     }
-    assert reader.request("POST", ARTIFACTS, body)[0] == 403
-    assert reader.request("DELETE", f"{ARTIFACTS}/model")[0] == 403
-    assert world.api.list(contract.API, "ModelArtifact", namespace="team-a") == []
+    for method, path, body in (
+        ("GET", f"{ARTIFACTS}?watch=1", None),
+        ("GET", f"{ROOT}/modelartifacts", None),
+        ("POST", ARTIFACTS, artifact),
+        ("DELETE", f"{ARTIFACTS}/model", None),
+    ):
+        code, _ = reader.request(method, path, body)
+        assert code == 403, f"the HTTP status of {method} {path} with {grant}"
 
 
 @pytest.mark.rule("NS-OWN-09")
 def test_a_node_store_can_be_read_and_deleted_and_nothing_else(world: World) -> None:
-    """A NodeModelStore can be read and deleted, but not created, updated or patched."""
+    """A client tries every verb on a NodeModelStore of the public API. Reading and deleting must
+    work, and writes must get 405. The worker must then create the object again.
+    """
     PrefetchWorld(world).register("node-a")
     admin = world.admin
     path = f"{ROOT}/nodemodelstores"
     body = admin.read(f"{path}/node-a")
-    assert body["apiVersion"] == PUBLIC
-    assert "node-a" in [item["metadata"]["name"] for item in admin.read(path)["items"]]
+    assert body["apiVersion"] == PUBLIC, "apiVersion of the NodeModelStore"
+    assert "node-a" in [item["metadata"]["name"] for item in admin.read(path)["items"]], (
+        "the listed NodeModelStores"
+    )
+    event = admin.watch_events(f"{path}?watch=1", 1)[0]
+    assert event["object"]["apiVersion"] == PUBLIC, "apiVersion in a watch of NodeModelStores"
     changed = {**body, "spec": {**body["spec"], "pinned": ["sha256:" + "ab" * 32]}}
-    assert admin.request("PUT", f"{path}/node-a", changed)[0] == 405
-    code, _ = admin.request("PATCH", f"{path}/node-a", {"spec": {}}, content_type=MERGE)
-    assert code == 405
-    assert admin.request("POST", path, {**body, "metadata": {"name": "node-z"}})[0] == 405
-    assert admin.request("DELETE", path)[0] == 405
-    assert world.nodes["node-a"].store()["spec"] == body["spec"]
+    expect_status(world, 405, "PUT", f"{path}/node-a", changed)
+    expect_status(world, 405, "PATCH", f"{path}/node-a", {"spec": {}})
+    expect_status(world, 405, "POST", path, {**body, "metadata": {"name": "node-z"}})
+    expect_status(world, 405, "DELETE", path)
+    assert PrefetchWorld(world).pinned("node-a") == [], "spec.pinned after the refused writes"
     uid = body["metadata"]["uid"]
-    assert admin.request("DELETE", f"{path}/node-a")[0] == 200
+    expect_status(world, 200, "DELETE", f"{path}/node-a")
     world.until(
         lambda: world.nodes["node-a"].store().get("metadata", {}).get("uid", uid) != uid,
-        "the worker made another one",
+        "the deleted NodeModelStore of node-a is created again",
         within_seconds=60,
     )
-
-
-@pytest.mark.rule("VW-RES-02")
-@WITH_ADDITION
-def test_artifact_printer_columns(world: World, *, addition: bool) -> None:
-    """Seven columns and a wide Age; the revision is cut to 12 characters."""
-    artifact = world.artifact()
-    table = world.admin.table(ARTIFACTS)
-    columns = [(column["name"], column["priority"]) for column in table["columnDefinitions"]]
-    assert columns == [
-        ("Name", 0), ("Source", 0), ("Revision", 0), ("Size", 0), ("Ready", 0),
-        ("Downloading", 0), ("Resolved", 0), ("Age", 1),
-    ]  # fmt: skip
-    repository = world.default_repository()
-    name, source, revision, size, ready, downloading, resolved, _ = table["rows"][0]["cells"]
-    assert (name, resolved) == (artifact.name, "True")
-    assert {ready, downloading} <= ({0} if addition else NONE), "Ready and Downloading"
-    assert repository.name in source
-    assert revision == repository.commit[:12]
-    total = sum(len(file.content) for file in repository.tree.files)
-    figure, unit = re.findall(r"([\d.]+) ?(\w?i?)", str(size))[0]
-    scale = {"Ki": 2**10, "Mi": 2**20, "k": 10**3, "K": 10**3, "M": 10**6}.get(unit, 1)
-    assert float(figure) * scale == pytest.approx(total, rel=0.05), f"Size is {size}"
-
-
-@pytest.mark.rule("VW-RES-02")
-@WITH_ADDITION
-def test_node_store_printer_columns(world: World, *, addition: bool) -> None:
-    """Five columns and a wide Age, with counts of what the node lists."""
-    warming = PrefetchWorld(world)
-    warming.register("node-a")
-    models = [
-        {"digest": "sha256:" + f"{number:064x}", "state": state, "sizeBytes": 10}
-        for number, state in enumerate(("Ready", "Ready", "Downloading"))
-    ]
-    warming.report("node-a", *models)
-    table = world.admin.table(f"{ROOT}/nodemodelstores")
-    columns = [(column["name"], column["priority"]) for column in table["columnDefinitions"]]
-    assert columns == [
-        ("Name", 0), ("Ready", 0), ("Used", 0), ("Models", 0), ("Downloading", 0), ("Age", 1),
-    ]  # fmt: skip
-    cells = only((row["cells"] for row in table["rows"] if row["cells"][0] == "node-a"), "row")
-    assert cells[2] in {0, "0", "0%"}
-    assert cells[4] in ({1} if addition else {1, "1"})
