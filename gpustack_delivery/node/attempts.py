@@ -179,10 +179,11 @@ class Attempts:
             attempt = self._running.get(digest)
             if attempt is None and self._cache.trees.has(digest):
                 return
-            if attempt is None:
-                self._check_can_start(digest, grant, token)
+            # A call that cannot start an attempt keeps the partial download too (NS-GC-04).
             with log_host_fault(f"request for {digest} not recorded"):  # the attempt reports it
                 self._cache.digest_records.mark_requested(digest, self._clock.now())
+            if attempt is None:
+                self._check_can_start(digest, grant, token)
             attempt = attempt or Attempt(digest, self._clock.monotonic())
             attempt.join(grant, token, self._clock.monotonic())
             if digest not in self._running:
