@@ -19,6 +19,8 @@ _WRITTEN: Final = (
 )
 _SHOWN_CHARACTERS: Final = 6
 """How much of a secret a finding shows."""
+_CONTEXT_CHARACTERS: Final = 80
+"""How much of the line a finding shows on each side of the secret."""
 
 
 def search(world: Any, folders: Iterable[Path]) -> Mapping[str, list[str]]:
@@ -28,22 +30,32 @@ def search(world: Any, folders: Iterable[Path]) -> Mapping[str, list[str]]:
     tokens = {*world.planted, *world.backend.secrets} - {""}
     texts = {"the log": world.log.text, **(_objects(world.api) if tokens or signatures else {})}
     exposed, signed = (
-        [leak for where, text in texts.items() for leak in _in_text(text, where, secrets)]
-        for secrets in (tokens, signatures)
+        [
+            f"{where} must hold no {kind}, but has: {excerpt(text, secret, tokens | signatures)}"
+            for where, text in texts.items()
+            for secret in sorted(secrets)
+            if secret in text
+        ]
+        for kind, secrets in (("token", tokens), ("signature of a URL", signatures))
     )
     stored = [leak for root in folders for leak in _in_files(root, world.planted - {""})]
     by_rule = {"NS-DL-22": [*exposed, *stored], "NS-FR-08": [*exposed, *signed]}
     return {rule: findings for rule, findings in by_rule.items() if findings}
 
 
-def _in_text(text: str, where: str, secrets: Iterable[str]) -> Iterator[str]:
-    """Yield a finding, with the redacted line, for each secret in a text."""
-    for secret in secrets:
-        if secret not in text:
-            continue
-        line = next(line for line in text.splitlines() if secret in line)
-        shown = line.strip().replace(secret, f"{secret[:_SHOWN_CHARACTERS]}…")[:200]
-        yield f"{where} holds the secret {secret[:_SHOWN_CHARACTERS]}…: {shown}"
+def excerpt(text: str, secret: str, others: Iterable[str] = ()) -> str:
+    """Return the words around a secret in a text, with it and all other secrets masked."""
+    line = next(line for line in text.splitlines() if secret in line).strip()
+    for each in sorted({secret, *others}, key=len, reverse=True):
+        line = line.replace(each, _masked(each))
+    position = line.find(_masked(secret))
+    start = max(position - _CONTEXT_CHARACTERS, 0)
+    end = position + len(_masked(secret)) + _CONTEXT_CHARACTERS
+    return ("…" if start else "") + line[start:end] + ("…" if line[end:] else "")
+
+
+def _masked(secret: str) -> str:
+    return f"<the secret {secret[:_SHOWN_CHARACTERS]}…>"
 
 
 def _objects(api: Any) -> Mapping[str, str]:
@@ -60,4 +72,4 @@ def _in_files(root: Path, secrets: Iterable[str]) -> Iterator[str]:
     """Yield a finding for each secret below a folder."""
     for secret in secrets:
         for file in files_with_secret(root, secret):
-            yield f"the file {root.name}/{file} holds the secret {secret[:_SHOWN_CHARACTERS]}…"
+            yield f"no file may hold a hub token, but {root.name}/{file} has {_masked(secret)}"

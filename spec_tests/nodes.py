@@ -88,6 +88,7 @@ class SpecNode:
     def kill_plugin(self) -> None:
         """Kill the plugin as SIGKILL does."""
         assert self._plugin is not None, f"{self.name} runs no plugin"
+        self._world.advance(0)  # a simulated kill copies the cache, which must not change meanwhile
         plugin, self._plugin = self._plugin, None
         self._world.backend.kill_plugin(self._emulated, plugin)
 
@@ -161,18 +162,21 @@ class SpecNode:
     ) -> PublishCall:
         """Publish until it is mounted, as kubelet would with its retries, and return the call."""
         call = self.call(artifact, pod=pod, namespace=namespace)
-        backoffs = 0
+        what = f"mounting the artifact {artifact.name!r} for the Pod {pod!r} on {self.name}"
+        backoffs, began = 0, self._world.now()
         for _ in range(_MOUNT_TRIES):
             answer = self.publish(call)
             if answer.ok:
                 return call
-            assert answer.code in {"ABORTED", "UNAVAILABLE"}, answer
+            if answer.code not in {"ABORTED", "UNAVAILABLE"}:
+                raise AssertionError(f"{what}: expected OK or a retry, but the plugin {answer}")
             pause = self._retry_delay(artifact)
             backoffs += pause > 1
             if backoffs > _BACKOFFS:
                 break
             self._world.advance(pause)
-        raise AssertionError(f"not mounted by kubelet's retries: {answer}")
+        seconds = self._world.now() - began
+        raise AssertionError(f"{what}: expected OK, but after {seconds:.0f} s the plugin {answer}")
 
     def _retry_delay(self, artifact: Artifact) -> float:
         """Return the seconds until the entry's retryTime, or 1 if it has none."""
@@ -275,6 +279,10 @@ class SpecNode:
     def cache(self) -> dict[str, str]:
         """Return everything below the cache root, with kind, mode and size."""
         return listing(self.cache_root)
+
+    def cached_bytes(self) -> int:
+        """Return the size of all files below the cache root."""
+        return sum(int(facts.split()[1]) for facts in self.cache().values() if facts[0] == "-")
 
     def metrics(self) -> MetricsPage:
         """Read the plugin's metrics."""

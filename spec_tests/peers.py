@@ -63,8 +63,9 @@ class PeerClient:
         *,
         seconds: int = 3600,
         pod: str = "",
+        namespace: str = contract.OPERATOR_NAMESPACE,
     ) -> str:
-        """Return a fresh token of an account in the operator's namespace, the plugins' by default.
+        """Return a fresh token of an account, by default that of the plugins.
 
         A plugin's token is bound to the node's plugin Pod, or to the one that `pod` names.
         """
@@ -72,7 +73,7 @@ class PeerClient:
         bound = "" if account else pod or self.pod
         cluster = self._world.backend.cluster
         issued: str = cluster.account_token(
-            (contract.OPERATOR_NAMESPACE, name), pod=bound, audiences=(audience,), seconds=seconds
+            (namespace, name), pod=bound, audiences=(audience,), seconds=seconds
         )
         return issued
 
@@ -138,6 +139,7 @@ class FakePeer:
         self._bytes_left = dies_after
         self._lock = threading.Lock()
         self.requested_paths: list[str] = []
+        self.credentials: set[str] = set()
         self.sent_bytes = 0
         # On a real cluster a Pod relays to this machine; on the emulator a Pod is this machine.
         self._relay = getattr(world.backend, "add_peer", None)
@@ -162,6 +164,7 @@ class FakePeer:
 
     def _handle(self, request: Request) -> Response:
         self.requested_paths.append(request.path)
+        self.credentials.add(request.headers.get("Authorization") or "")
         if self._bytes_left is not None and self._bytes_left <= 0:
             return Response(500, [], b"gone")
         path = request.path

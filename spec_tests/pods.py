@@ -130,7 +130,10 @@ class Pod:
             if self.phase() == "Running":
                 return
             self._world.advance(1)
-        raise AssertionError(f"Pod {self.name} is {self.phase()}; events: {self.failed_mounts()}")
+        raise AssertionError(
+            f"the Pod {self.name} must be Running after {within_seconds} s, but is {self.phase()}; "
+            f"its last FailedMount event: {''.join(self.failed_mounts()[-1:]) or 'none'}"
+        )
 
     def is_gone(self) -> bool:
         """Return whether the object is no longer there."""

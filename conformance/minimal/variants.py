@@ -25,13 +25,15 @@ def list_by_folder() -> None:
     """List the repository folder by folder."""
 
     def listing(cache: Cache, hub: requests.Session, source: Source) -> list[delivery.Entry]:
-        found, below = [], [""]
-        while below:
-            at = f"tree/{source.revision}{below.pop()}"
-            page = f"{source.endpoint}/api/models/{source.repository}/{at}"
-            for file in delivery.checked(hub.get(page, timeout=30)).json():
+        root = f"{source.endpoint}/api/models/{source.repository}/tree/{source.revision}"
+        found, pages = [], [root]
+        while pages:
+            answer = delivery.checked(hub.get(pages.pop(), timeout=30))
+            if "next" in answer.links:
+                pages.append(answer.links["next"]["url"])
+            for file in answer.json():
                 if file["type"] == "directory":
-                    below.append(f"/{file['path']}")
+                    pages.append(f"{root}/{file['path']}")
                     continue
                 lfs = file.get("lfs")
                 known = f"sha256:{lfs['oid']}" if lfs else f"gitsha1:{file['oid']}"

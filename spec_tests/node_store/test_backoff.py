@@ -6,11 +6,22 @@ from typing import Any, Final
 
 import pytest
 
-from emulator.hubs.broken_bodies import Stall
-from emulator.hubs.wrong_answers import Status
-from spec_tests.conditions import failed, retry_at, stalled
+from emulator.contracts import Json
+from emulator.hubs.broken_bodies import Close, Flip, Stall
+from emulator.hubs.wrong_answers import HubDelay, Status
+from spec_tests.conditions import failed, ready, retry_at, stalled
 from spec_tests.contract import ExpectedFile, ExpectedTree, large, one_file, pseudo_random
 from spec_tests.judging import ADDITION, WITH_ADDITION, judging
+from spec_tests.node_steps import (
+    ask,
+    expect_answer,
+    expect_delivery,
+    expect_failure,
+    expect_files,
+    model,
+    requests_since,
+    unmount,
+)
 from spec_tests.nodes import remove_files
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World
@@ -18,6 +29,8 @@ from spec_tests.targets import Inapplicable
 from spec_tests.worlds import TINY
 
 MODEL: Final = "model.safetensors"
+TOLERANCE_SECONDS: Final = 10
+"""How far a retryTime may be off, through rounding or a node's clock."""
 
 
 def unavailable(world: World) -> Any:
@@ -36,201 +49,300 @@ def slow(world: World, seconds: int) -> Artifact:
     return world.artifact(repository=world.repository("acme/slow", tree))
 
 
-@pytest.mark.rule("NS-DL-24", "NS-RES-10", "NS-FR-03")
-def test_backoff_doubles_from_a_minute_to_an_hour(world: World, target: Any) -> None:
-    """The first failure waits one minute, each further one twice as long, and none over an hour."""
+def expect_backoff(world: World, entry: Json, began: float, minutes: int, what: str) -> None:
+    """Check the retryTime of a failure that happened between `began` and now."""
+    least, most = retry_at(entry) - world.now(), retry_at(entry) - began
+    if not least - TOLERANCE_SECONDS <= minutes * 60 <= most + TOLERANCE_SECONDS:
+        raise AssertionError(
+            f"retryTime after {what}: expected {minutes * 60} s later, found {most:.0f} s"
+        )
+
+
+def fail_once(world: World, artifact: Artifact, minutes: int, what: str) -> Json:
+    """Start an attempt that fails at the hub, check its backoff, and return its status entry."""
+    began = world.now()
+    expect_answer(ask(world, artifact), "ABORTED", f"the mount that leads to {what}")
+    entry = failed(world, artifact, retry_after=began)
+    expect_backoff(world, entry, began, minutes, what)
+    return entry
+
+
+@pytest.mark.rule("NS-DL-24")
+def test_backoff_doubles_from_a_minute_to_an_hour(world: World) -> None:
+    """A digest fails eight times for alternating reasons, while other digests fail and succeed. Its
+    backoff is one minute at first and doubles up to one hour, and each digest counts its own
+    failures.
+    """
     artifact = world.artifact()
-    unavailable(world)
-    call = world.node.call(artifact)
-    waits, before = [], 0.0
-    for _ in range(8):
-        began = world.now()
-        assert world.node.publish(call).code == "ABORTED"
-        entry = failed(world, artifact, retry_after=before)
-        with judging("NS-FR-03"):
-            assert entry["reason"] == "SourceUnavailable"
-        with judging("NS-RES-10"):
-            assert entry["reason"]
-            assert entry["message"]
-            assert retry_at(entry) > began, "retryTime is not in the future"
-        if "downloads" not in target.levels:
-            return  # only NS-DL-24 needs the three hours
-        before = retry_at(entry)
-        assert before > began, "retryTime is not in the future"
-        waits.append(round((before - began) / 60))
-        world.advance(before - world.now() + 1)
-    assert waits == [1, 2, 4, 8, 16, 32, 60, 60]
+    for number, minutes in enumerate((1, 2, 4, 8, 16, 32, 60, 60), 1):
+        world.hub.faults.add(Status(503 if number % 2 else 403), at="tree")
+        entry = fail_once(world, artifact, minutes, f"failure number {number}")
+        if number == 3:
+            fail_once(world, model(world, "unlucky"), 1, "the first failure of another digest")
+        world.hub.faults.clear()
+        if number == 4:
+            expect_delivery(world, model(world, "lucky"), "a download while another backs off")
+        if number < 8:
+            world.advance(retry_at(entry) - world.now() + 1)
+
+
+@pytest.mark.rule("NS-RES-10")
+def test_a_failed_entry_describes_the_latest_failure(world: World) -> None:
+    """A digest fails twice for different reasons, and is then delivered. Its entry has the reason,
+    message and retryTime of the latest failure, is Downloading during the third attempt, and keeps
+    nothing of the failures once it is Ready.
+    """
+    artifact, messages = world.artifact(), [""]
+    for status, reason in ((503, "SourceUnavailable"), (403, "AccessDenied")):
+        world.hub.faults.add(Status(status), at="tree")
+        entry = expect_failure(world, artifact, reason, f"a listing that gets HTTP {status}")
+        assert entry["message"] not in messages, f"the message after HTTP {status} is empty or old"
+        messages.append(entry["message"])
+        assert retry_at(entry) - world.now() > 0, "seconds until retryTime, just after the failure"
+        world.hub.faults.clear()
+        world.advance(retry_at(entry) - world.now() + 1)
+    world.hub.faults.add(Stall(offset=1000), path=MODEL)
+    ask(world, artifact)
+    world.expect(
+        "the state during an attempt that follows a failure",
+        lambda: world.node.entry(artifact.digest).get("state"),
+        "Downloading",
+        within_seconds=5,
+    )
+    world.hub.faults.clear()
+    entry = ready(world, artifact)
+    left = {key: entry[key] for key in ("reason", "retryTime") if entry.get(key)}
+    assert left == {}, "the fields of a failure in the Ready entry"
 
 
 @pytest.mark.rule("NS-DL-24")
 def test_a_success_resets_the_backoff(world: World) -> None:
-    """After a publication nothing is left of the failures, and the next waits one minute again."""
-    artifact = world.artifact()
-    rule = unavailable(world)
-    call = world.node.call(artifact)
-    world.node.publish(call)
-    first = failed(world, artifact)
-    world.advance(61)
-    world.node.publish(call)
-    second = failed(world, artifact, retry_after=retry_at(first))
-    world.hub.faults.remove(rule)
+    """A digest fails twice, the first time after 20 seconds, and is then published. Its tree is
+    lost, and it fails again. Each backoff counts from its failure, and the last one is one minute
+    again.
+    """
+    artifact = model(world, "model")
+    world.hub.faults.add(HubDelay(), at="tree", times=1)
+    world.hub.faults.add(Status(403), at="resolve")
+    ask(world, artifact)
+    stalled(world)
+    world.advance(20)
+    began = world.now()
+    world.hub.faults.release()
+    expect_backoff(world, failed(world, artifact), began, 1, "an attempt that ran for 20 s")
+    world.advance(71)
+    fail_once(world, artifact, 2, "the second failure")
+    world.hub.faults.clear()
     world.advance(121)
-    world.node.mount(artifact)
-    world.until(
-        lambda: world.node.entry(artifact.digest)["state"] == "Ready", "the entry is Ready again"
-    )
-    entry = world.node.entry(artifact.digest)
-    assert "retryTime" not in entry
-    assert not entry.get("reason")
-    found = world.node.markers(call, artifact)
+    found = world.node.markers(world.node.mount(artifact, pod=artifact.name), artifact)
     if not found:
         raise Inapplicable("the plugin keeps no marker file with the digest for the test to delete")
-    assert world.node.unpublish(call).ok
+    unmount(world, artifact)
+    world.advance(1)
     world.node.stop_plugin()
     remove_files(found)
     unavailable(world)
     world.node.start_plugin()
     world.advance(5)
-    began = world.now()
-    world.node.publish(call)
-    third = failed(world, artifact, retry_after=retry_at(second))
-    assert round((retry_at(third) - began) / 60) == 1
+    fail_once(world, artifact, 1, "the first failure after a success")
 
 
-@pytest.mark.rule("NS-DL-26", "NS-FR-07")
-def test_a_mount_in_backoff_fails_without_a_hub_request(world: World) -> None:
-    """Until retryTime a mount gets Unavailable with the reason, and causes no hub request."""
-    artifact = world.artifact()
-    unavailable(world)
-    call = world.node.call(artifact)
-    world.node.publish(call)
-    entry = failed(world, artifact)
-    requests_before = len(world.hub_requests())
-    with judging("NS-FR-07"):
-        assert "SourceUnavailable" in world.node.publish(call).message
-    for seconds in (0, 1, 25):
-        world.advance(seconds)
-        answer = world.node.publish(call)
-        assert answer.code == "UNAVAILABLE", answer
-        assert len(world.hub_requests()) == requests_before, "requests to the hub"
-    world.advance(retry_at(entry) - world.now() + 1)
-    assert world.node.publish(call).code == "ABORTED"
+@pytest.mark.rule("NS-DL-26")
+@pytest.mark.parametrize("reason", ["SourceUnavailable", "IntegrityMismatch"])
+def test_a_mount_in_backoff_fails_without_a_hub_request(world: World, reason: str) -> None:
+    """After a failure the Pod is replaced, a watermark changes, and another namespace asks for the
+    digest. Until retryTime every mount gets Unavailable, causes no hub request and leaves retryTime
+    as it is. The next mount starts an attempt.
+    """
+    artifact, theirs = world.artifact(), world.artifact(namespace="team-b")
+    if reason == "SourceUnavailable":
+        unavailable(world)
+    world.hub.faults.add(Flip(offset=1000), path=MODEL)
+    entry = expect_failure(world, artifact, reason, "a download from a faulty hub")
+    world.advance(1)
+    before = len(world.hub_requests())
+    expect_answer(ask(world, artifact), "UNAVAILABLE", "a mount just after the failure")
+    unmount(world, artifact)
+    world.reconfigure(lambda spec: spec["watermarks"].update(lowPercent=60))
+    world.advance(max(retry_at(entry) - world.now() - 15, 0))
+    for each in (artifact, theirs):
+        what = f"the mount of a new Pod in {each.namespace}, 15 s before retryTime"
+        expect_answer(ask(world, each, "new"), "UNAVAILABLE", what)
+    world.advance(1)
+    assert requests_since(world, before) == [], "hub requests during the backoff"
+    retry_time = world.node.entry(artifact.digest)["retryTime"]
+    assert retry_time == entry["retryTime"], "retryTime after mounts during the backoff"
+    world.advance(max(retry_at(entry) - world.now() + 1, 0))
+    expect_answer(ask(world, artifact), "ABORTED", "a mount one second after retryTime")
 
 
 @pytest.mark.rule("NS-DL-25")
 def test_backoff_survives_a_restart(world: World) -> None:
-    """A new plugin knows the failures, their number and the time of the next attempt."""
-    artifact = world.artifact()
+    """The plugin is stopped after a digest's first failure, and killed after its second. Each new
+    plugin keeps the reason and retryTime, and goes on doubling the backoff.
+    """
+    artifact = world.artifact(repository=world.repository("acme/private", private=True))
     unavailable(world)
-    call = world.node.call(artifact)
-    world.node.publish(call)
-    first = failed(world, artifact)
-    world.node.restart_plugin()
-    world.advance(5)
-    assert world.node.publish(call).code == "UNAVAILABLE"
-    assert world.node.entry(artifact.digest)["retryTime"] == first["retryTime"]
-    world.advance(retry_at(first) - world.now() + 1)
-    began = world.now()
-    assert world.node.publish(call).code == "ABORTED"
-    second = failed(world, artifact, retry_after=retry_at(first))
-    assert round((retry_at(second) - began) / 60) == 2, "the backoff did not double"
+    entry = fail_once(world, artifact, 1, "the first failure")
+    for end, minutes in ((world.node.stop_plugin, 2), (world.node.kill_plugin, 4)):
+        end()
+        world.node.start_plugin()
+        world.advance(5)
+        expect_answer(ask(world, artifact), "UNAVAILABLE", "a mount in backoff after a restart")
+        for key in ("reason", "retryTime"):
+            assert world.node.entry(artifact.digest)[key] == entry[key], f"{key} after a restart"
+        world.advance(retry_at(entry) - world.now() + 1)
+        entry = fail_once(world, artifact, minutes, "a further failure after a restart")
 
 
-@pytest.mark.rule("NS-DL-27", "NS-FR-02")
+@pytest.mark.rule("NS-DL-27")
 def test_a_corrected_secret_succeeds_after_the_backoff(world: World) -> None:
-    """A refused credential backs off; the call after that brings the new one."""
-    repository = world.repository("acme/private", private=True)
-    artifact = world.artifact(repository=repository)
+    """The hub refuses a token, and the Secret is corrected. Mounts get Unavailable until retryTime,
+    and the first attempt after it succeeds with the new token.
+    """
+    artifact = world.artifact(repository=world.repository("acme/private", private=True))
     wrong = artifact.with_token("hf_wrong")
-    world.node.publish(world.node.call(wrong))
-    entry = failed(world, artifact)
-    with judging("NS-FR-02"):
-        assert entry["reason"] == "AccessDenied"
-    assert world.node.publish(world.node.call(artifact)).code == "UNAVAILABLE"
-    world.advance(61)
-    call = world.node.mount(artifact)
-    assert world.node.read_all(call) == TINY.contents()
+    entry = expect_failure(world, wrong, "AccessDenied", "a download with a wrong token")
+    for each in (wrong, artifact):
+        expect_answer(ask(world, each), "UNAVAILABLE", "a mount just after AccessDenied")
+    world.advance(retry_at(entry) - world.now() + 1)
+    expect_delivery(world, artifact, "the first attempt with the corrected token")
 
 
 @pytest.mark.rule("NS-DL-29", "NS-FR-06", "NS-DL-28", "NS-MET-04")
 @WITH_ADDITION
 def test_an_attempt_without_mount_calls_is_canceled(world: World, *, addition: bool) -> None:
-    """Five minutes without a mount end the attempt; the next mount resumes it at once."""
+    """For five minutes no authorized mount asks for a slow download, though other calls arrive. The
+    attempt is canceled then and no sooner, and the next mount resumes it at once.
+    """
+    other = model(world, "other")
     artifact = slow(world, seconds=1200)
-    call = world.node.call(artifact)
-    assert world.node.publish(call).code == "ABORTED"
-    world.advance(200)
-    assert world.node.entry(artifact.digest)["state"] == "Downloading"
-    world.advance(101)
+    expect_answer(ask(world, artifact), "ABORTED", "the first mount")
+    world.advance(270)
+    state = world.node.entry(artifact.digest).get("state")
+    assert state == "Downloading", "the state 270 s after the only mount call"
+    ask(world, other)
+    world.node.publish(world.node.call(artifact, namespace="stranger"))
+    world.advance(31)
     world.until(
         lambda: world.node.entry(artifact.digest).get("state") != "Downloading",
-        "the attempt is over",
+        "the attempt is canceled five minutes after its last authorized mount call",
         within_seconds=60,
     )
-    with judging("NS-MET-04"):
-        counted = world.node.metrics()
-        assert counted.value("gpustack_model_manager_materializations_total", result="Canceled")
-    requests_before = len(world.hub_requests(host="cdn"))
+    reason = world.node.entry(artifact.digest).get("reason") or "Canceled"  # it need not be listed
+    assert reason == "Canceled", "the reason of an attempt that no mount asked for"
+    before = len(world.hub_requests(host="cdn"))
     world.reconfigure(lambda spec: spec["download"].update(bytesPerSecond=0))
     with judging("NS-DL-28"):
-        assert world.node.publish(call).code == "ABORTED", "it backs off"
-    world.node.mount(artifact)
-    again = sum(entry.sent_bytes for entry in world.hub_requests(host="cdn")[requests_before:])
-    assert again < artifact.tree.size_bytes, "the download did not resume"
+        expect_answer(ask(world, artifact), "ABORTED", "the first mount after the cancellation")
+    expect_files(world.node, world.node.mount(artifact), artifact.tree)
+    with judging("NS-MET-04"):
+        name = "gpustack_model_manager_materializations_total"
+        counted = world.node.metrics().value(name, result="Canceled")
+        assert counted == 1, "materializations_total for Canceled after one cancellation"
+    again = sum(entry.sent_bytes for entry in world.hub_requests(host="cdn")[before:])
+    assert again < artifact.tree.size_bytes, (
+        "bytes that the resume fetched, against the whole model"
+    )
     if addition:
-        assert again < 10 * 2**20, "the unfinished file was downloaded from its beginning"
+        assert again < 10 * 2**20, "bytes that the resume fetched, against the unfinished file"
 
 
-@pytest.mark.rule("NS-DL-29")
+@pytest.mark.rule("NS-DL-29", "NS-DL-15")
 def test_mount_retries_keep_an_attempt_alive(world: World) -> None:
-    """A mount every two minutes, which is kubelet's slowest, keeps an attempt alive."""
-    artifact = slow(world, seconds=1200)
-    call = world.node.call(artifact)
-    for _ in range(5):
-        assert world.node.publish(call).code == "ABORTED"
+    """The Pod that started a slow download leaves, and a Pod of another namespace asks every two
+    minutes, as kubelet does at its slowest. The same attempt still runs after eight minutes, and
+    has repeated none of its slow ranges.
+    """
+    repository = world.repository("acme/slow", one_file(MODEL, large(10, seed=6)))
+    first, second = (world.artifact(repository=repository, namespace=f"team-{x}") for x in "ab")
+    world.reconfigure(lambda spec: spec["download"].update(bytesPerSecond=9000))
+    ask(world, first)
+    ask(world, second)
+    unmount(world, first)
+    for number in range(1, 5):
         world.advance(120)
-    assert world.node.entry(artifact.digest)["state"] == "Downloading"
-    pages = [(entry.path, entry.query) for entry in world.hub_requests("/api/models/*/tree/*")]
-    assert len(pages) == len(set(pages)), "a new attempt listed the files again"
+        state = world.node.entry(first.digest).get("state")
+        assert state == "Downloading", f"the state after {2 * number} minutes of mount calls"
+        expect_answer(ask(world, second), "ABORTED", "a mount during the download")
+    with judging("NS-DL-15"):
+        asked = [entry.range for entry in world.hub_requests(host="cdn") if entry.method == "GET"]
+        ends = {each.partition("-")[2] for each in asked}
+        assert len(asked) == len(ends), f"requests for ranges that never stalled, {asked[:5]}"
 
 
 @pytest.mark.rule("NS-DL-15")
 def test_a_stalled_range_is_retried_from_its_last_byte(world: World) -> None:
-    """Thirty seconds without a byte, and the rest of the range is asked for again."""
+    """A request for a file gets no response, its retry stalls at byte 200,000, and the next at byte
+    250,000. Each time, the same attempt asks for the missing bytes after 30 seconds of silence and
+    no sooner.
+    """
+
+    def ranges() -> list[str]:
+        return [
+            entry.range or "bytes=0-"
+            for entry in world.hub_requests(host="cdn")
+            if entry.method == "GET"
+        ]
+
     artifact = world.artifact()
-    world.hub.faults.add(Stall(offset=200_000), path=MODEL, times=1)
-    call = world.node.call(artifact)
-    world.node.publish(call)
+    for fault in (HubDelay(), Stall(offset=200_000), Stall(offset=250_000)):
+        world.hub.faults.add(fault, path=MODEL, method="GET", times=1)
+    ask(world, artifact)
     stalled(world)
-    requests_before = len(world.hub_requests(host="cdn"))
-    world.advance(25)
-    assert len(world.hub_requests(host="cdn")) == requests_before, "retried within thirty seconds"
-    world.advance(10)
-    world.node.mount(artifact)
-    ranges = [entry.range for entry in world.hub_requests(host="cdn")]
-    assert ranges[-1] in {"bytes=200000-299999", "bytes=200000-"}
+    for offset in (0, 200_000, 250_000):
+        before = len(ranges())
+        world.advance(25)
+        assert ranges()[before:] == [], (
+            f"ranges requested within 25 s of a stall at byte {offset:,}"
+        )
+        world.advance(5)
+        what = f"the number of requests 30 s after a stall at byte {offset:,}"
+        world.expect(what, lambda: len(ranges()), before + 1, within_seconds=10)
+        assert ranges()[-1].partition("-")[0] == f"bytes={offset}", "the start of the retried range"
+    expect_delivery(world, artifact, "a download whose third retry was answered")
+    expect_files(world.node, world.node.mount(artifact), TINY)
+
+
+@pytest.mark.rule("NS-DL-15")
+def test_a_range_that_fails_once_is_retried(world: World) -> None:
+    """The connection breaks once in the middle of each of eight files. No file's ranges keep
+    failing, so the first attempt delivers the model.
+    """
+    artifact = model(world, "model", *[2000] * 8)
+    for file in artifact.tree.files:
+        world.hub.faults.add(Close(offset=1000), path=file.path, times=1)
+    expect_delivery(world, artifact, "a download with one broken connection for each file")
+    expect_files(world.node, world.node.mount(artifact), artifact.tree)
 
 
 @pytest.mark.rule("NS-DL-15")
 @ADDITION
 def test_a_range_that_stays_silent_fails_the_attempt(world: World) -> None:
-    """The range is still retried after 160 seconds, and the attempt has failed after 260."""
+    """A range stalls every time that it is requested. The attempt still runs after 160 seconds, and
+    has failed after 260.
+    """
     artifact = world.artifact()
     world.hub.faults.add(Stall(offset=1000), path=MODEL)
     world.node.publish(world.node.call(artifact))
     stalled(world)
     for _ in range(8):
         world.advance(20)
-    assert world.node.entry(artifact.digest)["state"] == "Downloading"
+    assert world.node.entry(artifact.digest)["state"] == "Downloading", "the state after 160 s"
     world.expect(
-        "state", lambda: world.node.entry(artifact.digest)["state"], "Failed", within_seconds=100
+        "the state after 260 s",
+        lambda: world.node.entry(artifact.digest)["state"],
+        "Failed",
+        within_seconds=100,
     )
 
 
 @pytest.mark.rule("NS-DL-18")
 @pytest.mark.parametrize("after", ["an outage", pytest.param("a restart", marks=ADDITION)])
 def test_a_download_resumes_mid_file(world: World, after: str) -> None:
-    """When an attempt has ended in mid-file, the next does not download the whole file again."""
+    """An attempt ends when 150 MiB of a 200 MiB file have arrived. The next attempt fetches less
+    than the whole file, and the mounted file is correct.
+    """
     size = 200 * 2**20
     tree = one_file(MODEL, large(200, seed=5))
     artifact = world.artifact(repository=world.repository("acme/large", tree))
@@ -251,24 +363,29 @@ def test_a_download_resumes_mid_file(world: World, after: str) -> None:
         world.node.start_plugin()
     world.node.mount(artifact)
     again = sum(entry.sent_bytes for entry in world.hub_requests(host="cdn")[requests_before:])
-    assert again < size, f"bytes fetched after {after} at 150 of 200 MiB"
-    assert world.node.read_all(call) == tree.contents()
+    assert again < size, f"bytes fetched after {after} at 150 MiB, against the whole file"
+    expect_files(world.node, call, tree)
 
 
 @pytest.mark.rule("NS-DL-30")
 def test_a_pod_starts_at_kubelets_next_retry(world: World) -> None:
-    """A Pod that waited for a long download is up within kubelet's longest pause."""
+    """A Pod waits for a download for almost three minutes. After the publication it starts within
+    kubelet's longest pause of about two minutes.
+    """
     artifact = world.artifact()
     world.hub.faults.add(Stall(offset=200_000), path=MODEL)
     pod = world.pod(artifact)
     for _ in range(8):
         world.advance(20)
-        assert pod.phase() == "Pending"
+        assert pod.phase() == "Pending", "the Pod's phase during the download"
     world.hub.faults.clear()
     # A plugin that has given the range up by now needs its backoff, and kubelet's next call.
     world.expect(
-        "state", lambda: world.node.entry(artifact.digest).get("state"), "Ready", within_seconds=300
+        "the state after the hub has recovered",
+        lambda: world.node.entry(artifact.digest).get("state"),
+        "Ready",
+        within_seconds=300,
     )
     answer = world.node.publish(world.node.call(artifact, pod="other"))
-    assert answer.ok, f"a retry after the download {answer}"
+    expect_answer(answer, "OK", "the first mount after the publication")
     pod.wait_until_running(within_seconds=130)

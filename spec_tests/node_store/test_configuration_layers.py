@@ -9,7 +9,7 @@ import pytest
 
 from emulator.errors import ApiError
 from spec_tests import contract
-from spec_tests.judging import ADDITION
+from spec_tests.judging import judging
 from spec_tests.scenario import World, Worlds
 from spec_tests.targets import Inapplicable, Missing, ProgramExited
 from spec_tests.targets.manifest import MODEL_MANAGER, STAND_IN_ACCOUNT
@@ -40,7 +40,9 @@ def emulated_node(world: World) -> Any:
 
 @pytest.mark.rule("NS-OWN-04", "OP-CAP-02")
 def test_a_setting_reaches_the_node_within_a_minute(world: World, target: Any) -> None:
-    """Each node Setting appears in the NodeModelStore's spec within a minute, and so leaves it."""
+    """Every Setting that concerns nodes is changed, and later removed. Within a minute the node's
+    spec has the new values, and then the defaults again.
+    """
     before, defaults = world.node.store()["metadata"]["generation"], spec(world)
     wanted = {
         "model-store-high-watermark": "90",
@@ -57,16 +59,26 @@ def test_a_setting_reaches_the_node_within_a_minute(world: World, target: Any) -
         world.set_setting(name, value)
     world.advance(60)
     found = spec(world)
-    assert found["watermarks"] == {"highPercent": 90, "lowPercent": 60}
-    assert found["download"] == {"concurrency": 4, "bytesPerSecond": 100 << 20}
+    assert found["watermarks"] == {"highPercent": 90, "lowPercent": 60}, (
+        "spec.watermarks a minute after the change"
+    )
+    assert found["download"] == {"concurrency": 4, "bytesPerSecond": 100 << 20}, (
+        "spec.download a minute after the change"
+    )
     if "peer-sync" in target.features:
-        assert found["peerSyncEnabled"] is False
-    assert found["hub"]["noProxy"] == "internal.example"
-    assert found["hub"]["httpsProxy"] == "http://proxy.example:3128"
+        assert found["peerSyncEnabled"] is False, "spec.peerSyncEnabled after the change"
+    assert found["hub"]["noProxy"] == "internal.example", "spec.hub.noProxy after the change"
+    assert found["hub"]["httpsProxy"] == "http://proxy.example:3128", (
+        "spec.hub.httpsProxy after the change"
+    )
     if "modelscope" in target.features:
-        assert found["hub"]["modelScopeEndpoint"] == "https://mirror.example"
-    assert found["hub"]["caBundleConfigMap"] == "company-ca"
-    assert world.node.store()["metadata"]["generation"] > before
+        assert found["hub"]["modelScopeEndpoint"] == "https://mirror.example", (
+            "spec.hub.modelScopeEndpoint after the change"
+        )
+    assert found["hub"]["caBundleConfigMap"] == "company-ca", (
+        "spec.hub.caBundleConfigMap after the change"
+    )
+    assert world.node.store()["metadata"]["generation"] > before, "the generation after the change"
     for name in wanted:
         world.set_setting(name, None)
     world.advance(60)
@@ -77,7 +89,10 @@ def test_a_setting_reaches_the_node_within_a_minute(world: World, target: Any) -
 
 @pytest.mark.rule("NS-OWN-04")
 def test_a_store_overrides_a_setting(world: World, target: Any) -> None:
-    """The layers are merged field by field; the Setting counts again when the store is gone."""
+    """A ModelStore states a concurrency, and the Settings state another one and a bandwidth. The
+    spec has the store's concurrency and the Setting's bandwidth, and both Settings once the store
+    is deleted.
+    """
     if "prefetch" not in target.levels:
         raise Inapplicable("ModelStores belong to the level prefetch, which is not claimed")
     warming = PrefetchWorld(world)
@@ -85,18 +100,28 @@ def test_a_store_overrides_a_setting(world: World, target: Any) -> None:
     world.set_setting("model-store-download-concurrency", "4")
     world.set_setting("model-store-download-bandwidth", "1Mi")
     world.advance(60)
-    assert spec(world)["download"] == {"concurrency": 3, "bytesPerSecond": 1 << 20}
+    assert spec(world)["download"] == {"concurrency": 3, "bytesPerSecond": 1 << 20}, (
+        "spec.download with the ModelStore"
+    )
     warming.delete("ModelStore", "pool")
     world.advance(60)
-    assert spec(world)["download"] == {"concurrency": 4, "bytesPerSecond": 1 << 20}
+    assert spec(world)["download"] == {"concurrency": 4, "bytesPerSecond": 1 << 20}, (
+        "spec.download a minute after the ModelStore was deleted"
+    )
 
 
 @pytest.mark.rule("NS-OWN-04")
 def test_a_setting_that_changed_without_a_worker_arrives(world: World) -> None:
-    """A worker that starts brings existing objects up to date."""
+    """A Setting changes while no worker runs. The next worker brings the existing NodeModelStore up
+    to date.
+    """
     with world.worker_stopped():
         world.set_setting("model-store-download-concurrency", "4")
-    world.expect("download.concurrency", lambda: spec(world)["download"]["concurrency"], 4)
+    world.expect(
+        "spec.download.concurrency under the new worker",
+        lambda: spec(world)["download"]["concurrency"],
+        4,
+    )
 
 
 VALID: Final = {
@@ -125,109 +150,158 @@ def configured(world: World) -> dict[str, Any]:
     """Store the valid Settings, and return the spec when the last of them has arrived."""
     for name, value in VALID.items():
         world.set_setting(name, value)
-    world.expect("bytesPerSecond", lambda: spec(world)["download"].get("bytesPerSecond"), 1)
+    world.expect(
+        "spec.download.bytesPerSecond after its Setting became 1",
+        lambda: spec(world)["download"].get("bytesPerSecond"),
+        1,
+    )
     return spec(world)
 
 
 @pytest.mark.rule("NS-OWN-05")
 def test_an_invalid_setting_keeps_the_last_valid_value(world: World) -> None:
-    """The spec has neither the invalid value nor the default in place of the last valid one."""
+    """Each of several Settings is given an invalid value directly in its Secret. The spec keeps the
+    last valid value, and follows again when a valid one is stored.
+    """
     before = configured(world)
     for name, wrong in INVALID:
         world.set_setting(name, wrong)
         world.stay_idle(60)
-        assert spec(world) == before, f"after {name}={wrong}"
+        assert spec(world) == before, f"the spec a minute after the invalid {name}={wrong}"
         world.set_setting(name, VALID[name])
+    world.set_setting("model-store-download-concurrency", "5")
+    what = "spec.download.concurrency after a valid value followed the invalid ones"
+    world.expect(what, lambda: spec(world)["download"]["concurrency"], 5)
 
 
 @pytest.mark.rule("NS-OWN-05")
 def test_the_last_valid_value_outlasts_a_restart(world: World) -> None:
-    """A worker that has never seen the valid value leaves it in the spec."""
+    """A Setting becomes invalid while no worker runs. The next worker, which has never seen the
+    valid value, leaves it in the spec.
+    """
     before = configured(world)
     with world.worker_stopped():
         world.set_setting("model-store-download-concurrency", "65")
     world.stay_idle(60)
-    assert spec(world) == before
+    assert spec(world) == before, "the spec after a worker started with a concurrency of 65"
 
 
 @pytest.mark.rule("NS-OWN-05")
 def test_invalid_watermarks_of_a_store_reach_no_node(world: World) -> None:
-    """Such a store is refused, or else it leaves the spec's watermarks as they are."""
+    """ModelStores with invalid watermarks are created. Each is refused, or else leaves the node's
+    watermarks as they are.
+    """
     before = spec(world)["watermarks"]
     for high, low in ((70, 70), (96, 50), (60, 0)):
         with suppress(ApiError):
             warming = PrefetchWorld(world)
             warming.store(watermarks={"highPercent": high, "lowPercent": low})
             world.stay_idle(60)
-            assert spec(world)["watermarks"] == before
+            assert spec(world)["watermarks"] == before, (
+                f"spec.watermarks under a store of {high}/{low}%"
+            )
             warming.delete("ModelStore", "pool")
 
 
-@pytest.mark.rule("NS-OWN-06", "OP-CAP-02")
+@pytest.mark.rule("NS-OWN-06", "OP-CAP-02", "NS-OWN-04")
 def test_kubelets_thresholds_are_read_every_half_hour(world: World) -> None:
-    """Thresholds are read from configz periodically."""
-    assert spec(world)["kubelet"]["imageGCHighThresholdPercent"] == 85
-    emulated_node(world).configuration["imageGCHighThresholdPercent"] = 70
-    emulated_node(world).configuration["evictionHard"] = {"nodefs.available": "20%"}
+    """Nothing changes for half an hour, and then kubelet's thresholds change twice, half an hour
+    apart. The NodeModelStore is not written at first. Then it follows each change, and drops a
+    threshold that kubelet no longer sets.
+    """
+    kubelet = emulated_node(world).configuration
+    world.advance(120)
+    before = world.node.store()["metadata"]["resourceVersion"]
     world.advance(HALF_AN_HOUR)
-    world.advance(60)
-    assert spec(world)["kubelet"]["imageGCHighThresholdPercent"] == 70
-    assert spec(world)["kubelet"]["nodefsAvailable"] == "20%"
+    with judging("NS-OWN-04"):
+        version = world.node.store()["metadata"]["resourceVersion"]
+        assert version == before, "the resourceVersion after half an hour without a change"
+    for percent, signal, value in ((70, "nodefs", "20%"), (90, "imagefs", "5Gi")):
+        kubelet["imageGCHighThresholdPercent"] = percent
+        kubelet["evictionHard"] = {f"{signal}.available": value}
+        world.advance(HALF_AN_HOUR)
+        world.advance(60)
+        found = {key: each for key, each in spec(world)["kubelet"].items() if each}
+        expected = {"imageGCHighThresholdPercent": percent, f"{signal}Available": value}
+        assert found == expected, "spec.kubelet 31 minutes after kubelet's configuration changed"
 
 
 @pytest.mark.rule("NS-OWN-06")
-@ADDITION
 def test_kubelets_thresholds_are_read_when_the_object_is_written(world: World) -> None:
-    """A spec update rereads kubelet's thresholds without waiting half an hour."""
-    kubelet = emulated_node(world).configuration
-    assert spec(world)["kubelet"]["imageGCHighThresholdPercent"] == 85
-    kubelet["imageGCHighThresholdPercent"] = 70
+    """kubelet's thresholds change, and then a Setting makes the worker write the spec. The spec
+    gets the new thresholds too, without a wait of half an hour.
+    """
+    world.until(lambda: spec(world).get("kubelet"), "spec.kubelet is set", within_seconds=60)
+    emulated_node(world).configuration["imageGCHighThresholdPercent"] = 70
     world.set_setting("model-store-download-concurrency", "4")
-    world.until(
-        lambda: spec(world)["kubelet"]["imageGCHighThresholdPercent"] == 70,
-        "a fresh reading",
-        within_seconds=60,
+    world.expect(
+        "imageGCHighThresholdPercent after a Setting made the worker write the spec",
+        lambda: spec(world)["kubelet"]["imageGCHighThresholdPercent"],
+        70,
     )
-    assert spec(world)["download"]["concurrency"] == 4
 
 
 @pytest.mark.rule("NS-OWN-07")
 def test_a_failed_configz_read_keeps_the_last_thresholds(world: World) -> None:
-    """A kubelet that does not answer for an hour changes nothing."""
+    """kubelet does not answer for over half an hour, and a Setting changes. The spec gets the
+    Setting, and keeps the last thresholds.
+    """
     before = spec(world)["kubelet"]
     emulated_node(world).stop_kubelet()
-    world.advance(2 * HALF_AN_HOUR)
+    world.advance(HALF_AN_HOUR + 120)
     world.set_setting("model-store-download-concurrency", "4")
     world.advance(60)
-    assert spec(world)["download"]["concurrency"] == 4
-    assert spec(world)["kubelet"] == before
+    assert spec(world)["download"]["concurrency"] == 4, (
+        "spec.download.concurrency while kubelet is down"
+    )
+    assert spec(world)["kubelet"] == before, "spec.kubelet while kubelet is down"
 
 
 @pytest.mark.rule("NS-OWN-07")
 def test_a_new_worker_keeps_the_last_thresholds(world: World) -> None:
-    """A worker that has never read a kubelet leaves the earlier reading in the spec."""
+    """A new worker starts while kubelet does not answer. It updates the spec, and leaves the
+    earlier thresholds in it.
+    """
     node = emulated_node(world)
     before = spec(world)["kubelet"]
     with world.worker_stopped():
         node.stop_kubelet()
         world.set_setting("model-store-download-concurrency", "4")
-    world.expect("download.concurrency", lambda: spec(world)["download"]["concurrency"], 4)
-    assert spec(world)["kubelet"] == before
+    world.expect(
+        "spec.download.concurrency under the new worker",
+        lambda: spec(world)["download"]["concurrency"],
+        4,
+    )
+    assert spec(world)["kubelet"] == before, (
+        "spec.kubelet under a worker that could never read kubelet"
+    )
 
 
 @pytest.mark.rule("NS-OWN-07")
 def test_thresholds_are_absent_until_configz_is_read(worlds: Worlds) -> None:
-    """The NodeModelStore is created without spec.kubelet."""
+    """A node's kubelet does not answer when its driver registers, and comes back later. The
+    NodeModelStore is created without spec.kubelet, and gets it within half an hour.
+    """
     world = worlds(worker=True, plugins=False)
     emulated_node(world).stop_kubelet()
     PrefetchWorld(world).register("node-a")
-    assert spec(world)["watermarks"]["highPercent"] == 80
-    assert "kubelet" not in spec(world)
+    assert spec(world)["watermarks"]["highPercent"] == 80, (
+        "highPercent of a node that was never read"
+    )
+    assert "kubelet" not in spec(world), "the spec of a node that was never read"
+    emulated_node(world).start_kubelet()
+    for _ in range(31):
+        if "kubelet" in spec(world):
+            break
+        world.advance(60)
+    assert "kubelet" in spec(world), "the spec 31 minutes after kubelet has come back"
 
 
 @pytest.mark.rule("NS-OWN-08")
 def test_the_plugin_has_no_access_to_nodes_proxy(world: World) -> None:
-    """Its account holds no right on nodes/proxy, by name or through its groups."""
+    """The API server is asked what the plugin's account and its groups may do with nodes/proxy. No
+    verb is allowed.
+    """
     if world.backend.plugin_user == contract.service_account_user(STAND_IN_ACCOUNT):
         raise Missing(MODEL_MANAGER, "the implementation has no model-manager")
 
@@ -257,28 +331,28 @@ def test_the_plugin_has_no_access_to_nodes_proxy(world: World) -> None:
 
     verbs = ("get", "create", "update", "patch", "delete")
     granted = [verb for verb in verbs if allowed(world.backend.plugin_user, verb)]
-    assert not granted
-
-
-@pytest.mark.rule("NS-OWN-04")
-def test_an_unchanged_node_store_is_not_rewritten(world: World) -> None:
-    """The NodeModelStore is not written during an hour without changes."""
-    world.advance(120)
-    before = world.node.store()["metadata"]["resourceVersion"]
-    world.advance(2 * HALF_AN_HOUR)
-    assert world.node.store()["metadata"]["resourceVersion"] == before
+    assert not granted, "the plugin's verbs on nodes/proxy"
 
 
 @pytest.mark.rule("NS-OWN-19")
-@pytest.mark.parametrize("unserved", [(), ("selfsubjectreviews",), ("tokenreviews",)])
-def test_the_worker_discovers_its_username(worlds: Worlds, unserved: tuple[str, ...]) -> None:
-    """With either kind of review, the worker's status writes pass its own webhook."""
-    world = worlds(worker=True, plugins=False, unserved=unserved)
-    assert world.resolved(world.artifact())
+@pytest.mark.parametrize("unserved", ["selfsubjectreviews", "tokenreviews"])
+def test_the_worker_discovers_its_username(worlds: Worlds, unserved: str) -> None:
+    """The API server serves only one of SelfSubjectReview and TokenReview. The worker learns its
+    identity, so its webhook admits its own status writes and refuses the administrator's.
+    """
+    world = worlds(worker=True, plugins=False, unserved=(unserved,))
+    artifact = world.artifact()
+    world.stay_idle(5)  # the worker's own writes are over, and cause no conflict
+    path = f"/apis/{contract.API}/namespaces/team-a/modelartifacts/{artifact.name}/status"
+    code, _ = world.admin.put(path, {**world.stored(artifact), "status": {"conditions": []}})
+    assert code >= 400, f"the HTTP status of the administrator's status write without {unserved}"
 
 
 @pytest.mark.rule("NS-OWN-19")
 def test_the_worker_exits_if_it_cannot_discover_its_username(worlds: Worlds) -> None:
-    """The worker exits if neither SelfSubjectReview nor TokenReview works."""
-    with pytest.raises(ProgramExited):
+    """The API server serves neither SelfSubjectReview nor TokenReview. The worker
+    does not start.
+    """
+    with suppress(ProgramExited):
         worlds(worker=True, plugins=False, unserved=("selfsubjectreviews", "tokenreviews"))
+        raise AssertionError("the worker must exit if it cannot learn its identity, but it serves")

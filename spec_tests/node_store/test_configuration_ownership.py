@@ -10,6 +10,7 @@ from typing import Any, Final
 import pytest
 
 from spec_tests import contract
+from spec_tests.judging import judging
 from spec_tests.scenario import World, Worlds
 from spec_tests.strict_dict import only
 from spec_tests.targets import Unsupported
@@ -42,7 +43,9 @@ def stored(world: World, node: str = "node-a") -> dict[str, Any]:
     """Let the worker create a node's object, and return it."""
     set_driver(world, node, listed=True)
     return world.until(
-        lambda: world.nodes[node].store() or None, f"{node}'s object", within_seconds=60
+        lambda: world.nodes[node].store() or None,
+        f"the worker creates the NodeModelStore of {node}",
+        within_seconds=60,
     )
 
 
@@ -68,68 +71,112 @@ def write_status(
 ) -> tuple[int, str]:
     """Write a node's status as a given user, and return the response."""
     now = world.api.get(contract.API, "NodeModelStore", store["metadata"]["name"])
+    # Every write changes something, because a webhook may admit one that does not.
+    size = now.get("status", {}).get("capacity", {}).get("totalBytes", 0) + 1
     now["status"] = {
         "observedGeneration": 1,
-        "capacity": {"totalBytes": 1, "storedBytes": 0, "usedPercent": 0},
+        "capacity": {"totalBytes": size, "storedBytes": 0, "usedPercent": 0},
     }
     path = f"/apis/{contract.API}/nodemodelstores/{store['metadata']['name']}/status"
     return world.as_user(user, extra).put(path, now)
 
 
+def expect_denial(answer: tuple[int, str], words: str, what: str) -> None:
+    """Check that a status write was refused, with a message that has the rule's words."""
+    code, message = answer
+    if code < 400 or words not in message:
+        expected = f"the refusal {words!r}" if words else "a refusal"
+        raise AssertionError(
+            f"a status write {what}: expected {expected}, found HTTP {code} {message}"
+        )
+
+
 @pytest.mark.rule("NS-OWN-01", "NS-RES-01")
 def test_the_node_store_is_created_when_the_driver_registers(world: World) -> None:
-    """No object before CSINode lists the driver, and one of the Node's name soon after."""
+    """Two nodes list only another vendor's driver, and then one lists ours too. Only then, and only
+    for that node, the worker creates a NodeModelStore with the Node's name.
+    """
     set_driver(world, "node-a", listed=False)
     set_driver(world, "node-a2", listed=False)
     world.advance(60)
-    assert world.nodes["node-a"].store() == {}
+    assert node_stores(world) == [], "NodeModelStores while no CSINode lists the driver"
     stored(world)
-    assert world.nodes["node-a"].store()["metadata"]["name"] == "node-a"
-    assert world.nodes["node-a2"].store() == {}, "a node without the driver has a store"
+    assert node_stores(world) == ["node-a"], "NodeModelStores while only node-a lists the driver"
 
 
 @pytest.mark.rule("NS-RES-02")
 def test_the_node_store_is_owned_by_its_node(world: World) -> None:
-    """The owner reference names the Node and carries its UID."""
-    owner = only(stored(world)["metadata"]["ownerReferences"], "owner")
-    node = world.api.get("v1", "Node", "node-a")
-    assert (owner["apiVersion"], owner["kind"], owner["name"]) == ("v1", "Node", "node-a")
-    assert owner["uid"] == node["metadata"]["uid"]
+    """The worker creates the NodeModelStores of two nodes. Each has one owner reference, with the
+    name and UID of its own Node.
+    """
+    for name in world.nodes:
+        owner = only(stored(world, name)["metadata"]["ownerReferences"], "owner reference")
+        uid = world.api.get("v1", "Node", name)["metadata"]["uid"]
+        expected = {"apiVersion": "v1", "kind": "Node", "name": name, "uid": uid}
+        assert {key: owner[key] for key in expected} == expected, f"the owner of {name}'s store"
 
 
-@pytest.mark.rule("NS-RES-03")
+@pytest.mark.rule("NS-RES-03", "NS-OWN-04", "NS-RES-02")
 def test_the_spec_is_the_effective_configuration(world: World) -> None:
-    """Watermarks, limits and the hub's endpoint are the Settings'."""
+    """Two nodes register under the default Settings, and then a Setting changes. The spec has the
+    defaults and the hub's endpoint, and the change reaches both nodes and leaves their owners in
+    place.
+    """
     spec = stored(world)["spec"]
-    assert spec["watermarks"] == {"highPercent": 80, "lowPercent": 70}
-    assert spec["download"]["concurrency"] == 8
-    assert spec["download"].get("bytesPerSecond", 0) == 0
-    assert spec["hub"]["huggingFaceEndpoint"] == world.hub.url
+    assert spec["watermarks"] == {"highPercent": 80, "lowPercent": 70}, (
+        "the default spec.watermarks"
+    )
+    assert spec["download"]["concurrency"] == 8, "the default spec.download.concurrency"
+    assert spec["download"].get("bytesPerSecond", 0) == 0, (
+        "the default spec.download.bytesPerSecond"
+    )
+    assert spec["hub"]["huggingFaceEndpoint"] == world.hub.url, "spec.hub.huggingFaceEndpoint"
+    owners = stored(world, "node-a2")["metadata"].get("ownerReferences")
+    world.set_setting("model-store-download-concurrency", "4")
+    with judging("NS-OWN-04"):
+        world.expect(
+            "spec.download.concurrency of both nodes after the Setting became 4",
+            lambda: [
+                node.store()["spec"]["download"]["concurrency"] for node in world.nodes.values()
+            ],
+            [4, 4],
+        )
+    with judging("NS-RES-02"):
+        found = world.nodes["node-a2"].store()["metadata"].get("ownerReferences")
+        assert found == owners, "the owner references after the spec was rewritten"
 
 
 @pytest.mark.rule("NS-RES-03")
 def test_the_spec_has_kubelets_thresholds(world: World) -> None:
-    """spec.kubelet has the thresholds of a kubelet with default settings."""
-    assert not any(node.configuration for node in world.backend.cluster.nodes)
-    stored(world)
-    thresholds = world.until(
-        lambda: world.nodes["node-a"].store()["spec"].get("kubelet"),
-        "kubelet's thresholds",
-        within_seconds=60,
+    """One node's kubelet has the default thresholds, and another's has its own. Each node's
+    spec.kubelet has those of its own kubelet.
+    """
+    _, second = world.backend.cluster.nodes
+    second.configuration["evictionHard"] = {"nodefs.available": "2Gi", "imagefs.available": "7%"}
+    second.configuration["imageGCHighThresholdPercent"] = 90
+    for node in world.nodes:
+        stored(world, node)
+    keys = ("nodefsAvailable", "imagefsAvailable", "imageGCHighThresholdPercent")
+    values = {"node-a": ("10%", "15%", 85), "node-a2": ("2Gi", "7%", 90)}
+    world.expect(
+        "spec.kubelet of each node",
+        lambda: {name: node.store()["spec"].get("kubelet") for name, node in world.nodes.items()},
+        {name: dict(zip(keys, each, strict=True)) for name, each in values.items()},
     )
-    assert thresholds == {
-        "nodefsAvailable": "10%",
-        "imagefsAvailable": "15%",
-        "imageGCHighThresholdPercent": 85,
-    }
 
 
 @pytest.mark.rule("NS-OWN-02")
 def test_the_node_store_is_deleted_with_its_node(world: World) -> None:
-    """Deleting the Node removes its object."""
-    stored(world)
+    """One of two Nodes is deleted. Its NodeModelStore is removed and does not come back, and the
+    other one stays.
+    """
+    for node in world.nodes:
+        stored(world, node)
     world.api.delete("v1", "Node", "node-a")
-    world.until(lambda: not world.nodes["node-a"].store(), "the object is gone", within_seconds=120)
+    what = "NodeModelStores after the Node node-a was deleted"
+    world.expect(what, lambda: node_stores(world), ["node-a2"], within_seconds=120)
+    world.stay_idle(5)
+    assert node_stores(world) == ["node-a2"], what
 
 
 def node_stores(world: World) -> list[str]:
@@ -139,57 +186,98 @@ def node_stores(world: World) -> list[str]:
 
 @pytest.mark.rule("NS-OWN-03", "OP-UNI-01")
 def test_deleting_the_csi_driver_removes_every_store(world: World) -> None:
-    """Deleting the CSIDriver removes every object, and none is created while it is away."""
+    """The CSIDriver is deleted while one of two nodes no longer lists the driver, and later it is
+    created again. Every NodeModelStore is removed, none is created while the CSIDriver is away, and
+    both return with it.
+    """
     for node in world.nodes:
         stored(world, node)
     PrefetchWorld(world).report("node-a", {"digest": OTHER_DIGEST, "state": "Ready"})
-    world.api.delete("storage.k8s.io/v1", "CSIDriver", contract.DRIVER)
-    world.expect("nodes with an object", lambda: node_stores(world), [], within_seconds=120)
     set_driver(world, "node-a2", listed=False)
     world.advance(1)
+    driver = world.api.get("storage.k8s.io/v1", "CSIDriver", contract.DRIVER)
+    world.api.delete("storage.k8s.io/v1", "CSIDriver", contract.DRIVER)
+    world.expect(
+        "NodeModelStores after the CSIDriver was deleted",
+        lambda: node_stores(world),
+        [],
+        within_seconds=120,
+    )
     set_driver(world, "node-a2", listed=True)
     world.stay_idle(60)
-    assert node_stores(world) == []
+    assert node_stores(world) == [], "NodeModelStores after a registration without the CSIDriver"
+    kept = {
+        key: value
+        for key, value in driver["metadata"].items()
+        if key in {"name", "labels", "annotations"}
+    }
+    world.api.create({**driver, "metadata": kept})
+    world.expect(
+        "NodeModelStores with the CSIDriver back", lambda: node_stores(world), [*world.nodes]
+    )
 
 
 @pytest.mark.rule("NS-OWN-03")
 def test_a_new_worker_removes_the_stores_of_a_deleted_driver(world: World) -> None:
-    """The objects go also if the CSIDriver was deleted while no worker ran."""
+    """The CSIDriver is deleted while no worker runs. The next worker removes the
+    NodeModelStores.
+    """
     stored(world)
     with world.worker_stopped():
         world.api.delete("storage.k8s.io/v1", "CSIDriver", contract.DRIVER)
-    world.expect("nodes with an object", lambda: node_stores(world), [], within_seconds=120)
+    world.expect(
+        "NodeModelStores after the CSIDriver was deleted",
+        lambda: node_stores(world),
+        [],
+        within_seconds=120,
+    )
 
 
 @pytest.mark.rule("NS-OWN-10")
 def test_a_deleted_node_store_is_recreated(world: World) -> None:
-    """The worker creates it again while the node runs the plugin."""
-    uid = stored(world)["metadata"]["uid"]
+    """A NodeModelStore is deleted twice while its node lists the driver, and once more after the
+    driver has left. The worker creates it again with the same spec the first two times, and not the
+    third.
+    """
+    node = world.nodes["node-a"]
+    stored(world)
+    world.stay_idle(5)
+    spec = node.store()["spec"]
+    for number in (1, 2):
+        world.api.delete(contract.API, "NodeModelStore", "node-a")
+        what = f"the spec of node-a's NodeModelStore after deletion number {number}"
+        world.expect(what, lambda: node.store().get("spec"), spec)
+    set_driver(world, "node-a", listed=False)
+    world.stay_idle(5)
     world.api.delete(contract.API, "NodeModelStore", "node-a")
-    world.until(
-        lambda: world.nodes["node-a"].store().get("metadata", {}).get("uid", uid) != uid,
-        "a new object",
-        within_seconds=60,
-    )
+    world.stay_idle(5)
+    assert node_stores(world) == [], "NodeModelStores after a deletion on a node without the driver"
 
 
 @pytest.mark.rule("NS-OWN-11")
 def test_the_node_store_survives_driver_deregistration(world: World) -> None:
-    """A driver that leaves CSINode, as at every plugin restart, does not remove the object."""
+    """The driver leaves a node's CSINode, ten minutes pass, and the worker restarts. The node keeps
+    the same NodeModelStore, with its Ready condition unchanged.
+    """
     ready = {"type": "Ready", "status": "True", "reason": "Serving", "message": ""}
     ready["lastTransitionTime"] = "2026-01-01T00:00:00Z"
     store = stored(world)
     world.write_node_status(store, conditions=[ready])
     set_driver(world, "node-a", listed=False)
     world.advance(600)
-    assert node_stores(world) == ["node-a"]
-    assert world.nodes["node-a"].store()["metadata"]["uid"] == store["metadata"]["uid"]
-    assert world.nodes["node-a"].condition("Ready") == ready
+    world.restart_worker()
+    assert node_stores(world) == ["node-a"], "NodeModelStores after the driver left CSINode"
+    assert world.nodes["node-a"].store()["metadata"]["uid"] == store["metadata"]["uid"], (
+        "the NodeModelStore's UID after the driver left CSINode"
+    )
+    assert world.nodes["node-a"].condition("Ready") == ready, "Ready after the driver left CSINode"
 
 
 @pytest.mark.rule("NS-OWN-12")
 def test_the_status_webhook_fails_closed(world: World) -> None:
-    """A validating webhook with failurePolicy Fail judges updates of nodemodelstores/status."""
+    """The worker's webhooks are installed. A validating one with failurePolicy Fail judges every
+    update of nodemodelstores/status.
+    """
     kind = "ValidatingWebhookConfiguration"
     guards = [
         webhook
@@ -199,13 +287,15 @@ def test_the_status_webhook_fails_closed(world: World) -> None:
         if {"nodemodelstores/status", "nodemodelstores/*", "*/status", "*/*"} & {*rule["resources"]}
         and {"UPDATE", "*"} & {*rule["operations"]}
     ]
-    assert "Fail" in [guard["failurePolicy"] for guard in guards], "no guard has failurePolicy Fail"
+    assert "Fail" in [guard["failurePolicy"] for guard in guards], (
+        "the failurePolicy of the webhooks for nodemodelstores/status"
+    )
     assert any(
         guard["failurePolicy"] == "Fail"
         and not any((guard.get("objectSelector") or {}).values())
         and not guard.get("matchConditions")
         for guard in guards
-    ), "an objectSelector or matchConditions leave some updates unjudged"
+    ), "the webhook must judge every update, but has an objectSelector or matchConditions"
 
 
 def strangers(world: World, user: str) -> list[str]:
@@ -226,14 +316,15 @@ def strangers(world: World, user: str) -> list[str]:
 
 @pytest.mark.rule("NS-OWN-13")
 def test_only_the_plugin_may_write_the_status(world: World) -> None:
-    """The admin and other accounts with the right are refused, also a tenant's of the same name."""
+    """The administrator, the worker and accounts with names like the plugin's write a node's
+    status, all with the RBAC right to do so. Each is refused with the documented words.
+    """
     store, bound = stored(world), plugin_pod(world, "node-a")
     for user in strangers(world, world.backend.plugin_user):
         world.allow(user, "nodemodelstores/status", "update")
         for extra in (bound, {**bound, f"{EXTRA}/node-name": "node-a"}):
-            code, message = with_right(world, partial(write_status, world, store, user, extra))
-            assert code >= 400, f"the status that {user or 'the admin'} wrote was admitted"
-            assert PLUGIN_ONLY in message
+            answer = with_right(world, partial(write_status, world, store, user, extra))
+            expect_denial(answer, PLUGIN_ONLY, f"by {user or 'the administrator'}")
 
 
 def with_right(world: World, write: Callable[[], tuple[int, str]]) -> tuple[int, str]:
@@ -246,23 +337,30 @@ def with_right(world: World, write: Callable[[], tuple[int, str]]) -> tuple[int,
 
 @pytest.mark.rule("NS-OWN-14")
 def test_an_unbound_token_is_refused(world: World) -> None:
-    """A token that does not say which Pod it belongs to is refused, even if it names the node."""
+    """The plugin's account writes a status with tokens that lack the Pod's name, its UID or both.
+    Each is refused with the documented words, even if it names the node.
+    """
     store = stored(world)
     whole = {**plugin_pod(world, "node-a"), f"{EXTRA}/node-name": "node-a"}
     for kept in ([], ["pod-name"], ["pod-uid"], ["node-name"]):
         extra = {f"{EXTRA}/{key}": whole[f"{EXTRA}/{key}"] for key in kept}
-        code, message = write_status(world, store, world.backend.plugin_user, extra)
-        assert code >= 400, f"a token with only {kept} was admitted"
-        assert BOUND in message
+        answer = write_status(world, store, world.backend.plugin_user, extra)
+        expect_denial(answer, BOUND, f"with a token that has only the extras {kept}")
 
 
 @pytest.mark.rule("NS-OWN-15")
 def test_the_bound_pod_must_exist_with_its_uid(world: World) -> None:
-    """A Pod that never was, a recreated one of the same name, and a tenant's are refused."""
+    """A plugin's Pod writes its status, and is then recreated under its name. Tokens of the old
+    Pod, of a Pod that never existed and of a tenant's Pod are refused, and the new Pod's is
+    admitted.
+    """
     store, old = stored(world), plugin_pod(world, "node-a")
     user = world.backend.plugin_user
+    what = "the answer to a status write with the token of the current Pod"
+    world.expect(what, lambda: write_status(world, store, user, old), (200, ""))
     world.remove_pod(contract.OPERATOR_NAMESPACE, "plugin")
     new = plugin_pod(world, "node-a")
+    world.expect(what, lambda: write_status(world, store, user, new), (200, ""))
     metadata = {"name": "theirs", "namespace": world.namespace("team-a")}
     spec = {"nodeName": "node-a", "containers": [{"name": "main", "image": "plugin"}]}
     theirs = world.api.create(
@@ -277,29 +375,30 @@ def test_the_bound_pod_must_exist_with_its_uid(world: World) -> None:
         },
     }
     for case, extra in tokens.items():
-        code, _ = write_status(world, store, user, extra)
-        assert code >= 400, f"the token of a Pod {case} was admitted"
-    world.expect(
-        "the answer to its token", lambda: write_status(world, store, user, new), (200, "")
-    )
+        expect_denial(write_status(world, store, user, extra), "", f"for a Pod {case}")
 
 
 @pytest.mark.rule("NS-OWN-16")
 def test_a_plugin_may_write_only_its_own_nodes_status(world: World) -> None:
-    """A plugin writes its own node's status and is refused any other's."""
+    """The plugins of two nodes, whose tokens do not name a node, write both nodes' statuses. Each
+    is admitted for its own node, and refused for the other with the documented words.
+    """
     user = world.backend.plugin_user
     for own, other in permutations(world.nodes):
         mine, theirs = stored(world, own), stored(world, other)
         extra = plugin_pod(world, own, f"plugin-{own}")
-        assert write_status(world, mine, user, extra) == (200, "")
-        code, message = write_status(world, theirs, user, extra)
-        assert code >= 400, f"the plugin of {own} wrote the status of {other}"
-        assert OWN_NODE in message
+        assert write_status(world, mine, user, extra) == (200, ""), (
+            f"the answer when the plugin of {own} writes its own status"
+        )
+        answer = write_status(world, theirs, user, extra)
+        expect_denial(answer, OWN_NODE, f"for {other} by the plugin of {own}")
 
 
 @pytest.mark.rule("NS-OWN-17")
 def test_a_token_with_a_node_name_needs_no_pod_lookup(world: World) -> None:
-    """Where the token carries its node, that is compared, and the Pod is not looked up."""
+    """Tokens name a node, and a Pod that does not exist. Each is admitted for that node without a
+    look at the Pod, and refused for the other node.
+    """
     user = world.backend.plugin_user
     for own, other in permutations(world.nodes):
         mine, theirs = stored(world, own), stored(world, other)
@@ -308,16 +407,19 @@ def test_a_token_with_a_node_name_needs_no_pod_lookup(world: World) -> None:
             f"{EXTRA}/pod-uid": "00000000-0000-0000-0000-000000000000",
             f"{EXTRA}/node-name": own,
         }
-        assert write_status(world, mine, user, unseen) == (200, "")
-        code, message = write_status(world, theirs, user, unseen)
-        assert code >= 400, f"the plugin of {own} wrote the status of {other}"
-        assert OWN_NODE in message
+        assert write_status(world, mine, user, unseen) == (200, ""), (
+            f"the answer when a token that names {own} writes its status"
+        )
+        answer = write_status(world, theirs, user, unseen)
+        expect_denial(answer, OWN_NODE, f"for {other} by the plugin of {own}")
 
 
 @pytest.mark.rule("NS-OWN-17", "NS-REQ-01")
 @pytest.mark.parametrize("kubernetes", ["1.29", "1.30"])
 def test_tokens_with_and_without_a_node_name_are_accepted(worlds: Worlds, kubernetes: str) -> None:
-    """A plugin's own token passes the guard with the node's name in it and without."""
+    """The worker and a plugin run on Kubernetes 1.29, whose tokens name no node, or on 1.30, whose
+    tokens do. The plugin's status write passes the webhook.
+    """
     world = worlds(worker=True, kubernetes=kubernetes)
     if kubernetes != world.options.kubernetes == "1.29":
         raise Unsupported("the test needs Kubernetes 1.30 or later; the cluster runs 1.29")
@@ -330,18 +432,24 @@ def test_tokens_with_and_without_a_node_name_are_accepted(worlds: Worlds, kubern
 
 @pytest.mark.rule("NS-OWN-18")
 def test_only_the_worker_may_write_artifact_status(world: World) -> None:
-    """The admin, the plugin and a tenant's account with the worker's name are all refused."""
+    """The administrator, the plugin and accounts with names like the worker's change an artifact's
+    digest, or only its conditions. Each write is refused with the documented words.
+    """
     artifact = world.artifact("mine")
     path = f"/apis/{contract.API}/namespaces/team-a/modelartifacts/mine/status"
-    forged = {"manifestDigest": OTHER_DIGEST, "resolvedTime": "2026-01-01T00:00:00Z"}
+    forged = {
+        "resolved": {"manifestDigest": OTHER_DIGEST, "resolvedTime": "2026-01-01T00:00:00Z"},
+        "conditions": [],
+    }
 
-    def write(user: str) -> tuple[int, str]:
-        body = {**world.stored(artifact), "status": {"conditions": [], "resolved": forged}}
+    def write(user: str, key: str) -> tuple[int, str]:
+        body = world.stored(artifact)
+        body["status"][key] = forged[key]
         return world.as_user(user, {}).put(path, body)
 
     world.stay_idle(5)  # the worker's own writes are over, and cause no conflict
     for user in strangers(world, world.backend.worker_user):
         world.allow(user, "modelartifacts/status", "update")
-        code, message = with_right(world, partial(write, user))
-        assert code >= 400, f"the status that {user or 'the admin'} wrote was admitted"
-        assert WORKER_ONLY in message
+        for key in forged:
+            answer = with_right(world, partial(write, user, key))
+            expect_denial(answer, WORKER_ONLY, f"of {key} by {user or 'the administrator'}")

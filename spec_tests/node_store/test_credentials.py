@@ -3,18 +3,17 @@
 from __future__ import annotations
 
 import re
-from typing import Any, Final
+from typing import Final
 
 import pytest
 
-from emulator.hubs.broken_bodies import Stall
-from emulator.hubs.huggingface import HuggingFaceHub
+from emulator.hubs.broken_bodies import Close, Flip, Stall
 from emulator.hubs.wrong_answers import HubDelay, Redirect, Status
 from spec_tests.authorities import trust
 from spec_tests.conditions import failed, ready, stalled
-from spec_tests.contract import one_file
+from spec_tests.contract import ExpectedFile, ExpectedTree, one_file
 from spec_tests.judging import judging
-from spec_tests.pods import Artifact
+from spec_tests.node_steps import ask, ended, unmount
 from spec_tests.scenario import World
 from spec_tests.targets import Unsupported
 from spec_tests.worlds import OTHER_HOST, TINY, HubRepository, system_authority
@@ -26,9 +25,11 @@ OTHER: Final = one_file("other.bin", b"other weights")
 
 @pytest.mark.rule("NS-DL-22", "NS-FR-08")
 def test_a_credential_never_appears_in_a_response(world: World) -> None:
-    """No answer of a mount that waits, and none of one that failed, holds the token.
+    """One private model is downloading, and another fails at a hub whose error page quotes the
+    token. No answer to a mount, log line, object or file holds a token, an Authorization header or
+    a signed URL.
 
-    Log, objects and cache are searched after every test, whatever it is about.
+    The log, the objects and the cache are also searched after every other test.
     """
     repository = world.repository("acme/private", private=True)
     artifact = world.artifact(repository=repository)
@@ -38,45 +39,89 @@ def test_a_credential_never_appears_in_a_response(world: World) -> None:
     stalled(world)
     answers.append(world.node.publish(call))
     with judging("NS-DL-22"):  # a file may be gone again when the attempt ends
-        written = world.leaks().get("NS-DL-22")
-        assert not written, written[0]
+        if written := world.leaks().get("NS-DL-22"):
+            raise AssertionError(written[0])
     world.hub.faults.remove(stall)
-    world.hub.faults.add(Status(500), path="*")
     world.hub.faults.release()
     other = world.artifact("other", repository=world.repository("acme/broken", OTHER, private=True))
+    world.hub.faults.add(Status(500, f"cannot check {other.token}"), path="other.bin")
     answers.append(world.node.publish(world.node.call(other)))
     failed(world, other)
     answers.append(world.node.publish(world.node.call(other)))
     for text in (answer.message for answer in answers):
         with judging("NS-DL-22", "NS-FR-08"):
-            assert repository.token not in text
-            assert other.token not in text
+            assert repository.token not in text, "a token in the answer to a mount"
+            assert other.token not in text, "a token in the answer to a mount"
         with judging("NS-FR-08"):
-            assert not HEADER.search(text)
-            assert "Signature=" not in text
+            assert not HEADER.search(text), f"an Authorization header in the answer {text!r}"
+            assert "Signature=" not in text, "a signed URL in the answer to a mount"
+
+
+def expect_tokens(world: World, repository: HubRepository, *allowed: str) -> None:
+    """Check that the requests for a repository carried no token but the allowed ones."""
+    for entry in world.hub_requests(f"*{repository.name}*", host="hub"):
+        token = (entry.headers.get("Authorization") or "").removeprefix("Bearer ")
+        if token not in {"", *allowed}:
+            raise AssertionError(
+                f"{entry.method} {entry.path} carried the token {token}, but the mounts of "
+                f"{repository.name} presented {', '.join(allowed) or 'none'}"
+            )
 
 
 @pytest.mark.rule("NS-DL-22")
 def test_each_repository_gets_only_its_own_credential(world: World) -> None:
-    """Two models from two private repositories come at once, each with its own token."""
+    """Models of two private repositories download at the same time, and a public one follows. Each
+    private repository gets only its own token, and the public one gets none.
+    """
     first = world.repository("acme/first", private=True)
     second = world.repository("other/second", OTHER, private=True)
+    public = world.repository("acme/open", one_file("open.bin", b"public weights"))
     mine = world.artifact("mine", repository=first, namespace="team-a")
     theirs = world.artifact("theirs", repository=second, namespace="team-b")
+    world.hub.faults.add(HubDelay(), at="tree")
     for artifact in (mine, theirs):
-        world.node.publish(world.node.call(artifact))
-    for artifact in (mine, theirs):
+        ask(world, artifact)
+    world.advance(1)
+    world.hub.faults.clear()
+    for artifact, repository in ((mine, first), (theirs, second)):
+        ended(world, artifact)
+        expect_tokens(world, repository, repository.token)
         ready(world, artifact)
-    for repository in (first, second):
-        logged = world.hub_requests(f"*{repository.name}*", host="hub")
-        assert logged
-        sent = {entry.headers.get("Authorization") for entry in logged}
-        assert sent <= {None, f"Bearer {repository.token}"}
+    world.node.mount(world.artifact("open", repository=public))
+    expect_tokens(world, public)
+
+
+@pytest.mark.rule("NS-DL-22")
+def test_a_credential_is_forgotten_with_its_attempt(world: World) -> None:
+    """With a token, one artifact of a private repository is delivered and another fails. Later
+    mounts of that repository bring no token. The plugin has kept none, so their requests carry
+    none.
+    """
+    repository = world.repository("acme/private", private=True)
+    delivered, unlucky, later = (
+        world.artifact(name, repository=repository, spec={"allowPatterns": [path]}, keep=[path])
+        for name, path in (("delivered", "config.json"), ("unlucky", MODEL), ("later", "README.md"))
+    )
+    world.node.mount(delivered)
+    world.hub.faults.add(Flip(offset=1000), path=MODEL)
+    ask(world, unlucky)
+    ended(world, unlucky)
+    unmount(world, unlucky)
+    world.hub.faults.clear()
+    world.advance(61)
+    before = len(world.hub_requests())
+    for artifact in (later, unlucky):
+        ask(world, artifact.with_token(""))
+        world.advance(1)
+    sent = [entry.path for entry in world.hub_requests()[before:] if entry.authorized]
+    assert sent == [], "requests with an earlier attempt's token, for mounts that brought none"
 
 
 @pytest.mark.rule("NS-DL-22")
 def test_a_running_download_ignores_another_tenants_credential(world: World) -> None:
-    """A download from one repository does not go on with the token of another tenant who joins."""
+    """A download from one private repository runs, and a tenant with the same digest in another
+    repository joins it. The first repository never gets the second tenant's token.
+    """
     first = world.repository("acme/first", private=True)
     second = world.repository("other/second", private=True)
     mine = world.artifact("mine", repository=first, namespace="team-a")
@@ -86,92 +131,78 @@ def test_a_running_download_ignores_another_tenants_credential(world: World) -> 
     world.until(lambda: listing.hits, "the listing is requested", within_seconds=5)
     world.node.publish(world.node.call(theirs))
     world.hub.faults.release()
-    world.until(
-        lambda: world.node.entry(mine.digest).get("state") in {"Ready", "Failed"},
-        "the attempt has ended",
-        within_seconds=60,
-    )
-    for entry in world.hub_requests("*acme/first*", host="hub"):
-        lent = entry.headers.get("Authorization") == f"Bearer {second.token}"
-        assert not lent, "acme/first was requested with the token of other/second"
-
-
-def _deliver_beside_a_wrong_token(world: World, mine: Artifact, theirs: Artifact) -> None:
-    """Have one artifact refused for its token while another waits for the same digest."""
-    refused = world.hub.faults.add(HubDelay(), at="any", path="*", times=1)
-    world.node.publish(world.node.call(mine.with_token("hf_wrong")))
-    world.until(lambda: refused.hits == 1, "the wrong token is being judged", within_seconds=5)
-    world.node.publish(world.node.call(theirs))
-    world.hub.faults.release()
-    world.node.mount(theirs, pod="late")
+    ended(world, mine)
+    expect_tokens(world, first, first.token)
 
 
 @pytest.mark.rule("NS-DL-22")
-def test_a_credential_is_used_for_its_own_repository_only(world: World) -> None:
-    """Two artifacts of one digest in two private repositories never lend each other a token."""
+@pytest.mark.parametrize("other", ["private", "public"])
+def test_a_credential_is_used_for_its_own_repository_only(world: World, other: str) -> None:
+    """The hub refuses one tenant's token while a second tenant waits for the same digest from
+    another repository. The second tenant gets the model, and neither repository gets the other's
+    token.
+    """
     first = world.repository("acme/first", private=True)
-    second = world.repository("other/second", private=True)
+    second = world.repository("other/second", private=other == "private")
     mine = world.artifact("mine", repository=first, namespace="team-a")
     theirs = world.artifact("theirs", repository=second, namespace="team-b")
-    assert mine.digest == theirs.digest
-    _deliver_beside_a_wrong_token(world, mine, theirs)
-    assert first.token != second.token
-    for entry in world.hub_requests("*other/second*", host="hub"):
-        assert entry.headers.get("Authorization") in {None, f"Bearer {second.token}"}
-    for entry in world.hub_requests("*acme/first*", host="hub"):
-        assert entry.headers.get("Authorization") in {None, "Bearer hf_wrong"}
-
-
-@pytest.mark.rule("NS-DL-22")
-def test_a_public_repository_gets_no_credential(world: World) -> None:
-    """A public repository gets no token, though another artifact of the digest has one."""
-    private, public = world.repository("acme/first", private=True), world.repository("other/open")
-    mine = world.artifact("mine", repository=private, namespace="team-a")
-    theirs = world.artifact("theirs", repository=public, namespace="team-b")
-    _deliver_beside_a_wrong_token(world, mine, theirs)
-    logged = world.hub_requests("*other/open*", host="hub")
-    assert logged
-    assert not [entry for entry in logged if entry.authorized]
+    refused = world.hub.faults.add(HubDelay(), at="any", times=1)
+    ask(world, mine.with_token("hf_wrong"))
+    world.until(lambda: refused.hits, "the hub gets the first request", within_seconds=5)
+    ask(world, theirs)
+    world.hub.faults.release()
+    world.node.mount(theirs, pod="late")
+    expect_tokens(world, first, "hf_wrong")
+    expect_tokens(world, second, second.token)
 
 
 @pytest.mark.rule("NS-DL-23")
 def test_a_cross_host_redirect_drops_the_credential(world: World) -> None:
-    """The host that an LFS file comes from does not see the token."""
-    repository = world.repository("acme/private", private=True)
+    """A private model's files are redirected to other hosts, with every redirect status. One of
+    those hosts redirects again to itself, and one connection breaks and has to be retried. No
+    request to another host carries the token.
+    """
+    paths = {status: f"{status}.json" for status in (301, 302, 303, 307, 308)}
+    files = (ExpectedFile(path, path.encode(), lfs=False) for path in paths.values())
+    tree = ExpectedTree((*TINY.files, *files))
+    repository = world.repository("acme/private", tree, private=True)
     artifact = world.artifact(repository=repository)
-    world.node.mount(artifact)
-    elsewhere = world.hub_requests(host="cdn")
-    assert elsewhere, "the redirect to the content host was not followed"
-    assert not [entry for entry in elsewhere if entry.carries(repository.token)]
-    assert [entry for entry in world.hub_requests(host="hub") if entry.authorized]
+    world.hub.faults.add(Close(offset=200_000), path=MODEL, times=1)
+    with world.another_hub(host=OTHER_HOST) as other:
+        other.add_repository("acme/copy", world.served(tree)[0].contents())
+        other.add_token(repository.token, user="anyone")  # so that a leak does not end the download
+        other.faults.add(Redirect(), path=paths[302], times=1)
+        for status, path in paths.items():
+            target = f"{other.url}/acme/copy/resolve/main/{path}"
+            world.hub.faults.add(Redirect(target, status=status), path=path)
+        world.node.mount(artifact)
+    elsewhere = [*other.requests.entries(), *world.hub_requests(host="cdn")]
+    sent = [entry.path for entry in elsewhere if entry.carries(repository.token)]
+    assert sent == [], (
+        "requests that took the token to another host (a name is its redirect status)"
+    )
 
 
 @pytest.mark.rule("NS-DL-23")
-@pytest.mark.parametrize("status", [301, 302, 303, 307, 308])
-def test_every_redirect_status_drops_the_credential(world: World, status: int) -> None:
-    """Whatever the status of the redirect, the other host gets no credential."""
-    repository = world.repository("acme/private", private=True)
-    artifact = world.artifact(repository=repository)
-    with world.another_hub(host=OTHER_HOST) as content:
-        logged = redirected(world, artifact, content, status=status)
-    assert logged
-    assert not [entry for entry in logged if entry.authorized]
-
-
-def redirected(
-    world: World, artifact: Artifact, content: HuggingFaceHub, *, status: int = 302
-) -> list[Any]:
-    """Mount an artifact with one file redirected to another hub; return that hub's requests."""
-    content.add_repository("acme/copy", TINY.contents())
-    target = f"{content.url}/acme/copy/resolve/main/config.json"
-    world.hub.faults.add(Redirect(target, status=status), path="config.json")
-    world.node.mount(artifact)
-    return content.requests.entries("/acme/copy/*")
+def test_a_redirected_listing_drops_the_credential(world: World) -> None:
+    """The listing of a private repository is redirected to another host. The plugin may follow or
+    fail, but that host does not get the token.
+    """
+    artifact = world.artifact(repository=world.repository("acme/private", private=True))
+    with world.another_hub(host=OTHER_HOST) as other:
+        other.add_repository("acme/copy", TINY.contents())
+        target = f"{other.url}/api/models/acme/copy/tree/main?recursive=true"
+        world.hub.faults.add(Redirect(target), at="tree", times=1)
+        ask(world, artifact)
+        ended(world, artifact)
+    sent = [entry.path for entry in other.requests.entries() if entry.carries(artifact.token)]
+    assert sent == [], "requests that took the token to another host"
 
 
 @pytest.mark.rule("NS-DL-23")
 def test_a_redirect_to_http_drops_the_credential(world: World) -> None:
-    """A redirect from https to http on the same host loses the credential on its way.
+    """A hub on https redirects a private file to http on the same host. The request over http does
+    not carry the token.
 
     The hub's authority is both the system's and the CA bundle's, and a plugin may trust either.
     """
@@ -186,22 +217,18 @@ def test_a_redirect_to_http_drops_the_credential(world: World) -> None:
             ),
         )
         commit = found.resolve("main")
-        assert commit is not None
+        assert commit is not None, "the emulated hub has no branch main"
         repository = HubRepository("acme/private", commit.id, TINY, found, "hf_private_token")
         artifact = world.artifact(repository=repository)
         world.hub.add_repository("acme/copy", TINY.contents())
         plain = f"{world.hub.url}/acme/copy/resolve/main/config.json"
         redirect = hub.faults.add(Redirect(plain), path="config.json")
         world.node.publish(world.node.call(artifact))
-        world.until(
-            lambda: {"Ready", "Failed"} & {world.node.entry(artifact.digest).get("state")},
-            "the attempt has ended",
-            within_seconds=30,
-        )
+        ended(world, artifact)
         if not redirect.hits:
             raise Unsupported(
                 "the plugin asked the https hub for no file: it has to trust the authority in "
                 "SSL_CERT_FILE or in spec.hub.caBundleConfigMap"
             )
-    sent = [entry for entry in world.hub_requests("/acme/copy/*") if entry.authorized]
-    assert not sent, "the token was sent over http after a redirect from https"
+    sent = [entry.path for entry in world.hub_requests("/acme/copy/*") if entry.authorized]
+    assert sent == [], "requests that took the token from https to http"

@@ -22,24 +22,32 @@ def own_crds(pytestconfig: pytest.Config) -> None:
 
 @pytest.mark.rule("NS-RES-01")
 def test_the_resource_is_cluster_scoped_and_named(world: World) -> None:
-    """The definition says cluster scope, nms and gpustack; the object bears the Node's name."""
+    """The CRD of NodeModelStore is installed. It is cluster-scoped, with the short name nms and the
+    category gpustack.
+    """
     name = f"nodemodelstores.{contract.GROUP}"
     spec = world.api.get("apiextensions.k8s.io/v1", "CustomResourceDefinition", name)["spec"]
-    assert spec["scope"] == "Cluster"
-    assert spec["names"]["shortNames"] == ["nms"]
-    assert "gpustack" in spec["names"]["categories"]
-    assert world.node.store()["metadata"]["name"] == world.node.name
+    assert spec["scope"] == "Cluster", "the CRD's scope"
+    assert spec["names"]["shortNames"] == ["nms"], "the CRD's short names"
+    assert "gpustack" in spec["names"]["categories"], "the CRD's categories"
+    assert world.node.store()["metadata"]["name"] == world.node.name, (
+        "the name of a node's NodeModelStore"
+    )
 
 
 @pytest.mark.rule("NS-RES-12")
 def test_printer_columns_are_ready_used_and_age(world: World) -> None:
-    """The table has the node's Ready condition, its usedPercent and its age, and no more."""
+    """A ready node's disk is 42% full, and NodeModelStores are listed as a table. The columns are
+    Name, Ready, Used and Age, and the node's row says True and 40.
+    """
     world.until(
-        lambda: world.node.condition("Ready").get("status") == "True", "Ready", within_seconds=30
+        lambda: world.node.condition("Ready").get("status") == "True",
+        "Ready is True",
+        within_seconds=30,
     )
     world.node.fill_disk(42)
     table = world.admin.table(f"/apis/{contract.API}/nodemodelstores")
     names = [column["name"] for column in table["columnDefinitions"]]
-    assert names == ["Name", "Ready", "Used", "Age"]
+    assert names == ["Name", "Ready", "Used", "Age"], "the table's columns"
     row = only((row for row in table["rows"] if row["cells"][0] == world.node.name), "row")
-    assert row["cells"][:-1] == [world.node.name, "True", 40]
+    assert row["cells"][:-1] == [world.node.name, "True", 40], "Name, Ready and Used at 42% usage"

@@ -2,20 +2,40 @@
 
 from __future__ import annotations
 
+import re
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+from functools import partial
 from itertools import pairwise
-from typing import Final
+from typing import Any, Final
+from urllib.parse import urlsplit
 
 import pytest
 
 from emulator.hubs.broken_bodies import Stall
+from emulator.hubs.modelscope import ModelScopeHub
+from emulator.hubs.wrong_answers import HubDelay
 from spec_tests import contract
-from spec_tests.conditions import failed, ready, stalled
-from spec_tests.contract import ExpectedFile, ExpectedTree, large, one_file
+from spec_tests.conditions import ready, stalled
+from spec_tests.contract import ExpectedFile, ExpectedTree, large, one_file, pseudo_random
 from spec_tests.judging import judging
+from spec_tests.model_scope import as_listed
+from spec_tests.node_steps import (
+    MEGABYTE,
+    ask,
+    expect_answer,
+    expect_delivery,
+    expect_failure,
+    expect_files,
+    model,
+    requests_since,
+    unmount,
+    use_once,
+)
 from spec_tests.nodes import with_context
+from spec_tests.pods import Artifact
 from spec_tests.scenario import World
-from spec_tests.worlds import TINY
+from spec_tests.worlds import TINY, HubRepository
 
 MODEL: Final = "model.safetensors"
 LARGE: Final = 200
@@ -24,89 +44,147 @@ LARGE: Final = 200
 
 @pytest.mark.rule("NS-DL-01", "NS-FR-07")
 def test_the_first_mount_starts_an_attempt_and_reports_progress(world: World) -> None:
-    """The first call answers Aborted with the digest, and later ones show figures."""
-    artifact = world.artifact()
-    world.hub.faults.add(Stall(offset=200_000), path=MODEL)
-    call = world.node.call(artifact)
-    first = world.node.publish(call)
-    assert first.code == "ABORTED", first
-    reported = contract.PROGRESS.search(first.message)
-    assert reported, first.message
-    assert artifact.digest.startswith(reported["digest"])
-    world.until(lambda: world.hub.faults.gate.waiting, "the download is held up")
-    world.advance(1)
-    later = world.node.publish(call)
-    figures = contract.PROGRESS.search(later.message)
-    assert later.code == "ABORTED"
-    assert figures is not None, later.message
-    assert figures["total"], f"no figures, though the download is under way: {later.message}"
-    fewest, most = contract.byte_bounds(figures["total"])
-    assert fewest < TINY.size_bytes < most, later.message
-    assert contract.byte_bounds(figures["received"])[1] > 1000, f"nothing received: {later.message}"
+    """Two models of different sizes are requested, and both downloads stall after two thirds. Each
+    first call answers Aborted with its digest. A later Pod's call says how much of that model has
+    been received.
+    """
+
+    def progress(artifact: Artifact, pod: str) -> re.Match[str]:
+        answer = ask(world, artifact, f"{pod}-{artifact.name}")
+        expect_answer(answer, "ABORTED", f"the {pod} Pod's mount of a model that is not cached")
+        found = contract.PROGRESS.search(answer.message)
+        assert found, f"expected 'materializing DIGEST: N of M received', but the plugin {answer}"
+        assert found["digest"] == artifact.digest[: len(found["digest"])], "the message's digest"
+        return found
+
+    for artifact in (model(world, "big", 3 * MEGABYTE), model(world, "small", 900_000)):
+        size = artifact.tree.size_bytes
+        stall = world.hub.faults.add(Stall(offset=size * 2 // 3), path=f"{artifact.name}-*")
+        progress(artifact, "first")
+        world.until(partial(getattr, stall, "hits"), "the file is requested", within_seconds=5)
+        world.advance(1)
+        figures = progress(artifact, "second")
+        wrong = (
+            f"{size * 2 // 3:,} of {size:,} bytes have arrived, but the mount says {figures[0]!r}"
+        )
+        assert figures["total"], wrong
+        fewest, most = contract.byte_bounds(figures["total"])
+        assert fewest < size < most, wrong
+        fewest, most = contract.byte_bounds(figures["received"])
+        assert fewest <= size * 2 // 3, wrong
+        assert most > size // 4, wrong  # the rest may be in a read buffer
 
 
 @pytest.mark.rule("NS-DL-02")
 def test_the_first_call_after_publication_mounts(world: World) -> None:
-    """Once the tree is published the next call mounts it, whole."""
-    artifact = world.artifact()
-    call = world.node.call(artifact)
-    assert world.node.publish(call).code == "ABORTED"
+    """A tree is published. The waiting Pod, a second Pod, a Pod of another namespace and a Pod
+    after a restart each mount it with one call, and cause no hub request.
+    """
+    artifact, theirs = world.artifact(), world.artifact(namespace="team-b")
+    expect_answer(ask(world, artifact, "waiting"), "ABORTED", "the first mount on a cold node")
     ready(world, artifact)
-    assert world.node.publish(call).ok
-    assert world.node.read_all(call) == TINY.contents()
-
-
-@pytest.mark.rule("NS-DL-02")
-def test_a_published_tree_mounts_at_once(world: World) -> None:
-    """A second Pod on the node mounts with its first call, and causes no hub request."""
-    artifact = world.artifact()
-    world.node.mount(artifact)
-    asked = len(world.hub_requests())
-    call = world.node.call(artifact, pod="second")
-    assert world.node.publish(call).ok
-    assert world.node.read_all(call) == TINY.contents()
-    assert len(world.hub_requests()) == asked
+    before = len(world.hub_requests())
+    pods = {"waiting": artifact, "second": artifact, "of-team-b": theirs, "after-restart": artifact}
+    for pod, each in pods.items():
+        if pod == "after-restart":
+            world.node.restart_plugin()
+        expect_answer(ask(world, each, pod), "OK", f"mounting a Ready tree for the Pod {pod!r}")
+        expect_files(world.node, world.node.call(each, pod=pod), TINY)
+        unmount(world, each, pod)
+    assert requests_since(world, before) == [], "hub requests for a tree that was Ready"
 
 
 @pytest.mark.rule("NS-DL-03")
-def test_the_listing_uses_the_resolved_commit_and_the_mounts_token(world: World) -> None:
-    """The tree is listed at the resolved commit, also after the branch moved."""
-    repository = world.repository("acme/private", private=True)
-    artifact = world.artifact(repository=repository)
-    repository.hub.commit({"config.json": b"moved on"})
-    call = world.node.mount(artifact)
-    listings = world.hub_requests("/api/models/acme/private/tree/*")
-    assert listings
-    for entry in listings:
-        assert entry.path.partition("/tree/")[2].partition("/")[0] == repository.commit
-        assert entry.headers.get("Authorization") == f"Bearer {repository.token}"
-    assert world.node.read_all(call) == TINY.contents()
+def test_the_listing_uses_the_resolved_commit_and_the_mounts_token(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A private repository's branch moves to other weights of the same name and size, and the hub
+    lists two entries a page. Each commit's artifact is listed at its own commit, with the mount's
+    token on every page, and mounts its own files.
+    """
+    monkeypatch.setattr(world.hub, "page_entries", 2)
+    old = world.repository("acme/private", private=True)
+    first = world.artifact("old", repository=old)
+    tuned = ExpectedFile(MODEL, pseudo_random(300_000, seed=77), lfs=True)
+    served, tree = world.served(ExpectedTree((tuned, *(f for f in TINY.files if f.path != MODEL))))
+    old.hub.commit(served.contents())
+    new = replace(old, commit=old.hub.resolve("main").id, tree=tree)
+    for artifact, repository in ((first, old), (world.artifact("new", repository=new), new)):
+        before = len(world.hub_requests("*/tree/*"))
+        call = world.node.mount(artifact, pod=artifact.name)
+        pages = world.hub_requests("*/tree/*")[before:]
+        listed = {page.path.partition("/tree/")[2].partition("/")[0] for page in pages}
+        assert listed == {repository.commit}, f"revisions listed for the {artifact.name} commit"
+        sent = {page.headers.get("Authorization") for page in pages}
+        assert sent == {f"Bearer {old.token}"}, "the Authorization headers of the listing's pages"
+        expect_files(world.node, call, artifact.tree)
 
 
 @pytest.mark.rule("NS-DL-03")
 def test_the_listing_is_filtered_by_the_patterns(world: World) -> None:
-    """Only the files that the artifact's patterns keep are downloaded and mounted."""
-    artifact = world.artifact(
-        spec={"allowPatterns": ["*.json", "*.md", "tokenizer/"], "ignorePatterns": ["README*"]},
-        keep=("config.json", "tokenizer/vocab.txt"),
+    """Three artifacts select different files of one commit, by allowPatterns, ignorePatterns or
+    both. Each mounts only its own files, and the weights that none selects are not downloaded.
+    """
+    both = {"allowPatterns": ["*.json", "*.md", "tokenizer/"], "ignorePatterns": ["README*"]}
+    for name, spec, keep in (
+        ("both", both, ["config.json", "tokenizer/vocab.txt"]),
+        ("allowing", {"allowPatterns": ["*.txt"]}, ["tokenizer/vocab.txt"]),
+        ("ignoring", {"ignorePatterns": [MODEL, "tokenizer/"]}, ["config.json", "README.md"]),
+    ):
+        artifact = world.artifact(name, spec=spec, keep=keep)
+        expect_delivery(world, artifact, f"a download with {spec}")
+        expect_files(world.node, world.node.mount(artifact, pod=name), artifact.tree)
+    assert requests_since(world, path=f"*/{MODEL}") == [], (
+        "requests for a file that is filtered out"
     )
-    call = world.node.mount(artifact)
-    assert world.node.read_all(call).keys() == {"config.json", "tokenizer/vocab.txt"}
-    assert world.hub_requests(f"*/{MODEL}") == []
+
+
+@pytest.mark.rule("NS-DL-03", "NS-AUT-06", "NS-DL-23")
+@pytest.mark.feature("modelscope")
+def test_a_model_scope_artifact_comes_from_its_own_hub(world: World) -> None:
+    """A node has downloaded from Hugging Face, and then mounts a filtered artifact of a private
+    ModelScope repository with the same name, whose branch has moved. The files are those of the
+    resolved commit, and the token reaches no other host.
+    """
+    use_once(world, world.artifact("earlier"))
+    before, token = len(world.hub_requests()), "ms-private-token"
+    content_host = urlsplit(world.hub.content_url).hostname
+    with ModelScopeHub(
+        clock=world.backend.clock, host=world.address, content_host=content_host
+    ) as hub:
+        world.reconfigure(lambda spec: spec["hub"].update(modelScopeEndpoint=hub.url))
+        hub.add_token(token, user="me")
+        tree = as_listed(ExpectedTree((*one_file("own.bin", b"weights").files, *TINY.files)))
+        found: Any = hub.add_repository("acme/tiny", tree.contents(), private=True, readers=["me"])
+        repository = HubRepository("acme/tiny", found.resolve("master").id, tree, found, token)
+        found.commit({"own.bin": b"moved on"}, branch="master")
+        source = {
+            "repository": "acme/tiny",
+            "revision": "master",
+            "secretRef": {"name": "model-token"},
+        }
+        keep = ["own.bin", "tokenizer/vocab.txt"]
+        spec = {"source": {"modelScope": source}, "allowPatterns": keep}
+        artifact = world.artifact(repository=repository, spec=spec, keep=keep)
+        expect_files(world.node, world.node.mount(artifact), artifact.tree)
+    assert requests_since(world, before) == [], "requests to Hugging Face for a ModelScope artifact"
+    with judging("NS-DL-23"):
+        sent = [entry.path for entry in hub.requests.entries(host="cdn") if entry.carries(token)]
+        assert sent == [], "requests that took the token to ModelScope's content host"
 
 
 @pytest.mark.rule("NS-DL-04", "NS-FR-04", "NS-FR-07")
 def test_a_mismatched_listing_downloads_nothing(world: World) -> None:
-    """A listing that is not what the artifact resolved to fails before any file is asked for."""
-    artifact = world.artifact(digest="sha256:" + "5" * 64)
-    call = world.node.call(artifact)
-    assert world.node.publish(call).code == "ABORTED"
-    assert failed(world, artifact)["reason"] == "IntegrityMismatch"
-    answer = world.node.publish(call)
-    assert not answer.ok
-    with judging("NS-FR-07"):
-        assert "IntegrityMismatch" in answer.message
-    assert world.hub_requests("*/resolve/*") == []
+    """The hub's listing, whole or filtered, does not have the digest that an artifact resolved to.
+    The attempt fails as IntegrityMismatch before any file is requested, and the next mount names
+    that reason.
+    """
+    for digit, spec in (("5", {}), ("6", {"ignorePatterns": ["*.md"]})):
+        artifact = world.artifact(f"model-{digit}", spec=spec, digest="sha256:" + digit * 64)
+        expect_failure(world, artifact, "IntegrityMismatch", "a listing with another digest")
+        with judging("NS-FR-07"):
+            assert "IntegrityMismatch" in ask(world, artifact).message, "the next mount's message"
+    assert requests_since(world, path="*/resolve/*") == [], "file requests after such a listing"
 
 
 NAMES: Final = (
@@ -121,52 +199,72 @@ NAMES: Final = (
     "nfc-é.txt",
     "nfd-é.txt",
     "dots..txt",
+    ".gitattributes",
+    "deep/x.txt",
+    "marker",
+    "manifest.json",
     "deep/er/and#er/x.txt",
 )
 
 
 @pytest.mark.rule("NS-DL-10")
 def test_every_path_is_escaped_once(world: World) -> None:
-    """Any name that a manifest allows is asked for and arrives under that very name."""
+    """A repository's file names have spaces, URL syntax and Unicode in them. Each file is requested
+    under its own name at the resolved commit, and is mounted under that name.
+    """
     tree = ExpectedTree(tuple(ExpectedFile(name, name.encode(), lfs=False) for name in NAMES))
     repository = world.repository("acme/odd-names", tree)
     call = world.node.mount(world.artifact(repository=repository))
-    assert world.node.read_all(call) == tree.contents()
+    expect_files(world.node, call, tree)
     base = f"/acme/odd-names/resolve/{repository.commit}/"
     asked = {entry.path for entry in world.hub_requests(base + "*", host="hub")}
-    assert asked == {base + name for name in NAMES}
+    assert asked == {base + name for name in NAMES}, "the requested paths, decoded once"
 
 
 @pytest.mark.rule("NS-DL-10")
 def test_redirects_are_followed(world: World) -> None:
-    """A large file comes from the host that the hub redirects to."""
+    """The hub redirects a request for the weights to its content host. The plugin follows, and gets
+    the bytes there.
+    """
     world.node.mount(world.artifact())
-    assert world.hub_requests(f"*/resolve/*/{MODEL}", host="hub")
-    assert sum(entry.sent_bytes for entry in world.hub_requests(host="cdn")) >= 300_000
+    assert world.hub_requests(f"*/resolve/*/{MODEL}", host="hub"), (
+        f"the hub got no request for REPOSITORY/resolve/COMMIT/{MODEL}"
+    )
+    assert sum(entry.sent_bytes for entry in world.hub_requests(host="cdn")) >= 300_000, (
+        "bytes sent by the content host, against the size of the weights"
+    )
 
 
-@pytest.mark.rule("NS-DL-14")
+@pytest.mark.rule("NS-DL-14", "NS-DL-12")
 def test_a_large_file_is_downloaded_in_parallel_ranges(world: World) -> None:
-    """Ranges of one file are requested concurrently, and do not overlap."""
+    """A file of 200 MiB is downloaded with a concurrency of two. It is fetched as ranges that run
+    in parallel, never more than two at once, and that cover the file without overlap.
+    """
     size = LARGE * 2**20
     tree = one_file(MODEL, large(LARGE, seed=3))
     artifact = world.artifact(repository=world.repository("acme/large", tree))
     world.hub.faults.add(Stall(offset=size // 2), path=MODEL, times=1)
+    world.hub.faults.add(HubDelay(), path=MODEL, method="GET", skip=1)
+    world.reconfigure(lambda spec: spec["download"].update(concurrency=2))
     call = world.node.call(artifact)
-    assert world.node.publish(call).code == "ABORTED"
+    expect_answer(world.node.publish(call), "ABORTED", "the first mount")
     stalled(world)
     world.until(lambda: len(_ranges(world, size)) > 1, "a second range is requested")
-    world.hub.faults.release()
+    world.advance(1)
+    with judging("NS-DL-12"):
+        running = world.hub.faults.waiting
+        assert running <= 2, "ranges of one file that run at once under concurrency=2"
+    world.hub.faults.clear()
     world.node.mount(artifact)
     asked = sorted(_ranges(world, size))
     # A request that ends where an earlier one does has resumed it, and is no further range.
     spans = sorted({last: (first, last) for first, last in reversed(asked)}.values())
     assert len(spans) > 1, f"the file was fetched as one range, and resumed: {asked}"
-    assert spans[0][0] == 0
-    assert spans[-1][1] == size - 1
+    assert spans[0][0] == 0, "the first byte of the first range"
+    assert spans[-1][1] == size - 1, "the last byte of the last range"
     for (_, last), (first, _) in pairwise(spans):
-        assert first == last + 1, "ranges overlap or leave a gap"
-    assert world.hub.requests.peak(host="cdn") > 1
+        assert first == last + 1, f"the first byte of the range after the one up to byte {last:,}"
+    assert world.hub.requests.peak(host="cdn") > 1, "the most requests that ran at once"
 
 
 def _ranges(world: World, size: int) -> list[tuple[int, int]]:
@@ -178,41 +276,49 @@ def _ranges(world: World, size: int) -> list[tuple[int, int]]:
 
 def assert_sent_once(world: World) -> None:
     """Check that the hub sent every byte once; metadata requests do not count."""
-    assert world.hub.requests.sent_bytes(f"*{MODEL}*", host="cdn") == 300_000
+    assert world.hub.requests.sent_bytes(f"*{MODEL}*", host="cdn") == 300_000, (
+        f"bytes of {MODEL} that the hub sent for all Pods together"
+    )
     for file in TINY.files:
         if not file.lfs:
             sent = world.hub.requests.sent_bytes(f"*/resolve/*/{file.path}", host="hub")
-            assert sent == len(file.content), file.path
+            assert sent == len(file.content), f"bytes of {file.path} that the hub sent for all Pods"
 
 
 @pytest.mark.rule("NS-DL-21")
 def test_concurrent_mounts_share_one_attempt(world: World) -> None:
-    """Eight Pods that ask at once get one download: every file is asked for once."""
+    """Eight Pods request one digest at the same moment. They share one attempt, so the hub sends
+    the listing and every byte once.
+    """
     artifact = world.artifact()
     calls = [world.node.call(artifact, pod=f"pod-{number}") for number in range(8)]
     # A call that is refused waits for the plugin's start, and begins no download.
     world.node.publish(with_context(calls[0], {"artifact": "nobody"}))
     with ThreadPoolExecutor(len(calls)) as pool:
         answers = list(pool.map(world.node.publish, calls))
-    assert {answer.code for answer in answers} <= {"ABORTED", "OK"}
+    assert {answer.code for answer in answers} <= {"ABORTED", "OK"}, (
+        "the codes of eight simultaneous first mounts"
+    )
     for number in range(8):
         world.node.mount(artifact, pod=f"pod-{number}")
     assert_sent_once(world)
     pages = [(entry.path, entry.query) for entry in world.hub_requests("/api/models/*/tree/*")]
-    assert len(pages) == len(set(pages)), "a page of the listing was asked for again"
+    assert len(pages) == len(set(pages)), "listing requests, against the number of distinct pages"
 
 
 @pytest.mark.rule("NS-DL-21")
 def test_two_namespaces_share_one_download(world: World) -> None:
-    """Two tenants' artifacts of one digest, asked for at once, are one download on the node."""
+    """Another namespace requests a digest from another repository while it downloads, and the Pod
+    that started the download leaves. The download goes on, and the hub sends every byte once.
+    """
     first = world.artifact(namespace="team-a")
-    second = world.artifact(namespace="team-b")
-    assert first.digest == second.digest
+    second = world.artifact(namespace="team-b", repository=world.repository("mirror/tiny"))
     world.hub.faults.add(Stall(offset=200_000), path=MODEL, times=1)
-    world.node.publish(world.node.call(first))
+    ask(world, first)
     stalled(world)
-    assert world.node.publish(world.node.call(second)).code == "ABORTED"
+    expect_answer(ask(world, second), "ABORTED", "team-b's mount during team-a's download")
+    unmount(world, first)
+    world.advance(1)
     world.hub.faults.release()
-    world.node.mount(first)
-    world.node.mount(second)
+    expect_files(world.node, world.node.mount(second), TINY)
     assert_sent_once(world)

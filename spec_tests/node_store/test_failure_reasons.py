@@ -12,33 +12,31 @@ from emulator.hubs.wrong_answers import Redirect, Status
 from spec_tests.conditions import failed, invalid_request
 from spec_tests.contract import one_file
 from spec_tests.judging import judging
+from spec_tests.node_steps import ask, expect_failure, model
 from spec_tests.scenario import World
 from spec_tests.targets import Inapplicable, Unsupported
 
 
-@pytest.mark.rule("NS-FR-03")
-@pytest.mark.parametrize("status", [429, 500, 504])
-@pytest.mark.parametrize("where", [{"at": "tree"}, {"path": "config.json"}])
-def test_throttling_and_server_errors_are_source_unavailable(
-    world: World, status: int, where: dict[str, str]
-) -> None:
-    """A throttling or broken hub is SourceUnavailable, for a listing as for a file."""
-    artifact = world.artifact()
-    world.hub.faults.add(Status(status), **where)
-    world.node.publish(world.node.call(artifact))
-    assert failed(world, artifact)["reason"] == "SourceUnavailable"
-
-
-@pytest.mark.rule("NS-FR-03", "NS-RES-13")
-def test_a_closed_connection_is_source_unavailable(world: World) -> None:
-    """A listing that gets no answer is SourceUnavailable, and its URL stays out of the status."""
-    artifact = world.artifact(repository=world.repository("secretive/model"))
-    world.hub.faults.add(HubHangup(), at="tree")
-    world.node.publish(world.node.call(artifact))
-    entry = failed(world, artifact)
-    with judging("NS-RES-13"):
-        assert "secretive" not in str(entry), "the node's status names the repository"
-    assert entry["reason"] == "SourceUnavailable"
+@pytest.mark.rule("NS-FR-03", "NS-FR-07", "NS-RES-13")
+@pytest.mark.parametrize("at", ["tree", "resolve"], ids=["a listing", "a file"])
+def test_throttling_and_server_errors_are_source_unavailable(world: World, at: str) -> None:
+    """The hub keeps answering a request with 429, 500 or 504, or closes the connection. Each
+    attempt fails as SourceUnavailable, the next mount names that reason, and the status does not
+    quote the request's URL.
+    """
+    faults = {f"HTTP {code}": Status(code) for code in (429, 500, 504)}
+    for number, (name, fault) in enumerate({**faults, "a closed connection": HubHangup()}.items()):
+        artifact = model(world, f"secretive-{number}")
+        world.hub.faults.add(fault, at=at)
+        entry = expect_failure(world, artifact, "SourceUnavailable", f"{name} for every request")
+        with judging("NS-FR-07"):
+            message = ask(world, artifact).message
+            assert "SourceUnavailable" in message, f"the next mount's message after {name}"
+        with judging("NS-RES-13"):
+            assert "secretive" not in str(entry), (
+                f"the repository's name in the status after {name}"
+            )
+        world.hub.faults.clear()
 
 
 CONTENT_HOST_FAULTS: Final = {
@@ -51,9 +49,11 @@ CONTENT_HOST_FAULTS: Final = {
 """The failures for which an HTTP client or its caller is apt to quote the URL."""
 
 
-@pytest.mark.rule("NS-FR-08", "NS-RES-13")
+@pytest.mark.rule("NS-FR-08", "NS-RES-13", "NS-FR-03")
 def test_an_error_does_not_repeat_its_url(world: World) -> None:
-    """However a request fails, its signature is shown nowhere, and its repository not in status.
+    """Requests for files fail in six ways, at the hub and at its content host. No answer, log line
+    or object shows a signed URL, and the status names no repository. Ranges that keep failing are
+    SourceUnavailable.
 
     The errors of Go's HTTP client, among others, begin with the URL of the last request.
     """
@@ -71,58 +71,76 @@ def test_an_error_does_not_repeat_its_url(world: World) -> None:
     with judging("NS-FR-08", "NS-RES-13"):
         for artifact in artifacts.values():
             failed(world, artifact)
+    with judging("NS-FR-03"):
+        for name in ("a closed connection", "a server error", "a body that ends early"):
+            reason = world.node.entry(artifacts[name].digest).get("reason")
+            assert reason == "SourceUnavailable", f"the reason after {name} at the content host"
     with judging("NS-FR-08"):
         for name, call in calls.items():
-            signed = "Signature=" in world.node.publish(call).message
-            assert not signed, f"after {name}, the answer to a mount holds a signed URL"
-        written = world.leaks().get("NS-FR-08")
-        assert not written, written[0]
+            message = world.node.publish(call).message
+            assert "Signature=" not in message, f"a signed URL in a mount's answer after {name}"
+        if written := world.leaks().get("NS-FR-08"):
+            raise AssertionError(written[0])
     with judging("NS-RES-13"):
         for name, artifact in artifacts.items():
-            named = "secretive" in str(world.node.entry(artifact.digest))
-            assert not named, f"after {name}, the node's status names the repository"
+            entry = str(world.node.entry(artifact.digest))
+            assert "secretive" not in entry, f"the repository's name in the status after {name}"
 
 
-@pytest.mark.rule("NS-FR-02")
-def test_a_forbidden_file_is_access_denied(world: World) -> None:
-    """A 403 for a file is AccessDenied, though the listing was allowed."""
-    artifact = world.artifact()
-    world.hub.faults.add(Status(403), path="config.json")
-    world.node.publish(world.node.call(artifact))
-    assert failed(world, artifact)["reason"] == "AccessDenied"
-
-
-@pytest.mark.rule("NS-FR-02")
-def test_a_masked_listing_is_access_denied(world: World) -> None:
-    """A gated repository that lists its files and hides their digests refuses the credential."""
-    artifact = world.artifact(repository=world.repository("acme/gated", gated=True))
-    world.node.publish(world.node.call(artifact.with_token("")))
-    assert failed(world, artifact)["reason"] == "AccessDenied"
+@pytest.mark.rule("NS-FR-02", "NS-FR-07")
+def test_a_refused_credential_is_access_denied(world: World) -> None:
+    """The hub answers 401 or 403 for a listing or a file, hides a private repository from a valid
+    token, or masks a gated repository's digests. Each attempt fails as AccessDenied, and the next
+    mount names that reason.
+    """
+    for request, at in (("the listing", "tree"), ("a file", "resolve")):
+        for code in (401, 403):
+            artifact = model(world, f"{at}-{code}")
+            world.hub.faults.add(Status(code), at=at)
+            expect_failure(world, artifact, "AccessDenied", f"HTTP {code} for {request}")
+            world.hub.faults.clear()
+    gated = world.artifact("gated", repository=world.repository("acme/gated", gated=True))
+    expect_failure(world, gated.with_token(""), "AccessDenied", "a listing with masked digests")
+    private = world.repository("acme/private", one_file("own.bin", b"weights"), private=True)
+    hidden = world.artifact("hidden", repository=private).with_token(gated.token)
+    expect_failure(world, hidden, "AccessDenied", "HTTP 404 for another user's valid token")
+    with judging("NS-FR-07"):
+        assert "AccessDenied" in ask(world, hidden).message, "the next mount's message"
 
 
 @pytest.mark.rule("NS-FR-01")
 @pytest.mark.parametrize("field", ["huggingFaceEndpoint", "httpsProxy"])
 def test_an_unusable_url_is_an_invalid_request(world: World, field: str) -> None:
-    """An endpoint or proxy without a host fails as InvalidRequest, not as an outage."""
+    """The spec names an endpoint or a proxy without a host. A mount fails as InvalidRequest, and
+    not as an outage.
+    """
     artifact = world.artifact()
     try:
         world.reconfigure(lambda spec: spec["hub"].update({field: "http://"}))
     except ApiError:
         raise Inapplicable("the CRD refuses such a URL") from None
-    assert invalid_request(world, artifact), f"no InvalidRequest; {world.node.summary()}"
+    assert invalid_request(world, artifact), (
+        f"a mount with {field}='http://' must fail as InvalidRequest; {world.node.summary()}"
+    )
 
 
 @pytest.mark.rule("NS-DL-28", "NS-FR-01")
 def test_a_corrected_configuration_is_tried_at_once(world: World) -> None:
-    """A failure caused by an invalid spec has no backoff."""
-    artifact = world.artifact()
+    """A mount fails as InvalidRequest because the CA ConfigMap is missing, and the spec is
+    corrected. The next mount starts a download at once.
+    """
+    artifact = world.artifact(repository=world.repository("acme/private", private=True))
     call = world.node.call(artifact)
     world.reconfigure(lambda spec: spec["hub"].update(caBundleConfigMap="none"))
     reported = invalid_request(world, artifact)
     with judging("NS-FR-01"):
-        assert reported, f"no InvalidRequest for a missing CA bundle; {world.node.summary()}"
+        assert reported, (
+            f"a mount without the CA ConfigMap must fail as InvalidRequest; {world.node.summary()}"
+        )
     world.reconfigure(lambda spec: spec["hub"].pop("caBundleConfigMap"))
     with judging("NS-DL-28"):
         if not reported:
             raise Unsupported("no mount failed with InvalidRequest")
-        assert world.node.publish(call).code in {"ABORTED", "OK"}, "it backs off"
+        assert world.node.publish(call).code in {"ABORTED", "OK"}, (
+            "the code of the first mount after the spec was corrected"
+        )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import threading
 from collections.abc import Mapping
 from pathlib import Path
@@ -10,34 +11,36 @@ from typing import Any, Final
 import pytest
 
 from emulator.certificates import Authority
-from emulator.hubs.broken_bodies import Stall
+from emulator.hubs.broken_bodies import Flip, Stall
 from emulator.hubs.hub import NAME
 from emulator.hubs.huggingface import HuggingFaceHub
 from emulator.hubs.proxy import Proxy
+from emulator.hubs.wrong_answers import Status
+from spec_tests import contract
 from spec_tests.authorities import trust
 from spec_tests.conditions import stalled
-from spec_tests.contract import ExpectedFile, ExpectedTree, pseudo_random
+from spec_tests.contract import ExpectedFile, ExpectedTree, one_file
 from spec_tests.judging import WITH_ADDITION
+from spec_tests.node_steps import (
+    DISK,
+    MEGABYTE,
+    ask,
+    ended,
+    expect_answer,
+    expect_delivery,
+    expect_failure,
+    expect_files,
+    model,
+    ready_names,
+    requests_since,
+    unmount,
+    use_once,
+)
 from spec_tests.pods import Artifact
-from spec_tests.scenario import World
-from spec_tests.worlds import TINY, HubRepository
+from spec_tests.scenario import World, Worlds
+from spec_tests.worlds import TINY, HubRepository, system_authority
 
 GIBIBYTE: Final = 1 << 30
-
-
-def shards(count: int, size_bytes: int) -> ExpectedTree:
-    """Return a tree of equally large weights."""
-    return ExpectedTree(
-        tuple(
-            ExpectedFile(f"{number}.bin", pseudo_random(size_bytes, seed=number), lfs=True)
-            for number in range(count)
-        )
-    )
-
-
-def ready(world: World, artifact: Artifact) -> bool:
-    """Return whether the node holds an artifact's digest Ready."""
-    return bool(world.node.entry(artifact.digest).get("state") == "Ready")
 
 
 # requests and bytes
@@ -45,53 +48,65 @@ def ready(world: World, artifact: Artifact) -> bool:
 
 @pytest.mark.rule("NS-DL-12")
 def test_the_concurrency_limit_is_shared_by_all_downloads(world: World) -> None:
-    """With a concurrency of two, no third file is asked for meanwhile, over three downloads."""
+    """The concurrency is lowered to two, and three downloads fail. Then three namespaces download
+    small and large files, while another part of the spec changes. At most two requests run at once,
+    and all three models arrive.
+    """
+    use_once(world, model(world, "earlier"))
     world.reconfigure(lambda spec: spec["download"].update(concurrency=2))
-    world.hub.faults.add(Stall(offset=1000), path="*.bin")
-    artifacts = [
-        world.artifact(name, repository=world.repository(f"acme/{name}", tree))
-        for name, tree in (
-            ("one", shards(3, 100_000)),
-            ("two", shards(3, 120_000)),
-            ("three", shards(3, 140_000)),
-        )
-    ]
-    for artifact in artifacts:
-        world.node.publish(world.node.call(artifact, pod=artifact.name))
-    stalled(world)
-    world.advance(2)
-    assert world.hub.faults.gate.waiting <= 2, "a third request ran"
+    for number, fault in enumerate((Status(403), Status(403), Flip())):
+        unlucky = model(world, f"unlucky-{number}")
+        world.hub.faults.add(fault, path=f"{unlucky.name}-*")
+        ask(world, unlucky)
+        ended(world, unlucky)
+    world.hub.faults.add(Stall(offset=5))
+    models = [model(world, name, *[100_000] * 3, namespace=f"team-{name}") for name in "bc"]
+    models.append(world.artifact())
+    for number, artifact in enumerate(models, 1):
+        ask(world, artifact)
+        stalled(world)
+        world.advance(2)
+        running = world.hub.faults.waiting
+        assert running <= 2, f"requests at once for {number} downloads under concurrency=2"
+        if number == 2:
+            world.reconfigure(lambda spec: spec["watermarks"].update(lowPercent=60))
     world.hub.faults.clear()
-    world.hub.faults.release()
-    for artifact in artifacts:
-        world.node.mount(artifact, pod=artifact.name)
+    for artifact in models:
+        expect_delivery(world, artifact, "a download that had to wait for its turn")
 
 
 @pytest.mark.rule("NS-DL-13")
 @WITH_ADDITION
 def test_the_bandwidth_limit_is_shared_by_all_downloads(world: World, *, addition: bool) -> None:
-    """Two downloads share what the limit lets through; it can be lifted without a restart."""
+    """A bandwidth limit is lowered to 100,000 bytes a second, and after an idle minute two
+    namespaces download 1.5 MB each. They have not both finished after 20 seconds. When the limit is
+    set to 0, downloads run at full speed without a restart.
+    """
 
     def limit(bytes_per_second: int) -> None:
         world.reconfigure(lambda spec: spec["download"].update(bytesPerSecond=bytes_per_second))
 
+    limit(MEGABYTE)
+    use_once(world, model(world, "earlier"))
     limit(100_000)
-    artifacts = [
-        world.artifact(name, repository=world.repository(f"acme/{name}", tree))
-        for name, tree in (("one", shards(1, 1_500_000)), ("two", shards(2, 750_000)))
+    world.advance(60)
+    models = [
+        model(world, "one", 1_500_000),
+        model(world, "two", *[250_000] * 6, namespace="team-b"),
     ]
-    for artifact in artifacts:
-        world.node.publish(world.node.call(artifact))
+    for artifact in models:
+        ask(world, artifact)
     world.advance(20)
-    assert not all(ready(world, artifact) for artifact in artifacts), "faster than the limit"
+    finished = len(ready_names(world, *models))
+    assert finished < 2, "models of 1.5 MB that arrived within 20 s at 100,000 bytes a second"
     limit(0)
     if not addition:  # a request that is under way may keep its limit
-        repository = world.repository("acme/later", shards(1, 3_000_000))
-        artifacts = [world.artifact("later", repository=repository)]
-        world.node.publish(world.node.call(artifacts[0]))
-    world.until(
-        lambda: all(ready(world, artifact) for artifact in artifacts),
-        "the downloads end without a limit",
+        models = [model(world, "later", 3 * MEGABYTE)]
+        ask(world, models[0])
+    world.expect(
+        "Ready models once bytesPerSecond is 0",
+        lambda: ready_names(world, *models),
+        [artifact.name for artifact in models],
         within_seconds=5,
     )
 
@@ -101,91 +116,106 @@ def test_the_bandwidth_limit_is_shared_by_all_downloads(world: World, *, additio
 
 @pytest.mark.rule("NS-REQ-05")
 def test_a_node_without_peers_downloads_from_the_hub(world: World) -> None:
-    """Every file of the mounted tree was requested from the hub."""
+    """A node without peers mounts a model. Every file is requested from the hub."""
     world.node.mount(world.artifact())
     missing = [f.path for f in TINY.files if f.content and not world.hub_requests(f"*/{f.path}")]
-    assert missing == []
+    assert missing == [], "mounted files that the hub was not asked for"
 
 
-def add_tiny_repository(hub: HuggingFaceHub) -> HubRepository:
-    """Put the usual repository on another hub than the world's."""
-    found = hub.add_repository("acme/tiny", TINY.contents())
-    commit = found.resolve("main")
-    assert commit is not None
-    return HubRepository("acme/tiny", commit.id, TINY, found)
+def model_on(world: World, hub: HuggingFaceHub, name: str) -> Artifact:
+    """Create an artifact of one small file, on another hub than the world's."""
+    tree = one_file(f"{name}.bin", name.encode())
+    found: Any = hub.add_repository(f"acme/{name}", tree.contents())
+    repository = HubRepository(f"acme/{name}", found.resolve("main").id, tree, found)
+    return world.artifact(name, repository=repository)
 
 
-def behind_a_proxy(world: World, hub: HuggingFaceHub, hub_settings: Mapping[str, str]) -> Artifact:
-    """Create an artifact on a hub whose host name only the proxy resolves."""
-    port = hub.url.rpartition(":")[2]
-    repository = add_tiny_repository(hub)
-    endpoint = f"https://{NAME}:{port}"
-    world.reconfigure(
-        lambda spec: spec.update(hub={"huggingFaceEndpoint": endpoint, **hub_settings})
-    )
-    return world.artifact("proxied", repository=repository)
+def set_hub(world: World, **fields: str) -> None:
+    """Change some fields of spec.hub."""
+    world.reconfigure(lambda spec: spec["hub"].update(fields))
 
 
 @pytest.mark.rule("NS-DL-11", "NS-REQ-05")
-@pytest.mark.parametrize(
-    ("no_proxy", "delivered"),
-    [("", True), ("other.test", True), (NAME, False)],
-    ids=["empty noProxy", "another host in noProxy", "the hub in noProxy"],
-)
-def test_requests_use_the_proxy_unless_no_proxy_matches(
-    world: World, no_proxy: str, *, delivered: bool
-) -> None:
-    """A name that only the proxy can resolve is reached through it, and not past noProxy."""
+def test_requests_use_the_proxy_unless_no_proxy_matches(world: World) -> None:
+    """Only a proxy can resolve the hub's name, and httpsProxy and noProxy change one at a time
+    under a running plugin. A download succeeds exactly when the proxy is set and noProxy does not
+    list the hub.
+    """
     authority = Authority("a private authority")
     bundle = trust(world, authority)
     with world.another_hub(authority=authority) as hub:
         port = int(hub.url.rpartition(":")[2])
         route = {f"{NAME}:{port}": (world.address, port)}
+        set_hub(world, huggingFaceEndpoint=f"https://{NAME}:{port}", caBundleConfigMap=bundle)
         with Proxy(clock=world.backend.clock, host=world.address, routes=route) as proxy:
-            settings = {
-                "httpsProxy": proxy.url,
-                "noProxy": no_proxy,
-                "caBundleConfigMap": bundle,
-            }
-            artifact = behind_a_proxy(world, hub, settings)
-            call = world.node.call(artifact)
-            world.node.publish(call)
-            entry = world.until(
-                lambda: (
-                    found
-                    if (found := world.node.entry(artifact.digest)).get("state")
-                    in {"Ready", "Failed"}
-                    else None
-                ),
-                "the attempt has ended",
-                within_seconds=30,
+            steps = (
+                ({"httpsProxy": proxy.url}, True),
+                ({"noProxy": f"other.test,{NAME}"}, False),
+                ({"noProxy": f"other.test,{NAME[1:]}"}, True),
             )
-            tunnels = proxy.requests.entries(f"{NAME}:{port}", method="CONNECT")
-    if delivered:
-        assert entry["state"] == "Ready", world.node.summary()
-        assert tunnels
-        assert world.node.publish(call).ok
-    else:
-        assert (entry["state"], entry.get("reason")) == ("Failed", "SourceUnavailable")
-        assert not tunnels
+            for number, (change, proxied) in enumerate(steps):
+                set_hub(world, **change)
+                artifact = model_on(world, hub, f"model-{number}")
+                what = f"a download from {NAME} after spec.hub got {change}"
+                if proxied:
+                    expect_delivery(world, artifact, what)
+                else:
+                    expect_failure(world, artifact, "SourceUnavailable", what)
+                unmount(world, artifact)
 
 
 @pytest.mark.rule("NS-DL-11")
-def test_an_unconfigured_ca_is_not_trusted(world: World) -> None:
-    """The same hub without its CA bundle is unavailable, and nothing is downloaded from it."""
-    authority = Authority("a private authority")
-    with world.another_hub(authority=authority) as hub:
-        repository = add_tiny_repository(hub)
-        world.reconfigure(lambda spec: spec.update(hub={"huggingFaceEndpoint": hub.url}))
-        artifact = world.artifact("untrusted", repository=repository)
-        world.node.publish(world.node.call(artifact))
-        entry = world.until(
-            lambda: found if (found := world.node.entry(artifact.digest)).get("reason") else None,
-            "the attempt has failed",
-            within_seconds=30,
+def test_only_the_current_ca_bundle_is_trusted(world: World) -> None:
+    """A hub has a private CA. The node first has no bundle, then a ConfigMap with another CA, to
+    which the hub's CA is added and from which it is removed again while the spec stays the same.
+    Downloads succeed only while the bundle holds the hub's CA.
+    """
+    own, other = Authority("the hub's authority"), Authority("another authority")
+    bundle = trust(world, other)
+
+    def store(*authorities: Authority) -> None:
+        data = {"ca.crt": "".join(each.certificate_pem for each in authorities)}
+        world.api.patch(
+            "v1", "ConfigMap", bundle, {"data": data}, namespace=contract.OPERATOR_NAMESPACE
         )
-        assert entry["reason"] == "SourceUnavailable"
-        assert hub.requests.entries() == []
+        world.advance(301)  # a plugin may read the ConfigMap only at its periodic report
+
+    def expect_distrust(name: str, what: str) -> None:
+        artifact = model_on(world, hub, name)
+        expect_failure(world, artifact, "SourceUnavailable", what)
+        sent = [entry.path for entry in hub.requests.entries(f"*{name}*")]
+        assert sent == [], f"requests that reached the hub in {what}"
+        unmount(world, artifact)
+
+    with world.another_hub(authority=own) as hub:
+        set_hub(world, huggingFaceEndpoint=hub.url)
+        expect_distrust("first", "a download without a CA bundle")
+        set_hub(world, caBundleConfigMap=bundle)
+        store(other, own)
+        expect_delivery(world, model_on(world, hub, "second"), "a download after ca.crt got the CA")
+        store(other)
+        hub.stop()  # a connection that was verified before may stay open
+        hub.start()
+        expect_distrust("third", "a download after the CA was removed from ca.crt")
+
+
+@pytest.mark.rule("NS-DL-11")
+def test_a_ca_bundle_adds_to_the_systems_authorities(world: World) -> None:
+    """The endpoint changes to a hub whose CA is in SSL_CERT_FILE, where the suite sets that
+    variable, and then an unrelated CA bundle is configured. The bundle does not change whether that
+    hub is trusted, and the earlier endpoint gets no more requests.
+    """
+    use_once(world, world.artifact())
+    before, states = len(world.hub_requests()), []
+    bundle = trust(world, Authority("an unrelated authority"))
+    with world.another_hub(authority=system_authority()) as hub:
+        for name, config_map in (("without", ""), ("with", bundle)):
+            set_hub(world, huggingFaceEndpoint=hub.url, caBundleConfigMap=config_map)
+            artifact = model_on(world, hub, name)
+            ask(world, artifact)
+            states.append(ended(world, artifact)["state"])
+    assert states[1] == states[0], "a download's state with an unrelated bundle, against without"
+    assert requests_since(world, before) == [], "requests to the earlier endpoint"
 
 
 # watermarks
@@ -193,13 +223,14 @@ def test_an_unconfigured_ca_is_not_trusted(world: World) -> None:
 
 def collects_above(world: World, cap: int, artifact: Artifact) -> None:
     """Check that an unused tree survives just below a cap and is collected just above it."""
-    world.node.unpublish(world.node.mount(artifact))
+    use_once(world, artifact)
+    what = f"Ready unused trees under an effective high watermark of {cap}%"
     world.node.disk.fill(cap - 0.5)
     world.advance(901)  # the grace period, and a pass after it
-    assert ready(world, artifact), f"collected below {cap}%"
+    assert ready_names(world, artifact) == [artifact.name], f"{what}, at {cap - 0.5}% usage"
     world.node.disk.fill(cap + 0.5)
     world.advance(301)
-    world.until(lambda: not ready(world, artifact), f"it is collected above {cap}%")
+    world.expect(f"{what}, at {cap + 0.5}% usage", lambda: ready_names(world, artifact), [])
 
 
 CAPS_DISK_BYTES: Final = 125 << 20
@@ -210,6 +241,8 @@ CAPS: Final = (
     ({"nodefsAvailable": "1%", "imageGCHighThresholdPercent": 99}, 80),
     ({"nodefsAvailable": "1%", "imagefsAvailable": "1%"}, 80),
     ({"nodefsAvailable": "25Mi", "imagefsAvailable": "1%", "imageGCHighThresholdPercent": 99}, 75),
+    ({"nodefsAvailable": "1%", "imagefsAvailable": "35Mi", "imageGCHighThresholdPercent": 99}, 67),
+    ({"nodefsAvailable": "5%", "imagefsAvailable": "8%", "imageGCHighThresholdPercent": 77}, 72),
     ({"nodefsAvailable": "30%", "imagefsAvailable": "8%", "imageGCHighThresholdPercent": 90}, 65),
 )
 """Kubelet's thresholds on a filesystem of 125 MiB, and the cap that they make of 95%."""
@@ -227,13 +260,18 @@ def apply_thresholds(world: World, kubelet: Mapping[str, Any] | None, high: int 
     world.reconfigure(change)
     world.until(world.node.observed, "the spec is applied", within_seconds=30)
     reported = world.node.condition("Ready")
-    assert (reported["status"], reported["reason"]) == ("True", "Serving")
+    assert (reported["status"], reported["reason"]) == ("True", "Serving"), (
+        f"Ready with spec.kubelet {kubelet}"
+    )
     return str(reported.get("message", ""))
 
 
 @pytest.mark.rule("NS-GC-10", "OP-CAP-02")
 def test_the_high_watermark_stays_below_kubelets_thresholds(world: World) -> None:
-    """On kubelet's filesystem the watermarks are capped by its thresholds, without a restart."""
+    """The cache shares kubelet's filesystem, and kubelet's thresholds change under a running
+    plugin. CapacityLow, reservations and collections follow the capped high watermark, and a
+    watermark below the cap stays as it is.
+    """
     world.node.share_with_kubelet()
     world.node.disk.resize(CAPS_DISK_BYTES)
     artifact = world.artifact()
@@ -244,11 +282,18 @@ def test_the_high_watermark_stays_below_kubelets_thresholds(world: World) -> Non
             world.node.disk.fill(used)
             apply_thresholds(world, kubelet, high)
             world.expect(
-                f"CapacityLow at {used}% under {kubelet}",
+                f"CapacityLow at {used}% usage, where {kubelet} makes a cap of {cap}%",
                 lambda: world.node.condition("CapacityLow").get("status"),
                 low_on_capacity,
                 within_seconds=301,
             )
+    for name, high in (("below-the-cap", 60), ("capped", 95)):
+        world.node.disk.fill(min(high, cap) - 0.5)
+        apply_thresholds(world, kubelet, high)
+        crowded = model(world, name, 2 * MEGABYTE)
+        what = f"a model that would pass {min(high, cap)}%, with highPercent {high} and cap {cap}"
+        expect_failure(world, crowded, "InsufficientCapacity", what)
+        unmount(world, crowded)
     world.node.unpublish(call)
     collects_above(world, cap, artifact)
 
@@ -256,22 +301,29 @@ def test_the_high_watermark_stays_below_kubelets_thresholds(world: World) -> Non
 @pytest.mark.rule("NS-GC-10", "NS-RES-21")
 @WITH_ADDITION
 def test_the_ready_message_tells_of_a_cap(world: World, *, addition: bool) -> None:
-    """The message changes when a cap lowers the watermark; with our addition it names the cap."""
+    """The cache shares kubelet's filesystem, and the high watermark is set below and then above
+    each cap. The Ready message changes to say that it is capped; with our addition it names the
+    cap.
+    """
     world.node.share_with_kubelet()
     world.node.disk.resize(CAPS_DISK_BYTES)
     for kubelet, cap in CAPS:
         uncapped = apply_thresholds(world, kubelet, high=60)
         message = apply_thresholds(world, kubelet)
-        assert message not in {"", uncapped}, f"the Ready message under {kubelet}"
+        assert message not in {"", uncapped}, (
+            f"the Ready message must tell that 95% is capped at {cap}%, unlike that for 60%"
+        )
         if addition:
             assert f"{cap}" in message, f"the Ready message under {kubelet}"
 
 
 @pytest.mark.rule("NS-GC-10")
 def test_watermarks_are_not_capped_on_a_separate_filesystem(world: World) -> None:
-    """On a separate filesystem kubelet's thresholds do not cap the watermark."""
+    """The cache has a filesystem of its own, and a high watermark of 95%. kubelet's thresholds do
+    not cap it, so an unused tree is collected only above 95%.
+    """
     world.node.disk.place(world.node.cache_root, "259:9", GIBIBYTE // 8)
-    world.reconfigure(lambda spec: spec.update(watermarks={"highPercent": 95, "lowPercent": 90}))
+    apply_thresholds(world, CAPS[0][0])
     # Which filesystem the cache lies on is looked at when the plugin starts.
     world.node.restart_plugin()
     collects_above(world, 95, world.artifact())
@@ -280,7 +332,9 @@ def test_watermarks_are_not_capped_on_a_separate_filesystem(world: World) -> Non
 @pytest.mark.rule("NS-REQ-03", "NS-GC-10")
 @WITH_ADDITION
 def test_unknown_kubelet_thresholds_fall_back_to_defaults(world: World, *, addition: bool) -> None:
-    """A node whose kubelet was never read is capped at eighty percent, and its message says why."""
+    """The cache shares kubelet's filesystem, and spec.kubelet is removed. The high watermark is
+    capped at 80%, and the Ready message says that kubelet's defaults are assumed.
+    """
     world.node.share_with_kubelet()
     defaults = {
         "nodefsAvailable": "10%",
@@ -288,17 +342,24 @@ def test_unknown_kubelet_thresholds_fall_back_to_defaults(world: World, *, addit
         "imageGCHighThresholdPercent": 85,
     }
     when_read = apply_thresholds(world, defaults)
+    apply_thresholds(world, CAPS[0][0])  # a cap that must not outlast its thresholds
     message = apply_thresholds(world, None)
-    assert message not in {"", when_read}, "the Ready message without spec.kubelet"
+    assert message not in {"", when_read}, (
+        "without spec.kubelet the Ready message must differ from that for the same values read"
+    )
     if addition:
-        assert "80" in message
-        assert "default" in message
+        assert "80" in message, "the Ready message without spec.kubelet"
+        assert "default" in message, "the Ready message without spec.kubelet"
     collects_above(world, 80, world.artifact())
 
 
 @pytest.mark.rule("OP-CAP-01", "NS-GC-01")
-def test_usage_counts_everything_on_the_filesystem(world: World) -> None:
-    """The watermarks apply to the whole filesystem's usage, other files included."""
+def test_usage_counts_everything_on_the_filesystem(worlds: Worlds) -> None:
+    """Other data brings the filesystem just below the high watermark, and then just above it, while
+    nothing else happens. A small unused tree stays at first, and is then collected within five
+    minutes.
+    """
+    world = worlds(disk_bytes=DISK)
     collects_above(world, 80, world.artifact())
 
 
@@ -309,7 +370,9 @@ def test_usage_counts_everything_on_the_filesystem(world: World) -> None:
 def test_a_tree_being_mounted_is_not_collected(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A collection that runs while a mount is being made does not take its tree away."""
+    """A collection on a full disk runs between a mount's check of a long-unused tree and its bind.
+    The tree stays, and the mount shows its files.
+    """
     artifact = world.artifact()
     world.node.unpublish(world.node.mount(artifact))
     bind = world.node.mounts.bind_read_only
@@ -330,14 +393,16 @@ def test_a_tree_being_mounted_is_not_collected(
     answer = world.node.publish(call)
     for collection in collections:
         collection.join()
-    assert collections, "the tree was to be mounted, not delivered again"
-    assert answer.ok, answer
-    assert world.node.read_all(call) == TINY.contents()
+    assert collections, f"the cached tree must be bound at once, but the plugin {answer}"
+    expect_answer(answer, "OK", "a mount during a collection")
+    expect_files(world.node, call, TINY)
 
 
 @pytest.mark.rule("NS-RES-20")
 def test_a_truncated_status_keeps_referenced_and_recent_entries(world: World) -> None:
-    """Of 260 digests 256 are listed: the mounted old one stays, three idle old ones do not."""
+    """A node holds 259 trees: an old mounted one, three old unused ones and 255 recent ones. The
+    status lists 256, without the three old unused ones, and the Ready message counts those.
+    """
     tree = ExpectedTree(
         tuple(ExpectedFile(f"{n:03}.json", f"{n}\n".encode(), lfs=False) for n in range(259))
     )
@@ -370,6 +435,6 @@ def test_a_truncated_status_keeps_referenced_and_recent_entries(world: World) ->
     def listed() -> set[str]:
         return {model["digest"] for model in world.node.store()["status"]["models"]}
 
-    world.until(lambda: listed() == kept, "the list is full and settled", within_seconds=30)
-    assert len(kept) == 256
-    assert "3" in world.node.condition("Ready")["message"]
+    world.expect("the digests in status.models", listed, kept, within_seconds=30)
+    message = world.node.condition("Ready")["message"]
+    assert re.search(r"\b3\b", message), f"Ready must count 3 omitted entries, but says {message!r}"

@@ -5,50 +5,71 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 import pytest
 
+from emulator.hubs.broken_bodies import Stall
+from emulator.hubs.wrong_answers import Status
 from spec_tests import contract
-from spec_tests.contract import one_file
+from spec_tests.conditions import stalled
 from spec_tests.judging import ADDITION, WITH_ADDITION, judging
+from spec_tests.node_steps import (
+    ask,
+    ended,
+    expect_answer,
+    expect_files,
+    model,
+    requests_since,
+    use_once,
+)
 from spec_tests.nodes import with_context
 from spec_tests.observe import CsiResult, PublishCall
 from spec_tests.scenario import World
+from spec_tests.strict_dict import plain
+from spec_tests.worlds import TINY
 
 Change = Callable[[PublishCall], PublishCall]
 
-NOT_EPHEMERAL: Final[dict[str, Change]] = {
-    "false": lambda call: with_context(call, {contract.EPHEMERAL: "false"}),
-    "absent": lambda call: with_context(call, {contract.EPHEMERAL: None}),
-    "empty": lambda call: with_context(call, {contract.EPHEMERAL: ""}),
-    "capitalised": lambda call: with_context(call, {contract.EPHEMERAL: "True"}),
-}
+
+def expect_refusal(world: World, call: PublishCall, what: str) -> CsiResult:
+    """Publish, and check that the volume is neither mounted nor promised; NS-AUT-12
+    has the code.
+    """
+    answer = world.node.publish(call)
+    if answer.code in {"OK", "ABORTED", "UNAVAILABLE", "DEADLINE_EXCEEDED"}:
+        raise AssertionError(f"a mount {what}: expected a refusal, but the plugin {answer}")
+    return answer
 
 
-def assert_refused(answer: CsiResult) -> None:
-    """Check for a refusal, neither a mount nor one that comes later; its code is NS-AUT-12's."""
-    assert answer.code not in {"OK", "ABORTED", "UNAVAILABLE", "DEADLINE_EXCEEDED"}, (
-        f"not refused: {answer}"
-    )
+def expect_refusals(world: World, call: PublishCall, key: str, *values: str | None) -> None:
+    """Check that a call is refused with each value of one attribute; None leaves it out."""
+    for value in values:
+        what = f"without {key}" if value is None else f"with the wrong {key}={value!r}"
+        expect_refusal(world, with_context(call, {key: value}), what)
 
 
 @pytest.mark.rule("NS-AUT-01")
-@pytest.mark.parametrize("name", NOT_EPHEMERAL)
-def test_a_volume_that_is_not_ephemeral_is_refused(world: World, name: str) -> None:
-    """Only the exact word true makes a volume inline ephemeral."""
+def test_a_volume_that_is_not_ephemeral_is_refused(world: World) -> None:
+    """A volume's attribute `ephemeral` is "false", absent, empty or "True". Each mount is refused,
+    because only "true" marks an inline ephemeral volume.
+    """
     call = world.node.call(world.artifact())
-    assert_refused(world.node.publish(NOT_EPHEMERAL[name](call)))
+    expect_refusals(world, call, contract.EPHEMERAL, "false", None, "", "True")
 
 
 @pytest.mark.rule("NS-AUT-02")
-@pytest.mark.parametrize("capability", ["block", "unstated", ""])
-def test_a_request_without_a_mount_capability_is_refused(world: World, capability: str) -> None:
-    """A block, empty or missing capability is refused; a mount capability is accepted."""
+def test_a_request_without_a_mount_capability_is_refused(world: World) -> None:
+    """A request has a block capability, one without an access type, or none. Each is refused, and
+    the same request with a mount capability starts the download.
+    """
     call = world.node.call(world.artifact())
-    assert_refused(world.node.publish(replace(call, capability=capability)))
-    assert world.node.publish(call).code == "ABORTED"
+    for capability in ("block", "unstated", ""):
+        what = f"whose capability is {capability or 'missing'}"
+        expect_refusal(world, replace(call, capability=capability), what)
+    expect_answer(world.node.publish(call), "ABORTED", "the same call with a mount capability")
 
 
 SYMLINK: Final = "through a symlink"
@@ -63,168 +84,197 @@ OUTSIDE: Final[dict[str, Callable[[Path, Path], Path]]] = {
 
 
 @pytest.mark.rule("NS-AUT-03")
-@pytest.mark.parametrize(
-    "name", [pytest.param(name, marks=ADDITION) if name == SYMLINK else name for name in OUTSIDE]
-)
-def test_a_target_outside_kubelets_directory_is_refused(world: World, name: str) -> None:
-    """A target that is elsewhere, or leads elsewhere, is refused."""
-    node = world.node
+@WITH_ADDITION
+def test_a_target_outside_kubelets_directory_is_refused(world: World, *, addition: bool) -> None:
+    """Mounts name targets that are not below kubelet's directory, or that lead out of it. Each is
+    refused, creates nothing there and starts no download.
+    """
+    node, call = world.node, world.node.call(world.artifact())
     elsewhere = node.kubelet_dir.parent / "elsewhere"
     elsewhere.mkdir()
     # The link is relative, because on a cluster the node has these folders under another path.
     (node.pods_dir / "escape").symlink_to(f"../../{elsewhere.name}")
-    target = OUTSIDE[name](node.kubelet_dir, elsewhere)
-    call = replace(node.call(world.artifact()), target=target)
-    assert_refused(node.publish(call))
+    for name, path_of in OUTSIDE.items():
+        if addition == (name == SYMLINK):
+            target = path_of(node.kubelet_dir, elsewhere)
+            expect_refusal(world, replace(call, target=target), f"at {target} ({name})")
     world.stay_idle(1)
-    assert list(elsewhere.iterdir()) == []
-    assert world.hub_requests() == []
+    assert list(elsewhere.iterdir()) == [], "paths that refused mounts have created outside"
+    assert requests_since(world) == [], "hub requests after refused mounts"
 
 
 @pytest.mark.rule("NS-AUT-04")
-@pytest.mark.parametrize("name", ["nobody", ""])
-def test_the_artifact_must_exist(world: World, name: str) -> None:
-    """A name that no artifact of the namespace bears, or no name, is refused."""
-    call = world.node.call(world.artifact())
-    assert_refused(world.node.publish(with_context(call, {"artifact": name})))
-
-
-@pytest.mark.rule("NS-AUT-04")
-def test_an_artifact_of_another_namespace_is_refused(world: World) -> None:
-    """The artifact must be in the Pod's own namespace."""
-    artifact = world.artifact(namespace="team-a")
-    assert_refused(world.node.publish(world.node.call(artifact, namespace="team-b")))
-
-
-@pytest.mark.rule("NS-AUT-04")
-def test_a_call_without_the_pods_namespace_is_refused(world: World) -> None:
-    """A call without the pod.namespace attribute is refused."""
-    call = world.node.call(world.artifact())
-    assert_refused(world.node.publish(with_context(call, {contract.POD_NAMESPACE: None})))
+def test_the_artifact_must_exist_in_the_pods_namespace(world: World) -> None:
+    """Two namespaces create different artifacts of one name, and the first then deletes its own. A
+    Pod mounts an artifact only while that exists in its own namespace, whatever was answered
+    before.
+    """
+    node, ours = world.node, world.artifact(namespace="team-a")
+    expect_refusals(world, node.call(ours), "artifact", "nobody", "", None)
+    stranger = node.call(ours, namespace="team-b")
+    expect_refusal(world, stranger, "of team-a's artifact in team-b")
+    expect_refusals(world, stranger, "artifact", f"{ours.namespace}/{ours.name}")
+    theirs = model(world, ours.name, namespace="team-b")
+    for artifact in (ours, theirs):
+        expect_files(node, node.mount(artifact), artifact.tree)
+    expect_refusal(world, node.call(ours, pod="b", namespace="team-b"), "of team-a's UID in team-b")
+    world.delete(ours)
+    expect_refusal(world, node.call(ours, pod="late"), "of a cached artifact that was deleted")
+    expect_answer(ask(world, theirs), "OK", "a mount in team-b after team-a's artifact was deleted")
+    expect_refusals(world, node.call(theirs, pod="nowhere"), contract.POD_NAMESPACE, None)
 
 
 @pytest.mark.rule("NS-AUT-05")
-@pytest.mark.parametrize("uid", ["00000000-0000-0000-0000-000000000000", ""])
-def test_the_uid_must_match(world: World, uid: str) -> None:
-    """Another UID, or none, is refused."""
-    call = world.node.call(world.artifact())
-    assert_refused(world.node.publish(with_context(call, {"artifactUID": uid})))
-
-
-@pytest.mark.rule("NS-AUT-05")
-def test_the_old_uid_of_a_recreated_artifact_is_refused(world: World) -> None:
-    """The UID of a deleted artifact is refused after it is recreated under the same name."""
+def test_the_uid_must_match(world: World) -> None:
+    """Mounts name a wrong UID or none, and then a used artifact is deleted and created again under
+    its name. Only the UID of the current artifact mounts.
+    """
     old = world.artifact()
+    zeros = "00000000-0000-0000-0000-000000000000"
+    expect_refusals(world, world.node.call(old), "artifactUID", zeros, old.uid[:8], "", None)
+    use_once(world, old)
     world.delete(old)
     new = world.artifact(old.name)
-    assert new.uid != old.uid
-    assert_refused(world.node.publish(world.node.call(old)))
-    assert world.node.publish(world.node.call(new)).code == "ABORTED"
+    expect_refusal(world, world.node.call(old, pod=old.name), "with a recreated artifact's old UID")
+    expect_answer(ask(world, new), "OK", "a mount with the recreated artifact's new UID")
 
 
-@pytest.mark.rule("NS-AUT-06")
-@pytest.mark.parametrize(
-    "source",
-    [
-        {"persistentVolumeClaim": {"claimName": "weights"}},
-        {"image": {"reference": f"registry.example/weights@sha256:{'0' * 64}"}},
-    ],
-    ids=["claim", "image"],
-)
-def test_only_hub_sources_mount(world: World, source: dict[str, object]) -> None:
-    """A claim or an image is refused, though the node holds the tree that its status names."""
+@pytest.mark.rule("NS-AUT-06", "NS-AUT-12")
+def test_only_hub_sources_mount(world: World) -> None:
+    """A claim artifact and an image artifact have a status that names a tree on the node. Both
+    mounts are refused with PermissionDenied.
+    """
     world.node.mount(world.artifact("held"))
-    artifact = world.artifact(spec={"source": source})
-    assert_refused(world.node.publish(world.node.call(artifact, pod="other")))
+    sources = {
+        "claim": {"persistentVolumeClaim": {"claimName": "weights"}},
+        "image": {"image": {"reference": f"registry.example/weights@sha256:{'0' * 64}"}},
+    }
+    for kind, source in sources.items():
+        call = world.node.call(world.artifact(kind, spec={"source": source}), pod=kind)
+        answer = expect_refusal(world, call, f"of an artifact with the source {kind!r}")
+        with judging("NS-AUT-12"):
+            expect_answer(answer, "PERMISSION_DENIED", f"the refusal of the source {kind!r}")
 
 
-@pytest.mark.rule("NS-AUT-07")
-@pytest.mark.parametrize("status", ["False", "Unknown", None])
-def test_an_unresolved_artifact_is_refused(world: World, status: str | None) -> None:
-    """Resolved must be True: False, Unknown and no condition at all are refused."""
-    artifact = world.artifact()
-    world.set_resolved(artifact, status)
-    assert_refused(world.node.publish(world.node.call(artifact)))
+@pytest.mark.rule("NS-AUT-07", "NS-AUT-12")
+def test_an_unresolved_artifact_is_refused(world: World) -> None:
+    """An artifact has no status, and then a Resolved condition that is False, Unknown or missing.
+    Each mount is refused with PermissionDenied. With Resolved=True the same Pod mounts, even while
+    the artifact is Degraded.
+    """
+    repository = world.default_repository()
+    artifact = world.unresolved("model", repository)
+    world.advance(0)
+    call = world.node.call(artifact)
+    answers = [expect_refusal(world, call, "of an artifact without a status")]
+    world.stand_in.resolve(artifact, repository.commit)
+    for status in ("False", "Unknown", None):
+        world.set_resolved(artifact, status)
+        answers.append(expect_refusal(world, call, f"while Resolved is {status or 'missing'}"))
+    with judging("NS-AUT-12"):
+        for answer in answers:
+            expect_answer(answer, "PERMISSION_DENIED", "the refusal of an unresolved artifact")
+    stored = plain(world.stored(artifact))
+    stored["status"]["conditions"] = [
+        world.stand_in.condition("Degraded", "True", "SourceUnavailable"),
+        world.stand_in.condition("Resolved", "True", "Resolved"),
+    ]
+    world.api.update_status(stored)
+    world.advance(0)
+    expect_answer(world.node.publish(call), "ABORTED", "a mount with Resolved and Degraded True")
 
 
 @pytest.mark.rule("NS-AUT-08")
-@pytest.mark.parametrize("digest", ["sha256:" + "0" * 64, "", "latest"])
-def test_the_digest_must_match(world: World, digest: str) -> None:
-    """A digest that is not the artifact's is refused, whatever it is."""
-    call = world.node.call(world.artifact())
-    assert_refused(world.node.publish(with_context(call, {"manifestDigest": digest})))
+def test_the_digest_must_match(world: World) -> None:
+    """Mounts name another digest, a part of the right one, or none. Each is refused."""
+    artifact = world.artifact()
+    short, near = artifact.digest[:19], artifact.digest[:-8] + "0" * 8
+    wrong = ("sha256:" + "0" * 64, near, short, "latest", "", None)
+    expect_refusals(world, world.node.call(artifact), "manifestDigest", *wrong)
 
 
 @pytest.mark.rule("NS-AUT-08", "NS-AUT-10")
 def test_another_artifacts_digest_is_refused(world: World) -> None:
-    """A cached digest of another artifact is refused."""
-    held = world.artifact("held")
-    world.node.mount(held)
-    other = world.artifact(
-        "other",
-        repository=world.repository(
-            "acme/other",
-            one_file("only.bin", b"other"),
-        ),
-    )
-    call = with_context(world.node.call(other, pod="thief"), {"manifestDigest": held.digest})
-    assert_refused(world.node.publish(call))
+    """Two artifacts are cached, and a volume names one of them with the digest of the other. The
+    mount is refused.
+    """
+    held, other = world.artifact("held"), model(world, "other")
+    use_once(world, held, other)
+    call = with_context(world.node.call(other), {"manifestDigest": held.digest})
+    expect_refusal(world, call, "with the cached digest of another artifact")
 
 
 @pytest.mark.rule("NS-AUT-01", "NS-AUT-02", "NS-AUT-03", "NS-AUT-04", "NS-AUT-05", "NS-AUT-07")
-def test_a_cache_hit_skips_no_check(world: World) -> None:
-    """A node that has just mounted an artifact refuses the same calls as a cold one."""
+@pytest.mark.parametrize("state", ["mounted", "downloading", "backing off"])
+def test_a_known_digest_skips_no_check(world: World, state: str) -> None:
+    """A digest is already mounted, downloading or backing off for an authorized Pod. The plugin
+    refuses the same calls as on a cold node.
+    """
     node, artifact = world.node, world.artifact()
-    node.mount(artifact)
+    if state == "mounted":
+        node.mount(artifact)
+    elif state == "downloading":
+        world.hub.faults.add(Stall(offset=200_000))
+        ask(world, artifact)
+        stalled(world)
+    else:
+        world.hub.faults.add(Status(403), at="tree")
+        ask(world, artifact)
+        ended(world, artifact)
+
+    def refuses(case: str, change: Change | None = None) -> None:
+        call = (change or REFUSALS[case])(node.call(artifact, pod=case.replace(" ", "-")))
+        expect_refusal(world, call, f"({case}) of a digest that is {state}")
+
     with judging("NS-AUT-01"):
-        assert_refused(node.publish(REFUSALS["not ephemeral"](node.call(artifact, pod="a"))))
+        refuses("not ephemeral")
     with judging("NS-AUT-02"):
-        assert_refused(node.publish(REFUSALS["block"](node.call(artifact, pod="b"))))
+        refuses("block")
     with judging("NS-AUT-03"):
-        outside = node.kubelet_dir.parent / "outside"
-        assert_refused(node.publish(replace(node.call(artifact, pod="c"), target=outside)))
+        refuses("target outside", partial(replace, target=node.kubelet_dir.parent / "outside"))
     with judging("NS-AUT-04"):
-        assert_refused(node.publish(REFUSALS["no artifact"](node.call(artifact, pod="d"))))
+        refuses("no artifact")
+        refuses("another namespace")
     with judging("NS-AUT-05"):
-        assert_refused(node.publish(REFUSALS["another uid"](node.call(artifact, pod="e"))))
+        refuses("another uid")
     with judging("NS-AUT-07"):
         world.set_resolved(artifact, "False")
-        assert_refused(node.publish(node.call(artifact, pod="f")))
+        refuses("no longer resolved", lambda call: call)
 
 
 @pytest.mark.rule("NS-AUT-09")
 def test_a_forged_namespace_is_overwritten(world: World) -> None:
-    """A Pod that claims another namespace in its attributes is judged in its own."""
+    """A Pod of team-b sets the attribute pod.namespace to team-a, whose artifact is cached. It is
+    judged in team-b, so it is refused and stays Pending.
+    """
     artifact = world.artifact(namespace="team-a")
     world.node.mount(artifact)
     thief = world.pod(
         artifact, namespace="team-b", attributes={contract.POD_NAMESPACE: artifact.namespace}
     )
-    world.until(thief.refusals, "the plugin refuses the mount", within_seconds=30)
-    assert thief.phase() == "Pending"
-    assert not [m for m in world.node.mounts.table() if m.target == thief.target]
+    world.until(thief.refusals, "the Pod of team-b has a refusal as an event", within_seconds=30)
+    assert thief.phase() == "Pending", "the phase of the Pod that named another namespace"
+    assert not [m for m in world.node.mounts.table() if m.target == thief.target], (
+        "mounts on the refused Pod's target"
+    )
 
 
 @pytest.mark.rule("NS-AUT-10")
 def test_cached_content_does_not_authorize_a_mount(world: World) -> None:
-    """A namespace without the artifact is refused what the node has published for another."""
+    """A tree is cached for team-a. It is refused to team-b while team-b has no artifact for it, and
+    while its artifact for the same repository is not resolved.
+    """
     artifact = world.artifact(namespace="team-a")
     world.node.mount(artifact)
-    requests_before = len(world.hub_requests())
-    call = world.node.call(artifact, namespace="team-b", pod="thief")
-    assert_refused(world.node.publish(call))
+    before = len(world.hub_requests())
+    call = world.node.call(artifact, namespace="team-b")
+    expect_refusal(world, call, "of team-a's cached tree in team-b, which has no artifact")
     world.stay_idle(1)
-    assert world.node.mounted(call) == []
-    assert len(world.hub_requests()) == requests_before
-
-
-@pytest.mark.rule("NS-AUT-10")
-def test_an_unresolved_artifact_of_a_cached_repository_is_refused(world: World) -> None:
-    """An unresolved artifact of the same repository does not authorize a mount."""
-    world.node.mount(world.artifact(namespace="team-a"))
+    assert world.node.mounted(call) == [], "mounts on the refused target"
+    assert requests_since(world, before) == [], "hub requests after the refused mount"
     own = world.artifact(namespace="team-b")
     world.set_resolved(own, "False")
-    assert_refused(world.node.publish(world.node.call(own)))
+    expect_refusal(world, world.node.call(own), "of that tree by team-b's unresolved artifact")
 
 
 REFUSALS: Final[dict[str, Change]] = {
@@ -250,97 +300,131 @@ def folders(world: World) -> set[str]:
 
 @pytest.mark.rule("NS-AUT-11", "NS-AUT-12")
 def test_a_refusal_has_no_side_effects(world: World) -> None:
-    """Every refusal has its code and message, and leaves no directory, mount or hub request."""
+    """Six mounts each break one rule of authorization. Each refusal has the right code and a
+    message for its rule, and leaves no directory, mount, status entry or hub request.
+    """
     call = world.node.call(world.artifact())
     call.target.parent.mkdir(parents=True)
+    world.stay_idle(1)  # a plugin that is starting may still create its directories
     before, mounts = folders(world), world.node.mounts.table()
     answers = {name: world.node.publish(change(call)) for name, change in REFUSALS.items()}
     with judging("NS-AUT-12"):
         for name, answer in answers.items():
-            malformed = name in MALFORMED and answer.code == "INVALID_ARGUMENT"
-            assert malformed or answer.code == "PERMISSION_DENIED", f"{name}: {answer}"
+            if name not in MALFORMED or answer.code != "INVALID_ARGUMENT":
+                expect_answer(answer, "PERMISSION_DENIED", f"the refusal of a mount ({name})")
         messages = {answers[name].message for name in ONE_PER_RULE}
-        assert len(messages) == 3, f"three rules failed, and their messages are {messages}"
+        assert len(messages) == 3, f"distinct messages for three broken rules, in {messages}"
     world.stay_idle(60)
-    assert folders(world) == before
-    assert list(call.target.parent.iterdir()) == []
-    assert world.node.mounts.table() == mounts
-    assert world.hub_requests() == []
+    assert folders(world) == before, "the cache's directories after refused mounts"
+    assert list(call.target.parent.iterdir()) == [], "paths created at the refused target"
+    assert world.node.mounts.table() == mounts, "the mount table after refused mounts"
+    assert world.node.entry(TINY.digest) == {}, "the status entry after refused mounts"
+    assert requests_since(world) == [], "hub requests after refused mounts"
 
 
 @pytest.mark.rule("NS-AUT-12")
 @ADDITION
 def test_a_volume_of_another_kind_is_permission_denied(world: World) -> None:
-    """A volume that is not ephemeral and a block volume get the code of every other refusal."""
+    """One volume is not ephemeral, and another is a block volume. Both get PermissionDenied, like
+    every other refusal.
+    """
     call = world.node.call(world.artifact())
     for name in MALFORMED:
         answer = world.node.publish(REFUSALS[name](call))
-        assert answer.code == "PERMISSION_DENIED", f"{name}: {answer}"
+        expect_answer(answer, "PERMISSION_DENIED", f"the refusal of a mount ({name})")
 
 
 @pytest.mark.rule("NS-AUT-12")
 def test_a_refusal_is_a_failed_mount_event(world: World) -> None:
-    """kubelet records the refusal on the Pod as a FailedMount event."""
+    """A Pod names an artifact of another namespace. The plugin's refusal appears on the Pod as a
+    FailedMount event.
+    """
     artifact = world.artifact(namespace="team-a")
     refused = world.node.publish(world.node.call(artifact, namespace="team-b"))
     pod = world.pod(artifact, namespace="team-b")
     reported = world.until(pod.refusals, "the refusal is an event of the Pod", within_seconds=30)
     # The two calls differ in the Pod's UID and the volume's ID, which a message may quote.
     identifier = re.compile(r"[0-9a-f-]{36,}")
-    assert identifier.sub("…", refused.message) in identifier.sub("…", reported[0])
+    assert identifier.sub("…", refused.message) in identifier.sub("…", reported[0]), (
+        "the refusal's message in the Pod's FailedMount event"
+    )
 
 
 @pytest.mark.rule("NS-AUT-13")
 @WITH_ADDITION
 def test_a_revocation_stops_new_mounts_only(world: World, *, addition: bool) -> None:
-    """A new Pod is refused, and a mounted one keeps its mount when kubelet publishes it again."""
-    artifact = world.artifact()
+    """An artifact stops being resolved, and later recovers. In between, a new Pod, a Pod that
+    waited for the download and a Pod that had unmounted are refused. A mounted Pod keeps its files,
+    also when kubelet publishes its volume again, and another namespace's artifact of the same
+    digest still mounts.
+    """
+    artifact, theirs = world.artifact(), world.artifact(namespace="team-b")
+    ask(world, artifact, "waiting")
     mounted = world.node.mount(artifact)
+    world.node.unpublish(world.node.mount(artifact, pod="unmounted"))
     world.set_resolved(artifact, "False")
-    assert_refused(world.node.publish(world.node.call(artifact, pod="late")))
+    for pod in ("new", "waiting", "unmounted"):
+        call = world.node.call(artifact, pod=pod)
+        expect_refusal(world, call, f"for the {pod} Pod after Resolved turned False")
     again = world.node.publish(mounted)
     if addition:
-        assert again.ok, f"the repeated publish of a mounted volume {again}"
+        expect_answer(again, "OK", "the repeated publish of a mounted volume after the revocation")
+    world.stay_idle(5)
     assert len(world.node.mounted(mounted)) == 1, (
-        "the mounts on the target after a repeated publish"
+        "mounts on a running Pod's target after revocation"
     )
-    assert world.node.read_all(mounted) == artifact.tree.contents()
+    expect_files(world.node, mounted, artifact.tree)
+    expect_answer(ask(world, theirs), "OK", "a mount of the same digest by a resolved artifact")
+    world.set_resolved(artifact, "True")
+    expect_answer(ask(world, artifact, "new"), "OK", "a mount after Resolved turned True again")
 
 
 @pytest.mark.rule("NS-AUT-13")
 def test_a_revoked_artifacts_mount_survives_a_kubelet_restart(world: World) -> None:
-    """A Pod that runs when its artifact is revoked runs on when kubelet comes back."""
+    """A Pod's artifact is revoked, and then kubelet restarts. The Pod keeps running and can read
+    its files.
+    """
     artifact = world.artifact()
     pod = world.pod(artifact)
     pod.wait_until_running()
     world.set_resolved(artifact, "False")
     world.node.restart_kubelet()
     world.advance(10)
-    assert pod.phase() == "Running"
-    assert world.node.read_pod(pod, "config.json") == artifact.tree.contents()["config.json"]
+    assert pod.phase() == "Running", "the Pod's phase after kubelet's restart"
+    assert world.node.read_pod(pod, "config.json") == artifact.tree.contents()["config.json"], (
+        "config.json as the Pod reads it after kubelet's restart"
+    )
 
 
 @pytest.mark.rule("NS-AUT-14")
 def test_mounts_wait_until_the_artifacts_are_read(world: World) -> None:
-    """A plugin that could not read the artifacts yet answers Unavailable."""
+    """A plugin starts and cannot read the artifacts. Mounts of a cached and of an unknown artifact
+    get Unavailable, also five seconds later. The cached one mounts once the artifacts can be read.
+    """
     artifact = world.artifact()
     world.node.mount(artifact)
     world.node.stop_plugin()
     with world.rights_withdrawn():
         world.node.start_plugin()
         answer = world.node.publish_now(world.node.call(artifact, pod="early"))
-        assert answer.code == "UNAVAILABLE", answer
+        expect_answer(
+            answer, "UNAVAILABLE", "a mount of a cached tree before the artifacts are read"
+        )
+        world.advance(5)
         stranger = with_context(world.node.call(artifact, pod="early"), {"artifact": "nobody"})
-        assert world.node.publish_now(stranger).code == "UNAVAILABLE"
+        expect_answer(
+            world.node.publish_now(stranger),
+            "UNAVAILABLE",
+            "a mount of an unknown artifact before the artifacts are read",
+        )
     world.node.mount(artifact, pod="early")
 
 
 @pytest.mark.rule("NS-AUT-10")
 @ADDITION
 def test_a_refusal_does_not_name_other_namespaces(world: World) -> None:
-    """A refusal does not name the namespace that may mount the content."""
+    """A tree that is cached for team-a is refused to team-b. The refusal does not name team-a."""
     artifact = world.artifact(namespace="team-a")
     world.node.mount(artifact)
-    answer = world.node.publish(world.node.call(artifact, namespace="team-b"))
-    assert_refused(answer)
-    assert artifact.namespace not in answer.message
+    answer = expect_refusal(world, world.node.call(artifact, namespace="team-b"), "in team-b")
+    assert artifact.namespace not in answer.message, "the refusal's message"

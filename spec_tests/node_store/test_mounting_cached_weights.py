@@ -7,7 +7,11 @@ from dataclasses import replace
 
 import pytest
 
+from emulator.hubs.broken_bodies import Stall
 from spec_tests import contract
+from spec_tests.conditions import stalled
+from spec_tests.contract import ExpectedFile, ExpectedTree
+from spec_tests.node_steps import ask, expect_answer
 from spec_tests.scenario import World, Worlds
 from spec_tests.strict_dict import only
 from spec_tests.worlds import TINY
@@ -15,20 +19,25 @@ from spec_tests.worlds import TINY
 
 @pytest.mark.rule("NS-MNT-03", "NS-AUT-12")
 def test_a_hand_written_pod_mounts_under_the_same_rules(world: World) -> None:
-    """A Pod that anybody wrote gets the files, or the refusal that any other Pod gets."""
+    """Hand-written Pods of two namespaces name one artifact. The Pod in the artifact's namespace
+    reads its files, and the other one is refused and stays Pending.
+    """
     artifact = world.artifact(namespace="team-a")
     pod = world.pod(artifact)
     pod.wait_until_running()
     for path, content in TINY.contents().items():
-        assert world.node.read_pod(pod, path) == content
+        assert world.node.read_pod(pod, path) == content, f"{path} as the Pod reads it"
     stranger = world.pod(artifact, name="stranger", namespace="team-b")
-    world.until(stranger.refusals, "the plugin refuses the stranger", within_seconds=30)
-    assert stranger.phase() == "Pending"
+    world.until(stranger.refusals, "the Pod of team-b has a refusal as an event", within_seconds=30)
+    assert stranger.phase() == "Pending", "the phase of the refused Pod"
 
 
 @pytest.mark.rule("NS-MNT-03", "NS-DL-02")
 def test_end_to_end_from_artifact_to_mounted_file(worlds: Worlds) -> None:
-    """With worker and plugin: resolved, configured, downloaded once, mounted on two nodes."""
+    """With the worker and two plugins running, two Pods on one node and a third on another name a
+    new artifact. All three read the weights, the second Pod causes no download, and both nodes list
+    the tree as Ready and referenced.
+    """
     world = worlds(nodes=("node-a", "node-b"), worker=True)
     artifact = world.artifact()
     first = world.pod(artifact, name="first")
@@ -36,80 +45,108 @@ def test_end_to_end_from_artifact_to_mounted_file(worlds: Worlds) -> None:
     sent = world.hub.requests.sent_bytes()
     second = world.pod(artifact, name="second")
     second.wait_until_running()
-    assert world.hub.requests.sent_bytes() == sent, "the second Pod caused a download"
+    assert world.hub.requests.sent_bytes() == sent, (
+        "bytes sent by the hub after a second Pod started"
+    )
     other = world.pod(artifact, name="other", node=world.nodes["node-b"])
     other.wait_until_running()
     for pod, node in ((first, "node-a"), (second, "node-a"), (other, "node-b")):
         content = world.nodes[node].read_pod(pod, "model.safetensors")
-        assert content == TINY.contents()["model.safetensors"]
+        assert content == TINY.contents()["model.safetensors"], f"the weights in Pod {pod.name}"
 
     def reported() -> list[tuple[object, object]]:
         entries = [holder.entry(artifact.digest) for holder in world.nodes.values()]
         return [(entry.get("state"), entry.get("referenced")) for entry in entries]
 
-    world.expect("state and referenced", reported, [("Ready", True)] * 2, within_seconds=5)
+    world.expect(
+        "state and referenced on both nodes", reported, [("Ready", True)] * 2, within_seconds=5
+    )
 
 
 @pytest.mark.rule("NS-MNT-03")
 def test_a_deleted_pod_leaves_nothing_mounted(world: World) -> None:
-    """kubelet unmounts a deleted Pod's volume, and the Pod goes."""
+    """A running Pod is deleted. Its volume is unmounted, the target directory is removed, and the
+    Pod goes away.
+    """
     pod = world.pod(world.artifact())
     pod.wait_until_running()
-    assert world.node.mounts.mount_at(pod.target)
+    assert world.node.mounts.mount_at(pod.target), "nothing is mounted on a running Pod's target"
     pod.delete()
     world.until(pod.is_gone, "the Pod is gone", within_seconds=120)
-    assert world.node.mounts.mount_at(pod.target) is None
-    assert not pod.target.exists()
+    assert world.node.mounts.mount_at(pod.target) is None, "the mount on a deleted Pod's target"
+    assert not pod.target.exists(), "the target directory must go with its Pod, but still exists"
 
 
 @pytest.mark.rule("NS-MNT-04")
 def test_csi_driver_spec(world: World) -> None:
-    """attachRequired false, podInfoOnMount true, Ephemeral, and fsGroupPolicy None."""
+    """The CSIDriver is installed. It has attachRequired false, podInfoOnMount true, the lifecycle
+    mode Ephemeral and fsGroupPolicy None.
+    """
     spec = world.api.get("storage.k8s.io/v1", "CSIDriver", contract.DRIVER)["spec"]
-    assert spec["attachRequired"] is False
-    assert spec["podInfoOnMount"] is True
-    assert "Ephemeral" in spec["volumeLifecycleModes"]
-    assert spec["fsGroupPolicy"] == "None"
+    assert spec["attachRequired"] is False, "the CSIDriver's attachRequired"
+    assert spec["podInfoOnMount"] is True, "the CSIDriver's podInfoOnMount"
+    assert "Ephemeral" in spec["volumeLifecycleModes"], "the CSIDriver's volumeLifecycleModes"
+    assert spec["fsGroupPolicy"] == "None", "the CSIDriver's fsGroupPolicy"
 
 
 @pytest.mark.rule("NS-MNT-05")
 def test_the_tree_is_read_only_and_world_readable(world: World) -> None:
-    """The mount is read-only; files are readable and folders passable to all."""
-    artifact = world.artifact()
+    """A tree with nested directories and an empty file is mounted, after a restart has interrupted
+    its download. The mount is read-only, and every user may read its files and directories, which
+    belong to the plugin.
+    """
+    tree = ExpectedTree((*TINY.files, ExpectedFile("a/b/c/empty.txt", b"", lfs=False)))
+    artifact = world.artifact(repository=world.repository("acme/nested", tree))
+    world.hub.faults.add(Stall(offset=200_000))
+    ask(world, artifact)
+    stalled(world)
+    world.node.restart_plugin()
+    world.hub.faults.clear()
     call = world.node.mount(artifact)
     mount = only(world.node.mounted(call), "mount on the target")
-    assert mount.read_only, "the mount is writable"
-    root = world.node.tree(call)
+    assert mount.read_only, "a volume with readOnly was mounted writable"
+    root, owner = world.node.tree(call), world.node.cache_root.stat().st_uid
     for path in (root, *root.rglob("*")):
-        facts = path.stat()
-        wanted = 0o555 if path.is_dir() else 0o444
-        assert stat.S_IMODE(facts.st_mode) & wanted == wanted, f"not everybody may read {path.name}"
-        assert facts.st_uid == world.node.cache_root.stat().st_uid, "the owner of the files changed"
+        facts, name = path.stat(), f"<mount>/{path.relative_to(root)}"
+        mode, wanted = stat.S_IMODE(facts.st_mode), 0o555 if path.is_dir() else 0o444
+        readable = mode & wanted == wanted
+        assert readable, (
+            f"{name} has mode {mode:04o}; for any user to read it, it needs {wanted:04o}"
+        )
+        assert facts.st_uid == owner, f"the user ID of {name}, against that of the cache"
 
 
 @pytest.mark.rule("NS-MNT-05")
 def test_the_mount_is_read_only_even_if_not_requested(world: World) -> None:
-    """A volume that does not ask for readOnly is mounted read-only all the same."""
+    """A second Pod mounts a tree without asking for readOnly. Its mount is read-only
+    all the same.
+    """
     artifact = world.artifact()
     world.node.mount(artifact, pod="first")
     call = world.node.call(artifact, pod="second")
-    assert world.node.publish(replace(call, read_only=False)).ok
+    expect_answer(
+        world.node.publish(replace(call, read_only=False)), "OK", "a mount without readOnly"
+    )
     mount = only(world.node.mounted(call), "mount on the target")
-    assert mount.read_only, "the mount is writable"
+    assert mount.read_only, "a volume without readOnly must be mounted read-only, but is writable"
 
 
 @pytest.mark.rule("NS-MNT-05")
 @pytest.mark.needs("kernel-mounts")
 def test_the_kernel_mount_rejects_writes(worlds: Worlds) -> None:
-    """Through a real bind mount, root itself can read every file and write none."""
+    """Root reads and writes through a real bind mount. Every file can be read, and writing or
+    creating a file fails because the filesystem is read-only.
+    """
     world = worlds(kernel_mounts=True)
-    artifact = world.artifact()
-    call = world.node.mount(artifact)
+    call = world.node.mount(world.artifact())
     for path, content in TINY.contents().items():
-        assert (call.target / path).read_bytes() == content
-        with pytest.raises(OSError, match="Read-only"):
+        assert (call.target / path).read_bytes() == content, f"{path} as read through the mount"
+    for path, content in {**TINY.contents(), "new": b""}.items():
+        outcome = "success"
+        try:
             (call.target / path).write_bytes(content)
-    with pytest.raises(OSError, match="Read-only"):
-        (call.target / "new").touch()
-    assert world.node.unpublish(call).ok
-    assert not call.target.exists()
+        except OSError as error:
+            outcome = str(error)
+        assert "Read-only" in outcome, f"the outcome of writing {path} through the mount"
+    expect_answer(world.node.unpublish(call), "OK", "the unmount")
+    assert not call.target.exists(), "the unmount must remove the target directory, but left it"

@@ -8,11 +8,12 @@ from typing import Any, Final
 
 import pytest
 
-from emulator.hubs.broken_bodies import Flip, Stall
+from emulator.hubs.broken_bodies import Close, Flip, Stall
 from emulator.hubs.wrong_answers import Rewrite, Status
 from spec_tests.conditions import failed, stalled
 from spec_tests.contract import large, one_file
 from spec_tests.judging import ADDITION, WITH_ADDITION, judging
+from spec_tests.node_steps import ask, ended, expect_answer, expect_failure, expect_files
 from spec_tests.nodes import remove_files
 from spec_tests.observe import files_containing, overwrite
 from spec_tests.scenario import World
@@ -24,8 +25,12 @@ MODEL: Final = "model.safetensors"
 
 def assert_discarded(world: World, content: bytes) -> None:
     """Check that the cache loses a file, by a part of its content."""
-    world.until(
-        lambda: not files_containing(world.node.cache_root, content), "the file is discarded"
+    root = world.node.cache_root
+    world.expect(
+        "files in the cache that hold the mismatched content",
+        lambda: [str(path.relative_to(root)) for path in files_containing(root, content)],
+        [],
+        within_seconds=5,
     )
 
 
@@ -38,20 +43,22 @@ CORRUPTIONS: Final = {
 @pytest.mark.rule("NS-DL-16", "NS-FR-04", "NS-FR-07")
 @pytest.mark.parametrize("name", CORRUPTIONS)
 def test_a_file_that_does_not_match_is_discarded(world: World, name: str) -> None:
-    """A wrong hash or size fails the attempt as IntegrityMismatch, and the file is not kept."""
+    """The hub sends a file with one wrong byte, and later recovers. The attempt fails as
+    IntegrityMismatch, nothing is mounted and the file is discarded. After the backoff the right
+    content is mounted.
+    """
     path, fault = CORRUPTIONS[name]
     world.hub.faults.add(fault, path=path)
     artifact = world.artifact()
+    expect_failure(world, artifact, "IntegrityMismatch", f"a download with {name}")
     call = world.node.call(artifact)
-    world.node.publish(call)
-    assert failed(world, artifact)["reason"] == "IntegrityMismatch"
     answer = world.node.publish(call)
-    assert not answer.ok
+    assert world.node.mounted(call) == [], f"mounts on the target after {name}"
     with judging("NS-FR-07"):
-        assert "IntegrityMismatch" in answer.message
-    content = TINY.contents()[path]
-    assert_discarded(world, content[-40:])
-    assert world.node.mounted(call) == []
+        assert "IntegrityMismatch" in answer.message, "the next mount's message"
+    assert_discarded(world, TINY.contents()[path][-40:])
+    world.hub.faults.clear()
+    expect_files(world.node, world.node.mount(artifact), TINY)
 
 
 def one_byte_more(entries: Any) -> Any:
@@ -66,48 +73,39 @@ def one_byte_more(entries: Any) -> Any:
 
 @pytest.mark.rule("NS-DL-16", "NS-FR-04")
 def test_a_file_of_another_size_is_discarded(world: World) -> None:
-    """A file whose hash is right and whose size is not the listed one does not match either."""
+    """A file has the listed hash, and is one byte smaller than listed. The attempt fails as
+    IntegrityMismatch, and the file is discarded.
+    """
     world.hub.faults.add(Rewrite(one_byte_more), at="tree")
     listed = TINY.manifest.replace(b" 300000 ", b" 300001 ")
     artifact = world.artifact(digest="sha256:" + hashlib.sha256(listed).hexdigest())
-    call = world.node.call(artifact)
-    world.node.publish(call)
-    assert failed(world, artifact)["reason"] == "IntegrityMismatch"
+    expect_failure(world, artifact, "IntegrityMismatch", "300,000 bytes, listed as 300,001")
     assert_discarded(world, TINY.contents()[MODEL][-40:])
 
 
-@pytest.mark.rule("NS-FR-04")
-def test_a_large_file_that_does_not_match_is_discarded(world: World) -> None:
-    """A file that was written while it arrived goes from the disk when its hash is wrong."""
-    content = large(10, seed=9)
-    tree = one_file(MODEL, content)
-    artifact = world.artifact(repository=world.repository("acme/large", tree))
-    world.hub.faults.add(Flip(offset=9 * 2**20), path=MODEL)
-    world.node.publish(world.node.call(artifact))
-    assert failed(world, artifact)["reason"] == "IntegrityMismatch"
-    assert_discarded(world, content[1000:1040])
-
-
-@pytest.mark.rule("NS-DL-16")
-def test_a_recovered_hub_delivers_after_the_backoff(world: World) -> None:
-    """What was refused once is fetched again, verified and mounted."""
-    rule = world.hub.faults.add(Flip(offset=1000), path=MODEL)
-    artifact = world.artifact()
-    call = world.node.call(artifact)
-    world.node.publish(call)
+@pytest.mark.rule("NS-DL-16", "NS-FR-04")
+def test_a_resumed_file_that_does_not_match_is_discarded(world: World) -> None:
+    """A file of 20 MiB breaks off at 19 MiB until its attempt fails, and the next attempt gets a
+    wrong byte there. It fails as IntegrityMismatch, and the whole file is discarded.
+    """
+    content, offset = large(20, seed=9), 19 * 2**20
+    artifact = world.artifact(repository=world.repository("acme/large", one_file(MODEL, content)))
+    world.hub.faults.add(Close(offset=offset), path=MODEL)
+    ask(world, artifact)
     failed(world, artifact)
-    world.hub.faults.remove(rule)
+    world.hub.faults.clear()
+    world.hub.faults.add(Flip(offset=offset), path=MODEL)
     world.advance(61)
-    world.node.mount(artifact)
-    assert world.node.read_all(call) == TINY.contents()
+    expect_failure(world, artifact, "IntegrityMismatch", "a resumed file with a wrong byte")
+    assert_discarded(world, content[1000:1040])
 
 
 @pytest.mark.rule("NS-DL-17")
 def test_nothing_is_read_back_to_verify(world: World) -> None:
-    """A byte that changes on disk after it arrived does not affect verification.
+    """While a download is held up at 150 MiB, the test changes a byte on disk that arrived long
+    before. The attempt still succeeds, because the hash is of the bytes as they arrived.
 
-    This is no promise of the contract. It is the one way to see from outside that the hash was
-    taken of what arrived, and not of what was read back.
+    This is the only way to see from outside that nothing is read back.
     """
     content = large(200, seed=4)
     tree = one_file(MODEL, content)
@@ -123,14 +121,19 @@ def test_nothing_is_read_back_to_verify(world: World) -> None:
         raise Inapplicable("the received bytes are not in one file of the cache")
     overwrite(partials[0], mark, bytes([content[mark] ^ 0xFF]))
     world.hub.faults.clear()
-    world.node.mount(artifact)
-    assert world.node.read_all(call)[MODEL][mark] == content[mark] ^ 0xFF
+    # The tree is not looked at, because a plugin may check published trees in the background.
+    found = ended(world, artifact).get("reason") or "Ready"
+    assert found == "Ready", "the outcome of a download whose bytes changed on disk after arrival"
+    sent = world.hub.requests.sent_bytes(host="cdn")
+    assert sent < 2 * len(content), "bytes that the hub sent, against two copies of the file"
 
 
 @pytest.mark.rule("NS-DL-19")
 @WITH_ADDITION
 def test_files_and_marker_are_synced_before_the_rename(world: World, *, addition: bool) -> None:
-    """Every file, and a marker naming the digest, is made durable under the unpublished name."""
+    """A tree is published. Every file and the marker were synced before the directory got its
+    published name.
+    """
     artifact = world.artifact()
     call = world.node.mount(artifact)
     published = world.node.tree(call)
@@ -141,19 +144,26 @@ def test_files_and_marker_are_synced_before_the_rename(world: World, *, addition
     ]
     for path in TINY.contents():
         info = (published / path).stat()  # it may have had any name when it was synced
-        assert (info.st_ino, info.st_size) in {sync.file for sync in before}, f"{path} unsynced"
+        synced = (info.st_ino, info.st_size) in {sync.file for sync in before}
+        assert synced, f"{path} must be synced at its full size before the rename, and was not"
     # A marker may be written under another name first; it keeps the beginning of its own.
     beside = tuple(path.name for path in world.node.markers(call, artifact))
-    assert any(sync.path.name.startswith(beside) for sync in before), "the marker is not durable"
+    assert any(sync.path.name.startswith(beside) for sync in before), (
+        f"the marker must be synced before the rename, but none of {beside} was"
+    )
     if addition:
         folders = [s.path for s in world.node.disk.syncs if s.operation == "sync_directory"]
-        assert any(map(published.is_relative_to, folders)), "the rename is not durable"
+        assert any(map(published.is_relative_to, folders)), (
+            "the rename must be synced, but no directory above the published tree was"
+        )
 
 
 @pytest.mark.rule("NS-DL-19")
 @pytest.mark.parametrize("operation", ["sync_file", pytest.param("sync_directory", marks=ADDITION)])
 def test_a_sync_that_fails_publishes_nothing(world: World, operation: str) -> None:
-    """Whichever sync fails, the tree is not mounted; when the disk works again it is."""
+    """One sync fails with EIO during a download. The attempt fails and nothing is mounted, and the
+    next attempt delivers the tree.
+    """
     world.hub.faults.add(Stall(offset=1000), path=MODEL)
     artifact = world.artifact()
     call = world.node.call(artifact)
@@ -162,18 +172,20 @@ def test_a_sync_that_fails_publishes_nothing(world: World, operation: str) -> No
     world.node.disk.fail(operation, errno.EIO, below=world.node.cache_root, times=1)
     world.hub.faults.clear()
     failed(world, artifact)
-    assert not world.node.publish(call).ok
-    assert world.node.mounted(call) == []
+    assert not world.node.publish(call).ok, f"a mount after {operation} failed"
+    assert world.node.mounted(call) == [], f"mounts on the target after {operation} failed"
     world.node.disk.heal()
     world.advance(61)
     world.node.mount(artifact)
-    assert world.node.read_all(call) == TINY.contents()
+    expect_files(world.node, call, TINY)
 
 
 @pytest.mark.rule("NS-DL-19")
-@pytest.mark.parametrize("offset", [0, 1, 150_000, 299_999])
+@pytest.mark.parametrize("offset", [0, 150_000, 299_999])
 def test_a_killed_plugin_leaves_nothing_mountable(world: World, offset: int) -> None:
-    """A plugin that dies in the middle publishes nothing; its successor finishes the work."""
+    """The plugin is killed in the middle of a file. The next plugin does not mount the unfinished
+    tree, and completes it.
+    """
     artifact = world.artifact()
     world.hub.faults.add(Stall(offset=offset), path=MODEL)
     call = world.node.call(artifact)
@@ -182,26 +194,31 @@ def test_a_killed_plugin_leaves_nothing_mountable(world: World, offset: int) -> 
     world.node.kill_plugin()
     world.node.start_plugin()
     world.advance(5)
-    assert not world.node.publish(call).ok, "what was never finished is mounted"
+    assert not world.node.publish(call).ok, f"a mount after a kill at byte {offset:,}"
     world.hub.faults.clear()
     world.node.mount(artifact)
-    assert world.node.read_all(call) == TINY.contents()
+    expect_files(world.node, call, TINY)
 
 
 @pytest.mark.rule("NS-DL-20")
 def test_a_tree_without_its_marker_is_not_mounted(world: World) -> None:
-    """A published tree whose marker is removed is not mounted."""
+    """A tree's marker is removed while the plugin is stopped. The tree is not mounted while the hub
+    is down, and is delivered again when the hub is back.
+    """
     artifact = world.artifact()
     call = world.node.mount(artifact)
     found = world.node.markers(call, artifact)
     if not found:
         raise Inapplicable("the plugin keeps no marker file with the digest for the test to delete")
-    assert world.node.unpublish(call).ok
+    expect_answer(world.node.unpublish(call), "OK", "the unmount")
     world.node.stop_plugin()
     remove_files(found)
     world.hub.faults.add(Status(503), at="any", path="*")  # so that nothing is delivered again
     world.node.start_plugin()
     for _ in range(5):  # a plugin that has just started may return retryable errors first
-        assert not world.node.publish(call).ok
+        assert not world.node.publish(call).ok, "a mount of a tree without its marker"
         world.advance(1)
-    assert world.node.mounted(call) == []
+    assert world.node.mounted(call) == [], "mounts of a tree without its marker"
+    world.hub.faults.clear()
+    world.advance(61)
+    expect_files(world.node, world.node.mount(artifact), TINY)

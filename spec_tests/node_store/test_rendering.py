@@ -9,6 +9,8 @@ import pytest
 from spec_tests import contract
 from spec_tests.consumers import Created, deploy, instance, mount, rendered, volumes
 from spec_tests.judging import judging
+from spec_tests.model_scope import ModelScopeWorld
+from spec_tests.node_steps import model
 from spec_tests.scenario import World, Worlds
 from spec_tests.strict_dict import only
 
@@ -24,42 +26,60 @@ def world(worlds: Worlds) -> World:
 @pytest.mark.rule("NS-MNT-01", "NS-MNT-02")
 @pytest.mark.parametrize("consumer", [deploy, instance])
 def test_a_hub_artifact_is_an_inline_volume(world: World, consumer: Consumer) -> None:
-    """Driver, read-only and three attributes; no Secret where the artifact names none."""
+    """A consumer names a public artifact, and another namespace has a different artifact of the
+    same name. Its Pod gets a read-only CSI volume with the attributes of its own artifact, and no
+    Secret.
+    """
+    model(world, "model", namespace="other-team")
     artifact = world.artifact()
     pod = rendered(world, consumer(world, artifact.name))
     volume = only(volumes(pod, "csi"), "CSI volume")
     with judging("NS-MNT-02"):
-        assert volume.get("nodePublishSecretRef") is None
-    assert (volume["driver"], volume["readOnly"]) == (contract.DRIVER, True)
-    assert volume["volumeAttributes"] == artifact.attributes
+        assert volume.get("nodePublishSecretRef") is None, (
+            "nodePublishSecretRef of a public artifact"
+        )
+    assert (volume["driver"], volume["readOnly"]) == (contract.DRIVER, True), (
+        "the volume's driver and readOnly"
+    )
+    assert volume["volumeAttributes"] == artifact.attributes, "the volume's attributes"
     path = mount(pod, "csi")["mountPath"]
-    assert path if consumer is deploy else path == "/weights", f"the volume is mounted at {path!r}"
+    assert path if consumer is deploy else path == "/weights", (
+        f"the mountPath is {path!r}; a Pod needs one, and the Instance asked for '/weights'"
+    )
 
 
 @pytest.mark.rule("NS-MNT-01")
 @pytest.mark.feature("additions")
 @pytest.mark.parametrize("consumer", [deploy, instance])
 def test_a_consumer_controls_its_pod(world: World, consumer: Consumer) -> None:
-    """The Pod's controlling owner is the consumer."""
+    """A consumer is created. It is the controlling owner of its Pod."""
     created = consumer(world, world.artifact().name)
     pod = rendered(world, created)
     owners = pod["metadata"].get("ownerReferences", [])
-    assert [owner["uid"] for owner in owners if owner.get("controller")] == [created.uid]
+    assert [owner["uid"] for owner in owners if owner.get("controller")] == [created.uid], (
+        "the UIDs of the Pod's controlling owners"
+    )
 
 
 @pytest.mark.rule("NS-MNT-02")
 @pytest.mark.parametrize("consumer", [deploy, instance])
 def test_a_private_artifacts_volume_references_its_secret(world: World, consumer: Consumer) -> None:
-    """The volume names the artifact's own Secret."""
+    """A consumer names an artifact that has a secretRef. Its Pod's volume has that Secret as
+    nodePublishSecretRef.
+    """
     artifact = world.artifact(repository=world.repository("acme/hidden", private=True))
     volume = only(volumes(rendered(world, consumer(world, artifact.name)), "csi"), "CSI volume")
-    assert volume.get("nodePublishSecretRef") == {"name": f"{artifact.name}-token"}
+    assert volume.get("nodePublishSecretRef") == {"name": f"{artifact.name}-token"}, (
+        "nodePublishSecretRef of a private artifact"
+    )
 
 
 @pytest.mark.rule("NS-REQ-02")
 @pytest.mark.parametrize("consumer", [deploy, instance])
 def test_a_claim_is_mounted_directly(world: World, consumer: Consumer) -> None:
-    """The Pod has the claim itself, read-only and at the artifact's path, and no CSI volume."""
+    """A consumer names an artifact whose source is a claim. Its Pod mounts the claim itself,
+    read-only and with the artifact's path as subPath, and has no CSI volume.
+    """
     world.namespace("team-a")
     # The contract holds a Pod back for an unbound claim, unless the claim waits for that Pod.
     storage_class = world.own("on-first-use")
@@ -93,16 +113,48 @@ def test_a_claim_is_mounted_directly(world: World, consumer: Consumer) -> None:
         }
     )
     pod = rendered(world, consumer(world, "claimed"))
-    assert volumes(pod, "csi") == []
+    assert volumes(pod, "csi") == [], "CSI volumes in the Pod of a claim artifact"
     volume = only(volumes(pod, "persistentVolumeClaim"), "volume of a claim")
     found = mount(pod, "persistentVolumeClaim")
-    assert volume["claimName"] == "weights"
-    assert found["subPath"] == "models/tiny"
-    assert volume.get("readOnly") or found.get("readOnly"), "the claim is mounted writable"
+    assert volume["claimName"] == "weights", "the volume's claimName"
+    assert found["subPath"] == "models/tiny", "the mount's subPath"
+    assert volume.get("readOnly") or found.get("readOnly"), (
+        "the claim must be mounted read-only, but neither the volume nor its mount has readOnly"
+    )
 
 
-@pytest.mark.rule("NS-MNT-01")
-def test_engine_delivery_mounts_nothing(world: World) -> None:
-    """A deployment under Engine delivery leaves a hub artifact to its engine."""
-    artifact = world.artifact()
-    assert volumes(rendered(world, deploy(world, artifact.name, mode="Engine")), "csi") == []
+@pytest.mark.rule("NS-MNT-01", "NS-MNT-02")
+def test_engine_delivery_concerns_only_model_deployments(world: World) -> None:
+    """Under Engine delivery, a ModelDeployment names a hub artifact, and an Instance names a
+    private and a public one. The deployment's Pod has no CSI volume. The Instance's Pod has each
+    artifact at its own path, and a Secret only for the private one.
+    """
+    private = world.artifact(repository=world.repository("acme/hidden", private=True))
+    public = model(world, "adapter")
+    pod = rendered(world, deploy(world, private.name, mode="Engine"))
+    assert volumes(pod, "csi") == [], "CSI volumes of a ModelDeployment under Engine delivery"
+    spec = rendered(world, instance(world, private.name, public.name))["spec"]
+    paths = {each["name"]: each["mountPath"] for each in spec["containers"][0]["volumeMounts"]}
+    mounted = {paths.get(each["name"]): each["csi"] for each in spec["volumes"] if "csi" in each}
+    found = {path: csi["volumeAttributes"] for path, csi in mounted.items()}
+    expected = {"/weights": private.attributes, "/adapter": public.attributes}
+    assert found == expected, "the attributes of the Instance's volumes, by mount path"
+    with judging("NS-MNT-02"):
+        secrets = [mounted[path].get("nodePublishSecretRef") for path in expected]
+        assert secrets == [{"name": "model-token"}, None], (
+            "Secrets of the private and public volume"
+        )
+
+
+@pytest.mark.rule("NS-MNT-01", "NS-MNT-02")
+@pytest.mark.feature("modelscope")
+def test_a_model_scope_artifact_is_an_inline_volume(world: World) -> None:
+    """A ModelDeployment names a private ModelScope artifact. Its Pod gets the same CSI volume as
+    for Hugging Face, with the artifact's Secret.
+    """
+    scope = ModelScopeWorld(world)
+    artifact = scope.unresolved("model", scope.repository(private=True))
+    volume = only(volumes(rendered(world, deploy(world, artifact.name)), "csi"), "CSI volume")
+    assert volume["volumeAttributes"] == artifact.attributes, "the volume's attributes"
+    with judging("NS-MNT-02"):
+        assert volume.get("nodePublishSecretRef") == {"name": "model-token"}, "the volume's Secret"

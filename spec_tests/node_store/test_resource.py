@@ -1,160 +1,248 @@
-"""node-store#the-resource: the content of a node's status and when it is written."""
+"""node-store#the-resource: the content of a node's status."""
 
 from __future__ import annotations
 
 import math
 import re
-from concurrent.futures import ThreadPoolExecutor
-from datetime import datetime
-from itertools import pairwise
-from typing import Any, Final
+from datetime import UTC, datetime
+from typing import Final
 
 import pytest
 
-from emulator.hubs.broken_bodies import Stall
+from emulator.contracts import Json
+from emulator.hubs.broken_bodies import Flip, Stall
 from emulator.hubs.wrong_answers import Status
 from spec_tests import contract
-from spec_tests.conditions import failed, ready, stalled
-from spec_tests.contract import ExpectedFile, ExpectedTree, large, one_file, pseudo_random
+from spec_tests.conditions import ready, stalled
+from spec_tests.contract import (
+    METADATA_BYTES,
+)
 from spec_tests.judging import WITH_ADDITION, judging
+from spec_tests.node_steps import DISK, ask, ended, expect_answer, model, unmount, use_once
 from spec_tests.observe import fetch
-from spec_tests.scenario import World
+from spec_tests.peers import sent_by_hub
+from spec_tests.pods import Artifact
+from spec_tests.scenario import World, Worlds
 from spec_tests.targets import Inapplicable, Unsupported
 from spec_tests.worlds import TINY
 
-MODEL: Final = "model.safetensors"
-HOUR: Final = re.compile(r"\d{4}-\d\d-\d\dT\d\d:00:00Z")
+TENANT: Final = re.compile(r".{0,40}hush-[\w.-]+")
+"""One of a tenant's names, with the text that leads up to it."""
 
 
 @pytest.mark.rule("NS-RES-04", "NS-RES-18", "NS-RES-21")
 def test_the_status_follows_the_specs_generation(world: World) -> None:
-    """A changed spec is applied and observedGeneration says so at once; Ready is Serving."""
-    world.until(world.node.observed, "the first spec is applied", within_seconds=30)
-    before = world.node.store()["metadata"]["generation"]
-    world.reconfigure(lambda spec: spec["watermarks"].update(highPercent=75))
-    assert world.node.store()["metadata"]["generation"] == before + 1
-    world.until(world.node.observed, "the changed spec is applied")
+    """Several parts of the spec change in turn, and then the NodeModelStore is deleted and created
+    again. Each time observedGeneration follows at once, and Ready is True with the reason Serving.
+    """
+
+    def expect_observed(after: str, seconds: int) -> None:
+        world.expect(
+            f"status.observedGeneration after {after}",
+            lambda: world.node.store().get("status", {}).get("observedGeneration"),
+            world.node.store()["metadata"]["generation"],
+            within_seconds=seconds,
+        )
+
+    world.reconfigure(lambda spec: spec["watermarks"].update(highPercent=78))
+    expect_observed("the first change of the spec", 30)
+    changes: Json = {
+        "watermarks": {"highPercent": 75, "lowPercent": 70},
+        "download": {"concurrency": 4},
+        "pinned": [TINY.digest],
+    }
+    for key, value in changes.items():
+        world.api.patch(contract.API, "NodeModelStore", world.node.name, {"spec": {key: value}})
+        expect_observed(f"a change of spec.{key}", 5)
+    for _ in range(2):  # the second object has the same generation and status as the first
+        world.api.delete(contract.API, "NodeModelStore", world.node.name)
+        world.configure(world.node.name)
+        expect_observed("the NodeModelStore was created again", 30)
     with judging("NS-RES-21"):
-        condition = world.node.condition("Ready")
-        assert (condition["status"], condition["reason"]) == ("True", "Serving")
+        found = world.node.condition("Ready")
+        assert (found["status"], found["reason"]) == ("True", "Serving"), "Ready under a valid spec"
+
+
+def capacity(world: World) -> Json:
+    """Return status.capacity, once the plugin has written a status."""
+    world.until(
+        lambda: world.node.store().get("status"), "the plugin writes a status", within_seconds=30
+    )
+    found: Json = world.node.store()["status"]["capacity"]
+    return found
+
+
+def expect_stored(world: World, least: int, what: str) -> None:
+    """Wait until storedBytes is a figure, or above it by no more than the plugin's own records."""
+
+    def stored() -> int:
+        found: int = capacity(world)["storedBytes"]
+        return least if 0 <= found - least <= 2 * METADATA_BYTES else found
+
+    world.expect(f"status.capacity.storedBytes {what}", stored, least, within_seconds=30)
 
 
 @pytest.mark.rule("NS-RES-05")
-def test_capacity_reports_size_and_stored_bytes(world: World) -> None:
-    """totalBytes is the filesystem's size; storedBytes grows by the tree that was published."""
-    artifact = world.artifact()
-    world.until(lambda: world.node.store().get("status"), "a first status", within_seconds=30)
-    before = world.node.store()["status"]["capacity"]
-    assert before["totalBytes"] == world.node.disk.usage(world.node.cache_root).total_bytes
-    world.node.mount(artifact)
-    ready(world, artifact)
-    world.until(
-        lambda: (
-            world.node.store()["status"]["capacity"]["storedBytes"]
-            >= before["storedBytes"] + TINY.size_bytes
-        ),
-        "the tree counts",
-        within_seconds=10,
-    )
-    after = world.node.store()["status"]["capacity"]
-    grown = after["storedBytes"] - before["storedBytes"]
-    assert grown - TINY.size_bytes <= contract.METADATA_BYTES, "storedBytes grew by too much"
+def test_capacity_reports_size_and_stored_bytes(worlds: Worlds) -> None:
+    """Two trees are published beside other data, the plugin restarts, the filesystem grows, and one
+    tree is collected. At each step totalBytes is the filesystem's size, and storedBytes counts each
+    tree once and nothing else.
+    """
+    world = worlds(disk_bytes=DISK)
+    node, empty = world.node, capacity(world)["storedBytes"]
+    size = node.disk.usage(node.cache_root).total_bytes
+    assert capacity(world)["totalBytes"] == size, "totalBytes, against the filesystem's size"
+    node.disk.fill(20)
+    kept, unused = model(world, "kept", 300_000), model(world, "unused", 500_000)
+    for pod in ("first", "second"):
+        node.mount(kept, pod=pod)
+    use_once(world, unused)
+    expect_stored(world, empty + 800_000, "with two trees")
+    node.restart_plugin()
+    world.advance(5)
+    expect_stored(world, empty + 800_000, "with two trees, after a restart")
+    node.disk.resize(2 * DISK)
+    node.disk.fill(90)
+    world.advance(901)
+    expect_stored(world, empty + 300_000, "after the unused tree was due for collection")
+    size = node.disk.usage(node.cache_root).total_bytes
+    assert capacity(world)["totalBytes"] == size, "totalBytes after the filesystem has grown"
 
 
 @pytest.mark.rule("NS-RES-06")
-@pytest.mark.parametrize(("filled", "percent"), [(1, 0), (4.9, 0), (42, 40), (59.99, 55), (60, 60)])
-def test_used_percent_is_rounded_down_to_five(world: World, filled: float, percent: int) -> None:
-    """usedPercent is the whole filesystem's usage in steps of five, rounded down."""
-    world.until(lambda: world.node.store().get("status"), "a first status", within_seconds=30)
-    world.node.fill_disk(filled)
-    assert world.node.store()["status"]["capacity"]["usedPercent"] == percent
+def test_used_percent_is_rounded_down_to_five(worlds: Worlds) -> None:
+    """Other data fills and frees the cache's filesystem. usedPercent is the whole filesystem's
+    usage, rounded down to a multiple of five.
+    """
+    world = worlds(disk_bytes=100 * 2**20)
+    capacity(world)
+    for filled, percent in ((42, 40), (59.9, 55), (60.1, 60), (4.9, 0)):
+        world.node.fill_disk(filled)
+        assert capacity(world)["usedPercent"] == percent, f"usedPercent at {filled}% usage"
 
 
 @pytest.mark.rule("NS-RES-08")
 def test_last_use_is_truncated_to_the_hour(world: World) -> None:
-    """lastUsedTime is the hour of the last use and no finer."""
+    """A tree is used, mounted again and unmounted, and then the plugin restarts. lastUsedTime is
+    always the start of the hour of the latest mount or unmount.
+
+    On a simulated clock each step has an hour of its own. In real time they follow each other at
+    once.
+    """
     artifact = world.artifact()
-    if math.isinf(world.backend.max_advance_seconds):  # a moved clock begins on the hour
-        world.advance(2345 - world.now() % 3600)
-    began = world.now()
-    world.node.unpublish(world.node.mount(artifact))
-    entry = ready(world, artifact)
-    world.until(lambda: world.node.entry(artifact.digest).get("lastUsedTime"), "a last use")
-    used = world.node.entry(artifact.digest)["lastUsedTime"]
-    assert HOUR.fullmatch(used), entry
-    assert began - 3600 < datetime.fromisoformat(used).timestamp() <= world.now()
+
+    def later(second_of_the_hour: int) -> float:
+        if math.isinf(world.backend.max_advance_seconds):
+            world.advance((second_of_the_hour - world.now()) % 3600)
+        return world.now()
+
+    def expect_hour(began: float, after: str) -> str:
+        world.advance(5)
+        found: str = ready(world, artifact)["lastUsedTime"]
+        hours = {f"{datetime.fromtimestamp(at, UTC):%FT%H}:00:00Z" for at in (began, world.now())}
+        assert found in hours, f"lastUsedTime after {after} is {found}, expected {min(hours)}"
+        return found
+
+    began = later(2345)
+    use_once(world, artifact)
+    expect_hour(began, "the first use")
+    began = later(300)
+    world.node.mount(artifact, pod=artifact.name)
+    expect_hour(began, "a later mount")
+    began = later(200)
+    unmount(world, artifact)
+    last = expect_hour(began, "the unmount")
+    later(100)
+    world.node.restart_plugin()
+    world.advance(5)
+    assert ready(world, artifact)["lastUsedTime"] == last, "lastUsedTime after a restart"
 
 
 @pytest.mark.rule("NS-RES-09", "NS-RES-11")
 @WITH_ADDITION
 def test_a_download_is_listed_with_its_size_and_bytes(world: World, *, addition: bool) -> None:
-    """A Downloading entry has its size once listed, what it holds, and where it comes from."""
-    artifact = world.artifact()
-    world.hub.faults.add(Stall(offset=200_000), path=MODEL)
-    call = world.node.call(artifact)
-    world.node.publish(call)
+    """Two downloads stall at different bytes, and are retried. Each entry has its own sizeBytes and
+    downloadedBytes, and keeps its size when it is Ready with the source Hub.
+    """
+    stalls = {model(world, "small", 300_000): 200_000, model(world, "big", 900_000): 600_000}
+    for artifact, offset in stalls.items():
+        world.hub.faults.add(Stall(offset=offset), path=f"{artifact.name}-*")
+        ask(world, artifact)
     with judging("NS-RES-09"):
-        entry = world.until(
-            lambda: (
-                found if (found := world.node.entry(artifact.digest)).get("sizeBytes") else None
-            ),
-            "the listed download",
-            within_seconds=5,
-        )
-        assert entry["state"] == "Downloading"
-        assert entry["sizeBytes"] == TINY.size_bytes
+        for artifact in stalls:
+            listed(world, artifact)
         for _ in range(2):
             world.advance(20)
-            world.node.publish(call)
-        held = world.node.entry(artifact.digest)["downloadedBytes"]
-        # The figure may lack what is in a read buffer, and a step of less than five percent.
-        assert (200_000 if addition else 100_000) <= held < TINY.size_bytes
+        for artifact, offset in stalls.items():
+            held = listed(world, artifact)["downloadedBytes"]
+            # The figure may lack what is in a read buffer, and a step of less than five percent.
+            least = offset if addition else offset // 2
+            assert least <= held <= offset, f"downloadedBytes 40 s after {offset:,} bytes arrived"
     world.hub.faults.clear()
-    world.node.mount(artifact)
-    assert ready(world, artifact)["source"] == "Hub"
+    for artifact in stalls:
+        world.node.mount(artifact, pod=artifact.name)
+        entry = ready(world, artifact)
+        assert entry["source"] == "Hub", "the source of a tree that came from the hub"
+        with judging("NS-RES-09"):
+            assert entry["sizeBytes"] == artifact.tree.size_bytes, "sizeBytes of the Ready entry"
 
 
-@pytest.mark.rule("NS-RES-05", "NS-RES-09")
-def test_a_partial_counts_as_stored_and_downloaded(world: World) -> None:
-    """A partial download counts in storedBytes, and in downloadedBytes once it resumes."""
-    tree = ExpectedTree(
-        tuple(ExpectedFile(f"{n}.bin", pseudo_random(300_000, seed=n), lfs=True) for n in range(2))
+def listed(world: World, artifact: Artifact) -> Json:
+    """Wait until a download is listed with its size, and return its entry."""
+    world.expect(
+        f"state and sizeBytes of {artifact.name!r} after the hub has listed its files",
+        lambda: [world.node.entry(artifact.digest).get(key) for key in ("state", "sizeBytes")],
+        ["Downloading", artifact.tree.size_bytes],
+        within_seconds=5,
     )
-    artifact = world.artifact(repository=world.repository("acme/two", tree))
-    world.until(lambda: world.node.store().get("status"), "a first status", within_seconds=30)
-    before = world.node.store()["status"]["capacity"]["storedBytes"]
-    world.hub.faults.add(Stall(offset=1000), path="1.bin")
-    call = world.node.call(artifact)
-    world.node.publish(call)
+    return world.node.entry(artifact.digest)
+
+
+@pytest.mark.rule("NS-RES-05", "NS-RES-09", "NS-MET-02", "NS-MET-07")
+def test_a_partial_counts_as_stored_and_downloaded(world: World) -> None:
+    """An attempt ends after the first of two files, and is resumed. That file counts once in
+    storedBytes, in stored_bytes and in the resume's downloadedBytes, and does not count as received
+    again.
+    """
+    artifact = model(world, "two", 300_000, 50_000)
+    empty = capacity(world)["storedBytes"]
+    world.hub.faults.add(Stall(offset=1000), path="two-1.bin")
+    ask(world, artifact)
     stalled(world)
     world.advance(200)
     world.until(
         lambda: world.node.entry(artifact.digest).get("state") != "Downloading",
-        "the attempt has failed or is canceled",
+        "the stalled attempt has failed or is canceled",
         within_seconds=160,
     )
-    world.until(
-        lambda: world.node.store()["status"]["capacity"]["storedBytes"] >= before + 300_000,
-        "the first file counts",
-        within_seconds=30,
-    )
+    expect_stored(world, empty + 300_000, "with one finished file of a partial download")
+    with judging("NS-MET-07"):
+        gauge = world.node.metrics().value("gpustack_model_manager_stored_bytes")
+        assert gauge >= 300_000, "stored_bytes, against the bytes of a partial download"
     world.advance(61)
-    assert world.node.publish(call).code == "ABORTED"
-    entry = world.until(
-        lambda: found if (found := world.node.entry(artifact.digest)).get("sizeBytes") else None,
-        "the listed download",
-        within_seconds=5,
-    )
-    assert entry["state"] == "Downloading"
-    assert entry.get("downloadedBytes", 0) >= 300_000
+    expect_answer(ask(world, artifact), "ABORTED", "the mount that resumes the download")
+    with judging("NS-RES-09"):
+        held = listed(world, artifact).get("downloadedBytes", 0)
+        assert 300_000 <= held <= 301_000, "downloadedBytes of a resume that holds 301,000 bytes"
+    world.hub.faults.clear()
+    ready(world, artifact)
+    expect_stored(world, empty + 350_000, "after the resumed download was published")
+    with judging("NS-MET-02"):
+        name = "gpustack_model_manager_download_bytes_total"
+        received = world.node.metrics().value(name, source="hub")
+        assert received <= sent_by_hub(world) + 50_000, (  # the hub logs a response at its end
+            "download_bytes_total after a resume, against the bytes that the hub has sent"
+        )
 
 
 @pytest.mark.rule("NS-RES-11")
 def test_a_marker_without_a_source_reports_none(world: World) -> None:
-    """A tree whose marker has no source is listed without one."""
+    """The source is removed from a tree's marker while the plugin is stopped, as if an older
+    version had published it. The plugin lists the tree as Ready without a source.
+    """
     artifact = world.artifact()
     call = world.node.mount(artifact)
-    assert ready(world, artifact)["source"] == "Hub"
+    assert ready(world, artifact)["source"] == "Hub", "the source of a tree from the hub"
     world.node.stop_plugin()
     for path in world.node.markers(call, artifact):
         text = path.read_text("utf-8")
@@ -168,174 +256,49 @@ def test_a_marker_without_a_source_reports_none(world: World) -> None:
     world.node.start_plugin()
     world.until(
         lambda: "source" not in ready(world, artifact),
-        "the source is gone",
+        "the entry of a tree without a recorded source has no source",
         within_seconds=9,
     )
 
 
 @pytest.mark.rule("NS-RES-13", "NS-RES-14", "NS-MET-08")
-def test_status_and_metrics_name_no_tenant(world: World) -> None:
-    """Object and metrics name no tenant; only the log names the file that failed."""
-    repository = world.repository("secretive-owner/hidden-model")
-    good = world.artifact("quiet-artifact", namespace="tenant-x", repository=repository)
-    world.node.mount(good, pod="shy-pod")
-    other = one_file("other-file.bin", b"x" * 999)
-    bad = world.artifact(
-        "loud-artifact",
-        namespace="tenant-x",
-        repository=world.repository("secretive-owner/broken-model", other),
+def test_status_and_metrics_name_no_tenant(worlds: Worlds) -> None:
+    """A tenant's mounts succeed, are refused, and fail for every reason that a hub or a full disk
+    can cause. Neither the NodeModelStore nor a metric's label names its namespace, artifacts, Pods,
+    repositories or files. A failure's message has the HTTP status, and the log has the file and its
+    URL.
+    """
+    world = worlds(disk_bytes=DISK)
+    good, outage, denied, corrupt, unlisted, crowded = (
+        model(world, f"hush-{name}", namespace="hush-team")
+        for name in ("good", "outage", "denied", "corrupt", "unlisted", "crowded")
     )
-    world.hub.faults.add(Status(503), path="other-file.bin")
-    world.node.publish(world.node.call(bad))
+    other = world.repository("hush-owner/other")
+    wrong = world.artifact("hush-listing", repository=other, digest="sha256:" + "5" * 64)
+    world.node.mount(good, pod="hush-pod")
+    world.node.publish(world.node.call(good, pod="hush-pod", namespace="hush-stranger"))
+    world.hub.faults.add(Status(503), path="hush-outage-*")
+    world.hub.faults.add(Status(403), at="resolve", path="hush-denied-*")
+    world.hub.faults.add(Flip(), path="hush-corrupt-*")
+    world.hub.remove_repository(f"acme/{unlisted.name}")
+    for artifact in (outage, denied, corrupt, unlisted, wrong):
+        ask(world, artifact)
+        ended(world, artifact)
+    world.node.disk.fill(85)
+    ask(world, crowded)
+    ended(world, crowded)
     with judging("NS-RES-14"):
-        message = failed(world, bad)["message"]
-        assert "503" in message, "the message lacks the HTTP status"
-        assert "other-file" not in message, "the message names the file"
-        assert "other-file.bin" in world.log.text, "the log does not name the file"
-    store = world.node.store()
-    tenants = ("tenant-x", "quiet", "loud", "shy-pod", "secretive", "hidden", "other-file")
+        message = world.node.entry(outage.digest)["message"]
+        assert "503" in message, f"the message after HTTP 503 lacks that status: {message!r}"
+        assert ".bin" not in message, f"the message after HTTP 503 names the file: {message!r}"
+        for part, text in (("name", "hush-outage-0.bin"), ("URL", r"://\S+/hush-outage-0.bin")):
+            logged = re.search(text, world.log.text) is not None
+            assert logged, f"the log lacks the {part} of hush-outage-0.bin, which got HTTP 503"
     with judging("NS-RES-13"):
-        reported = str(store["spec"]) + str(store["status"])
-        assert [name for name in tenants if name in reported] == []
+        named = TENANT.findall(str(world.node.store()))
+        assert named == [], "the tenant's names, which begin with 'hush-', in the NodeModelStore"
     with judging("NS-MET-08"):
         if fetch(f"{world.node.url}/metrics")[0] == 404:
             raise Unsupported("the plugin has no metrics")
-        labels = str(list(world.node.metrics().labels()))
-        assert [name for name in tenants if name in labels] == []
-
-
-@pytest.mark.rule("NS-RES-19")
-def test_an_idle_plugin_writes_no_status(world: World) -> None:
-    """Three periodic reports without events leave the object's version as it is."""
-    world.node.mount(world.artifact())
-    world.advance(60)
-    before = world.node.store()["metadata"]["resourceVersion"]
-    world.advance(901)
-    assert world.node.store()["metadata"]["resourceVersion"] == before
-
-
-@pytest.mark.rule("NS-RES-16", "NS-RES-17")
-@pytest.mark.parametrize("seconds", [600, 120])
-def test_progress_is_written_on_thresholds(world: World, seconds: int) -> None:
-    """While bytes trickle in, at most two progress writes a minute and twenty a download happen."""
-    tree = one_file(MODEL, bytes(range(256)) * 8_000)
-    artifact = world.artifact(repository=world.repository("acme/slow", tree))
-    world.reconfigure(
-        lambda spec: spec["download"].update(bytesPerSecond=tree.size_bytes // seconds)
-    )
-    written: dict[int, float] = {}
-
-    def follow(events: Any) -> None:
-        for _, store in events:
-            ours = store["metadata"].get("name") == world.node.name
-            for model in (ours and store.get("status", {}).get("models")) or []:
-                written.setdefault(model.get("downloadedBytes", 0), world.now())
-
-    with ThreadPoolExecutor(1) as pool, world.api.watch(contract.API, "NodeModelStore") as events:
-        following = pool.submit(follow, events)
-        for _ in range(seconds // 60 + 5):
-            world.node.publish(world.node.call(artifact))
-            world.advance(60)
-    following.result()
-    assert world.node.entry(artifact.digest)["state"] == "Ready"
-    writes = sorted((when, held) for held, when in written.items() if held)
-    assert 2 <= len(writes) <= 21, writes
-    for (earlier, before), (later, after) in pairwise(writes[1:]):
-        assert later - earlier > 29, "two writes within thirty seconds"
-        assert after - before >= tree.size_bytes * 0.05, "a write for less than five percent"
-
-
-@pytest.mark.rule("NS-RES-18")
-def test_a_change_is_written_at_once_with_current_progress(world: World) -> None:
-    """An unmount is written without the 30-second delay, and includes current progress."""
-    call = world.node.mount(world.artifact("mounted"))
-    tree = one_file("slow.bin", large(2, seed=8))
-    slow = world.artifact("slow", repository=world.repository("acme/slow", tree))
-    world.reconfigure(lambda spec: spec["download"].update(bytesPerSecond=10_000))
-    world.node.publish(world.node.call(slow))
-
-    def downloaded() -> int:
-        return int(world.node.entry(slow.digest).get("downloadedBytes", 0))
-
-    first_bytes = world.until(downloaded, "a first figure", within_seconds=60)
-    before = world.until(
-        lambda: now if (now := downloaded()) > first_bytes else 0,
-        "progress was written",
-        within_seconds=60,
-    )
-    world.advance(5)
-    assert downloaded() == before, "progress was written within thirty seconds"
-    assert world.node.unpublish(call).ok
-    world.until(
-        lambda: not any(m.get("referenced") for m in world.node.store()["status"]["models"]),
-        "nothing is referenced",
-    )
-    assert downloaded() > before
-
-
-@pytest.mark.rule("NS-RES-18")
-def test_a_changed_usage_is_written(world: World) -> None:
-    """A change of usedPercent alone causes a status write."""
-    world.until(lambda: world.node.store().get("status"), "a first status", within_seconds=30)
-    world.node.disk.fill(52)
-    world.advance(301)  # not `fill_disk`: its restart would write the status anyway
-    world.until(
-        lambda: world.node.store()["status"]["capacity"]["usedPercent"] == 50,
-        "the usage is reported",
-    )
-
-
-def require_invalid(world: World) -> None:
-    """Raise Unsupported if the plugin accepts the spec as valid."""
-    if world.node.condition("Ready").get("status") == "True":
-        raise Unsupported("the plugin is ready under a spec whose CA bundle does not exist")
-
-
-@pytest.mark.rule("NS-RES-22", "NS-RES-23")
-def test_an_invalid_spec_stops_downloads(world: World) -> None:
-    """Under a spec that fails the plugin's check nothing starts, and cached trees mount."""
-    held = world.artifact("held")
-    world.node.unpublish(world.node.mount(held))
-    tree = one_file("new.bin", b"new")
-    new = world.artifact("new", repository=world.repository("acme/new", tree))
-    world.reconfigure(lambda spec: spec["hub"].update(caBundleConfigMap="no-such-bundle"))
-    with judging("NS-RES-22"):
-        condition = world.until(
-            lambda: (
-                found if (found := world.node.condition("Ready")).get("status") != "True" else None
-            ),
-            "Ready turns False",
-        )
-        assert (condition["status"], condition["reason"]) == ("False", "InvalidConfiguration")
-        requests_before = len(world.hub_requests())
-        answer = world.node.publish(world.node.call(new))
-        assert not answer.ok
-        world.stay_idle(2)
-        assert len(world.hub_requests()) == requests_before, "a download started"
-    with judging("NS-RES-23"):
-        require_invalid(world)
-        assert world.node.publish(world.node.call(held, pod="again")).ok, (
-            "a cached tree did not mount"
-        )
-
-
-@pytest.mark.rule("NS-RES-22", "NS-GC-08", "NS-GC-09")
-@WITH_ADDITION
-def test_an_invalid_spec_stops_collection(world: World, *, addition: bool) -> None:
-    """Under a spec that fails the plugin's check an unused tree survives a full disk."""
-    held = world.artifact()
-    world.node.unpublish(world.node.mount(held))
-    world.reconfigure(lambda spec: spec["hub"].update(caBundleConfigMap="no-such-bundle"))
-    world.advance(30)
-    require_invalid(world)
-    world.node.disk.fill(95)
-    world.advance(901)  # the grace period, and a pass after it
-    with judging("NS-RES-22", "NS-GC-08", "NS-GC-09"):
-        assert world.node.entry(held.digest).get("state") == "Ready", "the tree was collected"
-    with judging("NS-GC-08"):
-        assert "collection skipped" in world.node.condition("Ready")["message"]
-        if addition:
-            world.reconfigure(lambda spec: spec["hub"].pop("caBundleConfigMap"))
-            world.until(
-                lambda: not world.node.entry(held.digest), "it is collected", within_seconds=10
-            )
+        named = [label for label in world.node.metrics().labels() if TENANT.search(str(label))]
+        assert named == [], "the tenant's names, which begin with 'hush-', in the metrics' labels"

@@ -2,10 +2,17 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
 
+from spec_tests.conditions import ready
+from spec_tests.node_steps import (
+    ask,
+    ended,
+    expect_answer,
+    expect_failure,
+    expect_files,
+    requests_since,
+)
 from spec_tests.peers import FakePeer
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World, Worlds
@@ -32,25 +39,25 @@ def with_expected_digest(world: World) -> Artifact:
 
 @pytest.mark.rule("NS-DL-05")
 def test_an_expected_digest_is_downloaded_only_from_peers(worlds: Worlds) -> None:
-    """The listing and the files come from the peer, without any hub request."""
+    """An artifact has resolved to its expected digest, and another node holds that tree. The
+    listing and the files come from that peer, without any hub request.
+    """
     world = worlds(nodes=("node-a", "node-b"), peer_port=free_port())
     first, second = world.nodes.values()
     first.mount(world.artifact("resolved", namespace="team-b"))
     artifact = with_expected_digest(world)
-    world.until(
-        lambda: first.entry(artifact.digest).get("state") == "Ready",
-        "the entry is Ready",
-        within_seconds=9,
-    )
+    ready(world, artifact, first)
     requests_before = len(world.hub_requests())
     call = second.mount(artifact)
-    assert second.read_all(call) == TINY.contents()
-    assert len(world.hub_requests()) == requests_before
+    expect_files(second, call, TINY)
+    assert requests_since(world, requests_before) == [], "hub requests for an anchored artifact"
 
 
 @pytest.mark.rule("NS-DL-05")
 def test_a_forged_listing_is_not_trusted(worlds: Worlds) -> None:
-    """A peer that lists other files under the digest is passed over for one that does not."""
+    """Two peers list other files under an anchored artifact's digest, and a third is honest. The
+    tree comes from the honest one.
+    """
     world = worlds(peer_port=free_port())
     artifact = with_expected_digest(world)
     requests_before = len(world.hub_requests())
@@ -60,53 +67,54 @@ def test_a_forged_listing_is_not_trusted(worlds: Worlds) -> None:
         FakePeer(world, "honest", TINY) as honest,
     ):
         call = world.node.mount(artifact)
-        assert honest.sent_bytes == TINY.size_bytes
-    assert world.node.read_all(call) == TINY.contents()
-    assert len(world.hub_requests()) == requests_before
+        assert honest.sent_bytes == TINY.size_bytes, "bytes sent by the honest peer"
+    expect_files(world.node, call, TINY)
+    assert requests_since(world, requests_before) == [], "hub requests for an anchored artifact"
 
 
 @pytest.mark.rule("NS-DL-05")
-@pytest.mark.parametrize("lied", [False, True], ids=["nobody-has-it", "a-liar-has-it"])
-def test_an_expected_digest_fails_without_a_valid_peer(
-    worlds: Worlds,
-    lied: bool,  # noqa: FBT001 - a parameter of the test
-) -> None:
-    """SourceUnavailable, with the digest in the message."""
+def test_an_expected_digest_fails_without_a_valid_peer(worlds: Worlds) -> None:
+    """No node holds an anchored artifact's digest, then only a peer that omits a file from its
+    listing, then one that sends wrong bytes. Each attempt fails without a hub request. Once an
+    honest peer appears, the tree is delivered.
+    """
     world = worlds(peer_port=free_port())
     artifact = with_expected_digest(world)
-    requests_before = len(world.hub_requests())
-    if lied:
-        with FakePeer(world, "liar", TINY, listing=_other_files):
-            _expect_failure(world, artifact)
-    else:
-        _expect_failure(world, artifact)
-    assert len(world.hub_requests()) == requests_before
+    _expect_failure(world, artifact, "that no node holds")
+    world.advance(61)
+    with FakePeer(
+        world, "short", TINY, listing=lambda all_: {**all_, "entries": all_["entries"][1:]}
+    ):
+        _expect_failure(world, artifact, "whose only peer omits a file")
+        world.advance(121)
+        with FakePeer(world, "corrupt", TINY, content=lambda content: b"x" + content[1:]):
+            began = world.now()
+            ask(world, artifact)
+            state = ended(world, artifact, began=began)["state"]
+            assert state == "Failed", (
+                "the state of an anchored artifact whose peer sends wrong bytes"
+            )
+            with FakePeer(world, "honest", TINY):
+                expect_files(world.node, world.node.mount(artifact), TINY)
+    assert requests_since(world) == [], "hub requests for an anchored artifact"
 
 
 @pytest.mark.rule("NS-DL-05")
 def test_an_expected_digest_fails_with_peer_sync_off(worlds: Worlds) -> None:
-    """Without peers the attempt fails, and the hub is not asked."""
+    """An anchored artifact is mounted on a node without peer sync. The attempt fails as
+    SourceUnavailable, and the hub is not asked.
+    """
     world = worlds()
     artifact = with_expected_digest(world)
     requests_before = len(world.hub_requests())
-    _expect_failure(world, artifact)
-    assert len(world.hub_requests()) == requests_before
+    _expect_failure(world, artifact, "on a node without peer sync")
+    assert requests_since(world, requests_before) == [], "hub requests for an anchored artifact"
 
 
-def _expect_failure(world: World, artifact: Artifact) -> None:
-    world.node.publish(world.node.call(artifact))
-    entry = world.until(
-        lambda: _failed(world, artifact.digest), "the failure is reported", within_seconds=60
-    )
-    assert entry["reason"] == "SourceUnavailable"
-    assert artifact.digest in entry["message"]
-    answer = world.node.publish(world.node.call(artifact))
-    assert answer.code == "UNAVAILABLE"
-
-
-def _failed(world: World, digest: str) -> dict[str, Any]:
-    entry = world.node.entry(digest)
-    return entry if entry.get("state") == "Failed" else {}
+def _expect_failure(world: World, artifact: Artifact, case: str) -> None:
+    entry = expect_failure(world, artifact, "SourceUnavailable", f"an anchored artifact {case}")
+    assert artifact.digest in entry["message"], "the digest in the failure's message"
+    expect_answer(ask(world, artifact), "UNAVAILABLE", "a mount just after the failure")
 
 
 def _other_files(listing: dict[str, object]) -> dict[str, object]:

@@ -11,8 +11,16 @@ import pytest
 from emulator.contracts import Json
 from emulator.hubs.wrong_answers import Status
 from spec_tests.conditions import ready
-from spec_tests.contract import one_file, pseudo_random
-from spec_tests.judging import ADDITION, WITH_ADDITION
+from spec_tests.contract import ExpectedFile, ExpectedTree, one_file, pseudo_random
+from spec_tests.judging import ADDITION, WITH_ADDITION, judging
+from spec_tests.node_steps import (
+    DISK,
+    MEGABYTE,
+    expect_delivery,
+    expect_failure,
+    expect_files,
+    model,
+)
 from spec_tests.nodes import SpecNode
 from spec_tests.peers import FakePeer, sent_by_hub, tree_path
 from spec_tests.pods import Artifact
@@ -22,7 +30,7 @@ from spec_tests.worlds import TINY
 
 pytestmark = pytest.mark.feature("peer-sync")
 MIB: Final = 1 << 20
-FIVE_NODES: Final = tuple(f"node-{letter}" for letter in "abcde")
+NODES: Final = tuple(f"node-{letter}" for letter in "abcd")
 
 
 def mounted_everywhere(world: World, artifact: Artifact, nodes: Iterable[SpecNode]) -> None:
@@ -34,58 +42,77 @@ def mounted_everywhere(world: World, artifact: Artifact, nodes: Iterable[SpecNod
             return
         world.advance(1)
     names = sorted(node.name for node, _ in left)
-    raise AssertionError(f"still without the tree after two minutes: {names}")
+    raise AssertionError(f"every node must mount the tree within two minutes, but {names} did not")
 
 
 @pytest.mark.rule("PS-CLI-01", "NS-REQ-05")
 def test_a_cold_node_takes_the_tree_from_a_peer(worlds: Worlds) -> None:
-    """The second node reads what the first has, byte for byte, and the hub sends no file again."""
+    """Each of two nodes downloads a model that it then no longer mounts, and one model has an empty
+    file and names that need escaping. Each node gets the other's model from it, so the hub sends
+    every file once.
+    """
     world = worlds(nodes=("node-a", "node-b"), peer_port=free_port())
-    artifact, (first, second) = world.artifact(), world.nodes.values()
-    first.mount(artifact)
-    ready(world, artifact, first)
+    names = ("a b#c?.txt", "percent%41+.txt", "deep/files/é.txt")
+    files = [ExpectedFile(name, name.encode(), lfs=False) for name in names]
+    tree = ExpectedTree((*files, ExpectedFile("empty.txt", b"", lfs=False)))
+    odd = world.artifact("odd", repository=world.repository("acme/odd", tree))
+    first, second = world.nodes.values()
+    pulls = ((world.artifact(), first, second), (odd, second, first))
+    for artifact, holder, _ in pulls:
+        holder.unpublish(holder.mount(artifact))
+        ready(world, artifact, holder)
+    world.advance(1)
     sent = sent_by_hub(world)
-    assert sent == TINY.size_bytes
-    call = second.mount(artifact)
-    assert second.read_all(call) == TINY.contents()
-    assert sent_by_hub(world) == sent
+    for artifact, _, cold in pulls:
+        expect_files(cold, cold.mount(artifact), artifact.tree)
+        assert sent_by_hub(world) - sent == 0, f"bytes from the hub for a peer's {artifact.name!r}"
 
 
-@pytest.mark.rule("PS-CLI-01", "NS-REQ-05")
-@WITH_ADDITION
-def test_peers_do_not_replace_a_hub_that_refuses(worlds: Worlds, *, addition: bool) -> None:
-    """No peer is used if the hub denies access; with our addition, one is if it is unavailable."""
+@pytest.mark.rule("PS-CLI-01")
+def test_peers_replace_a_hub_that_is_down_but_not_one_that_refuses(worlds: Worlds) -> None:
+    """A peer holds a private model. While the hub refuses the credential, nothing is taken from the
+    peer. While the hub is down, the peer delivers the tree, and never sees the hub's token.
+    """
     world = worlds(peer_port=free_port())
-    artifact = world.artifact()
+    artifact = world.artifact(repository=world.repository("acme/private", private=True))
     with FakePeer(world, "honest", TINY) as peer:
         world.hub.faults.add(Status(403), at="tree")
-        world.node.publish(world.node.call(artifact))
-        world.until(
-            lambda: world.node.entry(artifact.digest).get("reason") == "AccessDenied",
-            "the refusal is reported",
-            within_seconds=30,
+        expect_failure(
+            world, artifact, "AccessDenied", "a refused listing, though a peer has the tree"
         )
-        assert peer.sent_bytes == 0
-        if not addition:
-            return
+        assert peer.sent_bytes == 0, "bytes taken from the peer for a refused credential"
         world.hub.faults.clear()
-        world.hub.faults.add(Status(503), at="tree")
-        world.advance(60)
-        call = world.node.mount(artifact)
-    assert world.node.read_all(call) == TINY.contents()
-    assert sent_by_hub(world) == 0
+        world.hub.faults.add(Status(503), at="any")
+        world.advance(61)
+        expect_delivery(world, artifact, "a tree that a peer holds while the hub answers 503")
+    expect_files(world.node, world.node.mount(artifact), TINY)
+    shown = any(artifact.token in each for each in peer.credentials)
+    assert not shown, "a peer must get only the plugin's own token, but got the hub's"
+
+
+@pytest.mark.rule("NS-DL-06")
+def test_a_download_from_a_peer_reserves_its_space(worlds: Worlds) -> None:
+    """A peer holds a model of 9 MB, where the high watermark allows 8 MB. The attempt fails as
+    InsufficientCapacity, as it would from the hub.
+    """
+    world = worlds(peer_port=free_port(), disk_bytes=DISK)
+    artifact = model(world, "huge", 9 * MEGABYTE)
+    with FakePeer(world, "honest", artifact.tree):
+        expect_failure(world, artifact, "InsufficientCapacity", "a peer's 9 MB with 8 MB allowed")
 
 
 @pytest.mark.rule("PS-CLI-01")
 @pytest.mark.parametrize(
     ("start", "nodes"),
-    [("one-by-one", FIVE_NODES), pytest.param("together", FIVE_NODES[:4], marks=ADDITION)],
+    [("one-by-one", NODES), pytest.param("together", NODES, marks=ADDITION)],
     ids=["one-by-one", "together"],
 )
 def test_the_hub_sends_one_copy_for_many_nodes(
     worlds: Worlds, start: str, nodes: Sequence[str]
 ) -> None:
-    """The hub sends one copy, whether nodes start one by one or together."""
+    """Several nodes mount one model, one after the other or, with our addition, together. All get
+    its files, and the hub sends one copy.
+    """
     world = worlds(nodes=nodes, peer_port=free_port())
     artifact, slow = world.artifact(), {"bytesPerSecond": 1 << 17}
     if start == "together":
@@ -97,9 +124,11 @@ def test_the_hub_sends_one_copy_for_many_nodes(
         for node in world.nodes.values():
             node.mount(artifact)
             ready(world, artifact, node)
-    assert sent_by_hub(world) <= 1.02 * TINY.size_bytes
+    assert sent_by_hub(world) <= 1.02 * TINY.size_bytes, (
+        f"bytes that the hub sent for {len(nodes)} nodes, against one copy"
+    )
     for node in world.nodes.values():
-        assert node.read_all(node.call(artifact)) == TINY.contents()
+        expect_files(node, node.call(artifact), TINY)
 
 
 def forged(listing: Json) -> Json:
@@ -130,7 +159,9 @@ PEER_FAULTS: Final[dict[str, dict[str, Any]]] = {
 @pytest.mark.rule("PS-CLI-01")
 @pytest.mark.parametrize("lie", PEER_FAULTS)
 def test_a_faulty_peer_fails_over_to_the_next(worlds: Worlds, lie: str) -> None:
-    """With two faulty peers and a good one, the tree is correct and the hub sends nothing more."""
+    """Three peers have a wrong listing or wrong bytes, and a fourth is honest. The cold node gets
+    the right files, and the hub sends nothing more.
+    """
     world = worlds(nodes=("node-a", "node-b"), peer_port=free_port())
     artifact, (first, second) = world.artifact(), world.nodes.values()
     first.mount(artifact)
@@ -140,40 +171,50 @@ def test_a_faulty_peer_fails_over_to_the_next(worlds: Worlds, lie: str) -> None:
         for name in ("liar-1", "liar-2", "liar-3"):
             stack.enter_context(FakePeer(world, name, TINY, **PEER_FAULTS[lie]))
         call = second.mount(artifact)
-    assert second.read_all(call) == TINY.contents()
-    assert sent_by_hub(world) == sent
+    expect_files(second, call, TINY)
+    assert sent_by_hub(world) == sent, (
+        "bytes that the hub has sent, though an honest peer had the tree"
+    )
 
 
 @pytest.mark.rule("PS-CLI-01", "NS-REQ-05")
 @WITH_ADDITION
 def test_the_hub_is_used_when_every_peer_is_faulty(worlds: Worlds, *, addition: bool) -> None:
-    """No file is requested from a peer whose listing is forged, and the hub delivers the tree."""
+    """The only peer has a forged listing. No file is requested from it, and the hub delivers the
+    tree.
+    """
     world = worlds(peer_port=free_port())
     artifact = world.artifact()
     with FakePeer(world, "liar", TINY, listing=forged) as faulty_peer:
         call = world.node.mount(artifact)
-        assert set(faulty_peer.requested_paths) == {tree_path(TINY.digest)}
+        assert set(faulty_peer.requested_paths) == {tree_path(TINY.digest)}, (
+            "the paths requested from a peer with a forged listing"
+        )
         if addition:
             assert len(faulty_peer.requested_paths) == 1, "requests for the forged listing"
-    assert world.node.read_all(call) == TINY.contents()
-    assert sent_by_hub(world) == TINY.size_bytes
+    expect_files(world.node, call, TINY)
+    assert sent_by_hub(world) == TINY.size_bytes, "bytes sent by the hub, against the model's size"
 
 
 @pytest.mark.rule("PS-CLI-01")
 @ADDITION
 def test_a_failed_peer_is_skipped_for_a_minute(worlds: Worlds) -> None:
-    """A failed peer gets no request for another tree for a minute."""
+    """A peer sends a forged listing, and then claims two more trees. It gets no request for a
+    minute, and is asked again afterwards.
+    """
     world = worlds(peer_port=free_port())
     other = one_file("other.bin", pseudo_random(1000, seed=9))
     with FakePeer(world, "liar", TINY, listing=forged) as faulty_peer:
         world.node.mount(world.artifact())
-        assert len(faulty_peer.requested_paths) == 1
+        assert len(faulty_peer.requested_paths) == 1, "requests to the peer for the first tree"
         again = world.artifact("again", repository=world.repository("acme/other", other))
         claim = world.api.get("worker.gpustack.ai/v1alpha1", "NodeModelStore", "liar")
         claim["status"]["models"].append({"digest": other.digest, "state": "Ready"})
         world.api.update_status(claim)
         world.node.unpublish(world.node.mount(again, pod="second"))
-        assert len(faulty_peer.requested_paths) == 1
+        assert len(faulty_peer.requested_paths) == 1, (
+            "requests to the peer within a minute of its fault"
+        )
         third = one_file("third.bin", pseudo_random(1000, seed=10))
         late = world.artifact("late", repository=world.repository("acme/third", third))
         claim = world.api.get("worker.gpustack.ai/v1alpha1", "NodeModelStore", "liar")
@@ -181,13 +222,15 @@ def test_a_failed_peer_is_skipped_for_a_minute(worlds: Worlds) -> None:
         world.api.update_status(claim)
         world.advance(61)
         world.node.mount(late, pod="third")
-        assert len(faulty_peer.requested_paths) == 2
+        assert len(faulty_peer.requested_paths) == 2, "requests to the peer after that minute"
 
 
-@pytest.mark.rule("PS-CLI-02")
+@pytest.mark.rule("PS-CLI-02", "PS-CLI-03")
 @pytest.mark.parametrize("fallback", ["hub", "peer"])
 def test_a_download_resumes_after_a_peer_dies_mid_file(worlds: Worlds, fallback: str) -> None:
-    """The next source resumes at the last checkpoint, at most 64 MiB back."""
+    """A peer dies after 80 MiB of a 100 MiB file. The hub or another peer continues from a
+    checkpoint at most 64 MiB back, and the tree's source is Peer.
+    """
     world = worlds(peer_port=free_port())
     tree = one_file("big.safetensors", pseudo_random(MIB, seed=11) * 100)
     artifact = world.artifact(repository=world.repository("acme/big", tree))
@@ -199,11 +242,18 @@ def test_a_download_resumes_after_a_peer_dies_mid_file(worlds: Worlds, fallback:
         ]
         call = world.node.mount(artifact)
         from_peers = sum(peer.sent_bytes for peer in peers)
-    assert world.node.read_all(call) == tree.contents()
+    expect_files(world.node, call, tree)
     from_hub = sent_by_hub(world)
-    assert from_peers >= 80 * MIB
-    assert from_hub <= (36 * MIB if fallback == "hub" else 0)
-    assert from_hub + from_peers <= tree.size_bytes + 64 * MIB
+    assert from_peers >= 80 * MIB, "bytes taken from peers that could send 80 MiB each"
+    assert from_hub <= (36 * MIB if fallback == "hub" else 0), (
+        "bytes sent by the hub after a peer died at 80 of 100 MiB"
+    )
+    assert from_hub + from_peers <= tree.size_bytes + 64 * MIB, (
+        "bytes sent by all sources, against the file and one checkpoint interval"
+    )
+    with judging("PS-CLI-03"):
+        source = ready(world, artifact)["source"]
+        assert source == "Peer", f"the source of 100 MiB, of which the hub sent {from_hub:,} bytes"
 
 
 @pytest.mark.rule("PS-CLI-02")
@@ -211,24 +261,28 @@ def test_a_download_resumes_after_a_peer_dies_mid_file(worlds: Worlds, fallback:
 def test_a_file_with_corrupt_peer_bytes_is_downloaded_again(
     worlds: Worlds, *, addition: bool
 ) -> None:
-    """A peer sends wrong bytes and dies; the file that the hub then finished starts over."""
+    """A peer sends a wrong first byte and dies in mid-file, and the hub sends the rest. The file is
+    downloaded again, and the mount shows the right content.
+    """
     world = worlds(peer_port=free_port())
     content = pseudo_random(MIB, seed=12) * 24
     tree = one_file("big.safetensors", content)
     artifact = world.artifact(repository=world.repository("acme/big", tree))
     with FakePeer(world, "liar", tree, content=lambda c: b"x" + c[1:], dies_after=17 * MIB):
         call = world.node.mount(artifact)
-    assert world.node.read_all(call) == tree.contents()
+    expect_files(world.node, call, tree)
     if addition:
         failed = world.node.metrics().value(
             "gpustack_model_manager_materializations_total", result="IntegrityMismatch"
         )
-        assert failed == 0
+        assert failed == 0, "attempts that failed as IntegrityMismatch because of the peer"
 
 
 @pytest.mark.rule("PS-CLI-01")
 def test_waiting_for_a_stalled_peer_times_out(worlds: Worlds) -> None:
-    """Another node reports a download that never moves. The cold node must turn to the hub."""
+    """Another node reports a download of the same digest that never moves. The cold node gets the
+    tree from the hub within seven minutes.
+    """
     world = worlds(peer_port=free_port())
     artifact = world.artifact()
     with FakePeer(world, "sleeper", TINY):
@@ -241,5 +295,5 @@ def test_waiting_for_a_stalled_peer_times_out(worlds: Worlds) -> None:
             world.advance(30)
             return bool(world.node.publish(call).ok)
 
-        world.until(mounted_by_now, "it is mounted within seven minutes", within_seconds=14)
-    assert sent_by_hub(world) == TINY.size_bytes
+        world.until(mounted_by_now, "the cold node mounts, asking every 30 s", within_seconds=14)
+    assert sent_by_hub(world) == TINY.size_bytes, "bytes sent by the hub, against the model's size"

@@ -7,6 +7,7 @@ import pytest
 from spec_tests import contract
 from spec_tests.conditions import ready
 from spec_tests.judging import WITH_ADDITION
+from spec_tests.node_steps import expect_files, model
 from spec_tests.peers import FakePeer, PeerClient, plugin_pods, sent_by_hub, tree_path
 from spec_tests.scenario import World, Worlds
 from spec_tests.targets import Unsupported
@@ -28,37 +29,36 @@ def applied(world: World, *, enabled: bool) -> None:
         world.until(node.observed, "the spec is applied", within_seconds=30)
 
 
-@pytest.mark.rule("PS-OFF-01")
-def test_disabled_peer_sync_still_serves_but_pulls_from_the_hub(worlds: Worlds) -> None:
-    """peerSyncEnabled false: peers may still read from this node, which asks the hub alone."""
-    world = worlds(peer_port=free_port())
-    world.stand_in.reconfigure("node-a", lambda spec: spec.update(peerSyncEnabled=False))
-    world.advance(1)
-    artifact = world.artifact()
-    with FakePeer(world, "honest", TINY) as peer:
-        world.node.mount(artifact)
-        assert peer.requested_paths == []
-    assert sent_by_hub(world) == TINY.size_bytes
-    assert PeerClient(world, "node-a").status(tree_path(TINY.digest)) == 200
-
-
 @pytest.mark.rule("PS-OFF-01", "NS-REQ-05")
-def test_the_setting_applies_without_a_restart(worlds: Worlds) -> None:
-    """Switched on again, the next tree comes from the peer."""
+def test_disabled_peer_sync_still_serves_but_pulls_from_the_hub(worlds: Worlds) -> None:
+    """peerSyncEnabled is true, then false, then absent, and each time the node mounts a model that
+    a peer holds. The model comes from the hub only while the field is false, and the node serves
+    its trees throughout.
+    """
     world = worlds(peer_port=free_port())
-    world.stand_in.reconfigure("node-a", lambda spec: spec.update(peerSyncEnabled=False))
-    world.advance(1)
-    world.stand_in.reconfigure("node-a", lambda spec: spec.pop("peerSyncEnabled"))
-    world.advance(1)
-    with FakePeer(world, "honest", TINY) as peer:
-        world.node.mount(world.artifact())
-        assert peer.sent_bytes == TINY.size_bytes
-    assert sent_by_hub(world) == 0
+    client = PeerClient(world, "node-a")
+    for name, enabled in (("true", True), ("false", False), ("absent", None)):
+        change = {"spec": {"peerSyncEnabled": enabled}}
+        world.api.patch(contract.API, "NodeModelStore", world.node.name, change)
+        applied(world, enabled=enabled is not False)
+        artifact, before = model(world, f"model-{name}", 2000), sent_by_hub(world)
+        with FakePeer(world, f"peer-{name}", artifact.tree) as peer:
+            world.node.mount(artifact, pod=artifact.name)
+        sent = {"hub": sent_by_hub(world) - before, "peer": peer.sent_bytes}
+        expected = {"hub": 2000, "peer": 0} if enabled is False else {"hub": 0, "peer": 2000}
+        assert sent == expected, f"bytes by source while peerSyncEnabled is {name}"
+        if enabled is False:
+            assert peer.requested_paths == [], "requests to a peer while peerSyncEnabled is false"
+        status = client.status(tree_path(artifact.digest))
+        assert status == 200, f"HTTP status of the node's listing while peerSyncEnabled is {name}"
 
 
 @pytest.mark.rule("PS-OFF-01", "NS-REQ-05")
 def test_the_setting_propagates_to_every_node(worlds: Worlds) -> None:
-    """The Setting alone is changed: nodes ask the hub, and after the next change each other."""
+    """The Setting model-store-peer-sync is false while two nodes mount a model, and is removed
+    before a third does. The first two download from the hub and still serve, and the third pulls
+    from them.
+    """
     names = ("node-a", "node-b", "node-c")
     world = worlds(nodes=names, worker=True, peer_port=free_port())
     first, second, third = (world.nodes[name] for name in names)
@@ -68,18 +68,26 @@ def test_the_setting_propagates_to_every_node(worlds: Worlds) -> None:
     first.mount(artifact)
     ready(world, artifact, first)
     second.mount(artifact)
-    assert sent_by_hub(world) == 2 * TINY.size_bytes
-    assert PeerClient(world, "node-b").status(tree_path(artifact.digest)) == 200
+    assert sent_by_hub(world) == 2 * TINY.size_bytes, (
+        "bytes sent by the hub for two nodes without sync"
+    )
+    assert PeerClient(world, "node-b").status(tree_path(artifact.digest)) == 200, (
+        "the HTTP status of a listing while the Setting is false"
+    )
     world.set_setting("model-store-peer-sync", None)
     applied(world, enabled=True)
-    assert third.read_all(third.mount(artifact)) == TINY.contents()
-    assert sent_by_hub(world) == 2 * TINY.size_bytes
+    expect_files(third, third.mount(artifact), TINY)
+    assert sent_by_hub(world) == 2 * TINY.size_bytes, (
+        "bytes sent by the hub after a third node with sync"
+    )
 
 
 @pytest.mark.rule("PS-OFF-01")
 @WITH_ADDITION
 def test_port_zero_disables_peer_sync(worlds: Worlds, *, addition: bool) -> None:
-    """No plugin has a port for peers, and every node asks the hub."""
+    """The plugins are installed with the peer port 0, and two nodes mount one model. No plugin
+    declares a peer port, and the hub sends two copies.
+    """
     world = worlds(nodes=("node-a", "node-b"))
     if world.options.peer_port:
         raise Unsupported("the test needs plugins that were installed with peer sync turned off")
@@ -87,8 +95,8 @@ def test_port_zero_disables_peer_sync(worlds: Worlds, *, addition: bool) -> None
     for node in world.nodes.values():
         node.mount(artifact)
         world.advance(1)
-    assert sent_by_hub(world) == 2 * TINY.size_bytes
-    assert plugin_pods(world) == []
+    assert sent_by_hub(world) == 2 * TINY.size_bytes, "bytes sent by the hub for two nodes"
+    assert plugin_pods(world) == [], "plugin Pods that declare a peer port"
     if addition:
         account = world.as_user(world.backend.plugin_user, {})
         code, _ = account.request("GET", f"/api/v1/namespaces/{contract.OPERATOR_NAMESPACE}/pods")

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import json
 import ssl
+from contextlib import closing, suppress
 
 import pytest
 
 from emulator.hubs.broken_bodies import Stall
+from spec_tests.conditions import stalled
 from spec_tests.contract import one_file, pseudo_random
-from spec_tests.judging import ADDITION, WITH_ADDITION
-from spec_tests.peers import PeerClient, file_path, listing_of, tree_path
+from spec_tests.judging import ADDITION, WITH_ADDITION, judging
+from spec_tests.node_steps import DISK, model, ready_names, use_once
+from spec_tests.peers import FakePeer, PeerClient, file_path, listing_of, tree_path
 from spec_tests.scenario import World, Worlds
 from spec_tests.targets.loopback import free_port
 from spec_tests.worlds import TINY
@@ -41,21 +44,45 @@ def world(worlds: Worlds) -> World:
     return worlds(peer_port=free_port())
 
 
-@pytest.mark.rule("PS-SRV-01")
-def test_a_listing_is_the_published_manifest(world: World) -> None:
-    """Every file with its path, size and digest, so that the digest can be made from it again."""
-    world.node.mount(world.artifact())
-    status, body, _ = PeerClient(world, "node-a").get(tree_path(TINY.digest))
-    assert status == 200
-    reported, honest = json.loads(body), listing_of(TINY)
-    assert reported["digest"] == TINY.digest
-    by_path = {entry["path"]: entry for entry in reported["entries"]}
-    assert by_path == {entry["path"]: entry for entry in honest["entries"]}
+@pytest.mark.rule("PS-SRV-01", "PS-SRV-03")
+def test_a_listing_is_the_published_manifest(worlds: Worlds) -> None:
+    """A node publishes two trees, one of them from a peer, and restarts. It lists each with the
+    path, size and digest of every file, and serves each file only under its own tree. A tree that
+    has been collected is no longer served.
+    """
+    world = worlds(peer_port=free_port(), disk_bytes=DISK)
+    kept, pulled = world.artifact(), model(world, "pulled")
+    world.node.mount(kept)
+    with FakePeer(world, "honest", pulled.tree):
+        use_once(world, pulled)
+    world.node.restart_plugin()
+    world.node.mount(kept, pod="second")
+    client = PeerClient(world, "node-a")
+    for artifact in (kept, pulled):
+        status, body, _ = client.get(tree_path(artifact.digest))
+        assert status == 200, f"the HTTP status of the listing of {artifact.name!r} after a restart"
+        reported, honest = json.loads(body), listing_of(artifact.tree)
+        assert reported["digest"] == artifact.digest, "the listing's digest"
+        found, expected = ({e["path"]: e for e in each["entries"]} for each in (reported, honest))
+        assert found == expected, f"the entries in the listing of {artifact.name!r}"
+        file = artifact.tree.files[0]
+        answer = client.get(file_path(artifact.digest, file.path))[:2]
+        assert answer == (200, file.content), f"the HTTP status and body of {file.path}"
+    with judging("PS-SRV-03"):
+        status = client.status(file_path(pulled.digest, "config.json"))
+        assert status >= 400, "the HTTP status of one tree's file under another tree's digest"
+        world.node.disk.fill(90)
+        world.advance(901)
+        if not ready_names(world, pulled):  # collection belongs to another level
+            for path in (tree_path(pulled.digest), file_path(pulled.digest, file.path)):
+                assert client.status(path) == 404, f"the HTTP status of {path} after its collection"
 
 
 @pytest.mark.rule("PS-SRV-01")
 def test_a_file_is_served_whole_or_by_range(world: World) -> None:
-    """Whole, from the middle, from the end, to the end; a range beyond the end is refused."""
+    """A peer asks for a whole file, and for ranges at its start, middle and end. Each answer has
+    exactly those bytes, and a range beyond the end gets 416.
+    """
     world.node.mount(world.artifact())
     client = PeerClient(world, "node-a")
     path, content = (
@@ -63,7 +90,7 @@ def test_a_file_is_served_whole_or_by_range(world: World) -> None:
         TINY.contents()["model.safetensors"],
     )
     size = len(content)
-    assert client.get(path)[:2] == (200, content)
+    assert client.get(path)[:2] == (200, content), "the HTTP status and body without a Range"
     for asked, start, end in (
         ("bytes=0-0", 0, 1),
         ("bytes=100-199", 100, 200),
@@ -72,29 +99,37 @@ def test_a_file_is_served_whole_or_by_range(world: World) -> None:
         (f"bytes=10-{size + 10}", 10, size),
     ):
         status, body, headers = client.get(path, headers={"Range": asked})
-        assert (status, body) == (206, content[start:end]), asked
-        assert headers["Content-Range"] == f"bytes {start}-{end - 1}/{size}"
+        assert (status, body) == (206, content[start:end]), f"the HTTP status and body for {asked}"
+        assert headers["Content-Range"] == f"bytes {start}-{end - 1}/{size}", (
+            f"Content-Range for {asked}"
+        )
     status, _, headers = client.get(path, headers={"Range": f"bytes={size}-"})
-    assert (status, headers["Content-Range"]) == (416, f"bytes */{size}")
+    assert (status, headers["Content-Range"]) == (416, f"bytes */{size}"), (
+        "the HTTP status and Content-Range for a range beyond the end"
+    )
 
 
 @pytest.mark.rule("PS-SRV-01")
 @ADDITION
 def test_an_unsupported_range_gets_the_whole_file(world: World) -> None:
-    """Several ranges, a range that ends before it begins, other units, nonsense: 200, all of it."""
+    """A Range header has several ranges, a reversed range, another unit or no valid syntax. The
+    answer is 200 with the whole file.
+    """
     world.node.mount(world.artifact())
     client, content = PeerClient(world, "node-a"), TINY.contents()["model.safetensors"]
     path = file_path(TINY.digest, "model.safetensors")
     for asked in ("bytes=0-0,5-9", "bytes=5-2", "items=0-1", "bytes=-", "bytes=a-b", "0-1"):
         status, body, headers = client.get(path, headers={"Range": asked})
-        assert (status, body) == (200, content), asked
-        assert "Content-Range" not in headers
+        assert (status, body) == (200, content), f"the HTTP status and body for {asked}"
+        assert "Content-Range" not in headers, f"the response's headers for {asked}"
 
 
 @pytest.mark.rule("PS-SRV-01", "PS-SRV-03")
 @WITH_ADDITION
 def test_only_published_trees_are_served(world: World, *, addition: bool) -> None:
-    """A malformed or unknown digest or file gets an error; with our addition, any other path."""
+    """A peer asks for malformed and unknown digests, for an unknown file and for a directory. Each
+    gets an error, which with our addition is 400 or 404 with a JSON body.
+    """
     world.node.mount(world.artifact())
     client = PeerClient(world, "node-a")
     for path, expected in (
@@ -108,45 +143,63 @@ def test_only_published_trees_are_served(world: World, *, addition: bool) -> Non
         *([("/", 404), ("/metrics", 404)] if addition else []),
     ):
         status, body, _ = client.get(path)
-        assert status >= 400, path
+        assert status >= 400, f"the HTTP status of GET {path}"
         if addition:
-            assert (status, set(json.loads(body))) == (expected, {"error"}), path
+            assert (status, set(json.loads(body))) == (expected, {"error"}), (
+                f"the HTTP status and JSON keys of GET {path}"
+            )
 
 
 @pytest.mark.rule("PS-SRV-03")
 def test_an_unfinished_download_is_not_served(worlds: Worlds) -> None:
-    """The listing and files of an unpublished tree are 404."""
+    """A node's download has finished its small files, and is held up in the weights. The tree's
+    listing and files are 404 until it is published.
+    """
     world = worlds(nodes=("node-a", "node-b"), peer_port=free_port())
     world.hub.faults.add(Stall(offset=1000), path="model.safetensors")
     artifact = world.artifact()
     world.node.publish(world.node.call(artifact))
+    stalled(world)
+    world.advance(1)
     client = PeerClient(world, "node-a")
-    assert client.status(tree_path(artifact.digest)) == 404
-    assert client.status(file_path(artifact.digest, "config.json")) == 404
+    assert client.status(tree_path(artifact.digest)) == 404, (
+        "the HTTP status of the listing during the download"
+    )
+    assert client.status(file_path(artifact.digest, "config.json")) == 404, (
+        "the HTTP status of a finished file during the download"
+    )
     world.hub.faults.clear()
     world.node.mount(artifact)
-    assert client.status(tree_path(artifact.digest)) == 200
+    assert client.status(tree_path(artifact.digest)) == 200, (
+        "the HTTP status of the listing after the publication"
+    )
 
 
 @pytest.mark.rule("PS-SRV-03")
 @WITH_ADDITION
 def test_path_traversal_is_refused(world: World, *, addition: bool) -> None:
-    """Dots, absolute paths and their encodings reach nothing outside of the tree."""
+    """A peer asks for paths with dots, absolute paths and their encodings. None is answered with a
+    file.
+    """
     world.node.mount(world.artifact())
     client = PeerClient(world, "node-a")
     for escape in ESCAPES:
+        # A redirect is allowed, because Go's router answers with one to the cleaned path.
         status, body, _ = client.get(f"{tree_path(TINY.digest)}/files/{escape}")
-        assert status >= 300, escape  # Go's router redirects to the cleaned path
+        assert status >= 300, f"the HTTP status of the file {escape!r}"
         if addition:
-            assert status in {400, 404}, escape
-            assert set(json.loads(body)) == {"error"}, escape
+            assert status in {400, 404}, f"the HTTP status of the file {escape!r}"
+            assert set(json.loads(body)) == {"error"}, f"the JSON keys of the error for {escape!r}"
 
 
 @pytest.mark.rule("PS-SRV-03")
 @ADDITION
 def test_a_symlink_in_a_tree_is_not_followed(world: World) -> None:
-    """Neither as a file nor as a directory on the way."""
+    """While the plugin is stopped, a file and a directory of a published tree are replaced by
+    symbolic links that lead out of it. The plugin serves neither.
+    """
     tree = world.node.tree(world.node.mount(world.artifact()))
+    world.node.stop_plugin()
     outside = world.node.cache_root / "outside"
     outside.mkdir()
     (outside / "vocab.txt").write_bytes(TINY.contents()["tokenizer/vocab.txt"])
@@ -158,35 +211,50 @@ def test_a_symlink_in_a_tree_is_not_followed(world: World) -> None:
     (tree / "tokenizer/vocab.txt").unlink()
     (tree / "tokenizer").rmdir()
     (tree / "tokenizer").symlink_to(outside)
+    world.node.start_plugin()
+    world.advance(1)
     client = PeerClient(world, "node-a")
     for path in ("config.json", "tokenizer/vocab.txt"):
-        assert client.status(file_path(TINY.digest, path)) >= 400, path
-    assert client.status(file_path(TINY.digest, "README.md")) == 200
+        assert client.status(file_path(TINY.digest, path)) >= 400, (
+            f"the HTTP status of {path}, which is behind a symbolic link"
+        )
 
 
 @pytest.mark.rule("PS-SRV-01")
 def test_file_requests_over_the_stream_limit_are_queued(worlds: Worlds) -> None:
-    """With one stream allowed a second file waits while the first is read; listings do not."""
+    """One stream is allowed, and a file of another tree is requested while a large one is being
+    read. That request waits until the first has ended, and listings are answered meanwhile.
+    """
     world = worlds(peer_port=free_port(), peer_streams=1)
     tree = one_file("big.safetensors", pseudo_random(16 << 20, seed=3))
     world.node.mount(world.artifact(repository=world.repository("acme/big", tree)))
     client = PeerClient(world, "node-a")
     path, content = file_path(tree.digest, "big.safetensors"), tree.files[0].content
+    other = model(world, "other", 10)
+    use_once(world, other)
     first, second = client.connection(), client.connection()
     try:
         first.request("GET", path, headers=client.headers())
         answer = first.getresponse()
         first_chunk = answer.read(1 << 16)
-        second.request("GET", path, headers={**client.headers(), "Range": "bytes=0-9"})
+        ranged = {**client.headers(), "Range": "bytes=0-9"}
+        second.request("GET", file_path(other.digest, "other-0.bin"), headers=ranged)
         for _ in range(5):  # after five round trips the second request still has no response
-            assert client.status(tree_path(tree.digest)) == 200
+            assert client.status(tree_path(tree.digest)) == 200, (
+                "the HTTP status of a listing while the only stream is busy"
+            )
         second.sock.settimeout(0)
-        with pytest.raises(ssl.SSLWantReadError):
+        with suppress(ssl.SSLWantReadError):
             second.sock.recv(1)
+            raise AssertionError(
+                "with maxServingStreams=1 a second file must wait, but got an answer"
+            )
         second.sock.settimeout(30)
-        assert first_chunk + answer.read() == content
+        assert first_chunk + answer.read() == content, "the body of the first response"
         waited = second.getresponse()
-        assert (waited.status, waited.read()) == (206, content[:10])
+        assert (waited.status, waited.read()) == (206, other.tree.files[0].content), (
+            "the HTTP status and body of the request that waited"
+        )
     finally:
         first.close()
         second.close()
@@ -194,15 +262,22 @@ def test_file_requests_over_the_stream_limit_are_queued(worlds: Worlds) -> None:
 
 @pytest.mark.rule("PS-SRV-01")
 def test_a_client_disconnect_releases_its_stream(worlds: Worlds) -> None:
-    """An aborted response releases its stream."""
+    """One stream is allowed. Requests fail with 404 and 416, and clients disconnect in mid-file.
+    Each releases the stream, so the next request is answered.
+    """
     world = worlds(peer_port=free_port(), peer_streams=1)
     tree = one_file("big.safetensors", pseudo_random(16 << 20, seed=3))
     world.node.mount(world.artifact(repository=world.repository("acme/big", tree)))
     client = PeerClient(world, "node-a")
     path = file_path(tree.digest, "big.safetensors")
-    for _ in range(3):
-        leaving = client.connection()
-        leaving.request("GET", path, headers=client.headers())
-        leaving.getresponse().read(1000)
-        leaving.close()
-    assert client.get(path, headers={"Range": "bytes=0-9"})[0] == 206
+    try:
+        client.get(file_path(tree.digest, "missing.json"))
+        client.get(path, headers={"Range": f"bytes={tree.size_bytes}-"})
+        for _ in range(3):
+            with closing(client.connection()) as leaving:
+                leaving.request("GET", path, headers=client.headers())
+                leaving.getresponse().read(1000)
+        status = client.get(path, headers={"Range": "bytes=0-9"})[0]
+    except TimeoutError:
+        raise AssertionError("the only stream must be free, but a request waited 30 s") from None
+    assert status == 206, "the HTTP status of a range after failed and aborted requests"

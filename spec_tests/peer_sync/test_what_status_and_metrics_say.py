@@ -26,15 +26,25 @@ def received(node: SpecNode, kind: str) -> float:
 
 @pytest.mark.rule("PS-CLI-03", "NS-RES-11", "NS-MET-02")
 def test_hub_and_peer_bytes_are_counted_separately(worlds: Worlds) -> None:
-    """The first node's bytes are the hub's, the second one's a peer's, each counted once."""
+    """One node downloads a model from the hub, and a second pulls it from the first. Each counts
+    the bytes under its own kind of source and reports that source, also after a restart.
+    """
     world = worlds(nodes=("node-a", "node-b"), peer_port=free_port())
     artifact, (first, second) = world.artifact(), world.nodes.values()
     first.mount(artifact)
-    assert ready(world, artifact, first)["source"] == "Hub"
+    assert ready(world, artifact, first)["source"] == "Hub", "the first node's source"
     second.mount(artifact)
-    assert ready(world, artifact, second)["source"] == "Peer"
-    assert (received(first, "hub"), received(first, "peer")) == (TINY.size_bytes, 0)
-    assert (received(second, "hub"), received(second, "peer")) == (0, TINY.size_bytes)
+    assert ready(world, artifact, second)["source"] == "Peer", "the second node's source"
+    assert (received(first, "hub"), received(first, "peer")) == (TINY.size_bytes, 0), (
+        "the first node's download_bytes_total for hub and peer"
+    )
+    assert (received(second, "hub"), received(second, "peer")) == (0, TINY.size_bytes), (
+        "the second node's download_bytes_total for hub and peer"
+    )
+    second.restart_plugin()
+    second.mount(artifact, pod="later")
+    world.advance(5)
+    assert ready(world, artifact, second).get("source") == "Peer", "the source after a restart"
 
 
 @pytest.mark.rule("PS-CLI-03", "NS-RES-11")
@@ -42,23 +52,34 @@ def test_hub_and_peer_bytes_are_counted_separately(worlds: Worlds) -> None:
     ("peer_mib", "majority"), [(9, "Hub"), pytest.param(60, "Peer", marks=ADDITION)]
 )
 def test_the_source_of_most_bytes_is_reported(worlds: Worlds, peer_mib: int, majority: str) -> None:
-    """The source is the one that supplied most of the kept bytes."""
+    """A peer dies after a small or a large part of a 64 MiB file, and the hub sends the rest. The
+    source is the one that sent most bytes, and both kinds are counted.
+    """
     world = worlds(peer_port=free_port())
     tree = one_file("big.safetensors", pseudo_random(MIB, seed=13) * 64)
     artifact = world.artifact(repository=world.repository("acme/big", tree))
     with FakePeer(world, "mortal", tree, dies_after=peer_mib * MIB):
         world.node.mount(artifact)
-    assert ready(world, artifact)["source"] == majority
-    assert received(world.node, "peer") > 0
-    assert received(world.node, "hub") > 0
+    assert ready(world, artifact)["source"] == majority, (
+        f"the source after a peer sent {peer_mib} of 64 MiB"
+    )
+    assert received(world.node, "peer") > 0, "download_bytes_total for the source peer"
+    assert received(world.node, "hub") > 0, "download_bytes_total for the source hub"
 
 
 @pytest.mark.rule("PS-CLI-03", "NS-RES-11")
 def test_corrupt_peer_bytes_do_not_decide_the_source(worlds: Worlds) -> None:
-    """Discarded peer bytes count as received, but the tree's source is Hub."""
+    """A peer sends three small files correctly, and the weights with a wrong byte. The hub sends
+    the weights again, which are most of the bytes, so the tree's source is Hub.
+    """
     world = worlds(peer_port=free_port())
-    with FakePeer(world, "liar", TINY, content=lambda content: b"x" + content[1:]):
+    weights = TINY.contents()["model.safetensors"]
+    with FakePeer(world, "liar", TINY, content=lambda c: b"x" + c[1:] if c == weights else c):
         artifact = world.artifact()
         world.node.mount(artifact)
-    assert ready(world, artifact)["source"] == "Hub"
-    assert world.node.entry(artifact.digest)["sizeBytes"] == TINY.size_bytes
+    assert ready(world, artifact)["source"] == "Hub", (
+        "the source after the hub replaced the weights"
+    )
+    assert world.node.entry(artifact.digest)["sizeBytes"] == TINY.size_bytes, (
+        "the entry's sizeBytes"
+    )

@@ -26,12 +26,20 @@ def world(worlds: Worlds) -> World:
 @pytest.mark.rule("PS-SRV-02")
 @WITH_ADDITION
 def test_a_plugins_token_for_this_audience_is_needed(world: World, *, addition: bool) -> None:
-    """No token, another audience, another account or a made-up text is answered 401."""
+    """After a plugin's request has been served, others come without a token, with a made-up one,
+    for another audience or from another account. Each gets 401, also the second time, and the
+    plugin is still served.
+    """
     client = PeerClient(world, "node-a")
     account = {"apiVersion": "v1", "kind": "ServiceAccount"}
     metadata = {"name": "stranger", "namespace": contract.OPERATOR_NAMESPACE}
     world.api.create({**account, "metadata": metadata})
+    namesake, tenant = world.backend.plugin_user.rpartition(":")[2], world.namespace("team-a")
+    world.api.create({**account, "metadata": {"name": namesake, "namespace": tenant}})
+    assert client.status(LISTING) == 200, "the HTTP status of a listing for a plugin"
     refused = {
+        "a tenant's account of the same name": client.token(namesake, namespace=tenant),
+        "the plugin's with a wrong signature": client.own_token[:-12] + "A" * 12,
         "none": "",
         "made up": "not.a.token",
         "for the API server": client.token(audience="https://kubernetes.default.svc"),
@@ -40,23 +48,29 @@ def test_a_plugins_token_for_this_audience_is_needed(world: World, *, addition: 
     }
     for name, token in refused.items():
         for path in (LISTING, file_path(TINY.digest, "config.json"), *(["/"] if addition else [])):
-            assert client.status(path, token) == 401, (name, path)
-    assert client.status(LISTING) == 200
-    assert client.status(file_path(TINY.digest, "config.json")) == 200
+            assert client.status(path, token) == 401, f"the HTTP status of {path} (token: {name})"
+    assert client.status(LISTING) == 200, "the HTTP status of a listing for a plugin"
+    assert client.status(file_path(TINY.digest, "config.json")) == 200, (
+        "the HTTP status of a file for a plugin"
+    )
 
 
 @pytest.mark.rule("PS-SRV-02")
 def test_only_the_bearer_scheme_is_accepted(world: World) -> None:
-    """A valid token in a malformed Authorization header is 401."""
+    """A valid token is sent in malformed Authorization headers. Each request gets 401."""
     client = PeerClient(world, "node-a")
     for form in ("", "Bearer", "Bearer ", "Basic {}", "{}", "Bearer {} x"):
         shown = {"Authorization": form.format(client.own_token)}
-        assert client.get(LISTING, token="", headers=shown)[0] == 401, form
+        assert client.get(LISTING, token="", headers=shown)[0] == 401, (
+            f"the HTTP status for the header {form.format('TOKEN')!r}"
+        )
 
 
 @pytest.mark.rule("PS-SRV-02")
 def test_a_token_review_is_cached_briefly(world: World) -> None:
-    """A revoked token is refused after two minutes."""
+    """A token's Pod is deleted, and the token stays in constant use. It is served from the cache at
+    first, and refused after two minutes.
+    """
     client = PeerClient(world, "node-a")
     # Bound to a Pod of its own, so that the plugin's own identity stays good when that Pod goes.
     world.api.create(
@@ -72,29 +86,36 @@ def test_a_token_review_is_cached_briefly(world: World) -> None:
         }
     )
     token = client.token(pod="bound")
-    assert client.status(LISTING, token) == 200
+    assert client.status(LISTING, token) == 200, "the HTTP status for a valid token"
     world.remove_pod(contract.OPERATOR_NAMESPACE, "bound")
-    assert client.status(LISTING, token) == 200
-    world.advance(121)
-    assert client.status(LISTING, token) == 401
+    assert client.status(LISTING, token) == 200, "the HTTP status just after the token's Pod went"
+    for _ in range(5):
+        client.status(LISTING, token)
+        world.advance(25)
+    assert client.status(LISTING, token) == 401, "the HTTP status 125 s after the token's Pod went"
 
 
 @pytest.mark.rule("PS-SRV-02")
 def test_a_token_review_is_not_cached_past_expiry(world: World) -> None:
-    """A cached token is refused once it has expired."""
+    """A token is first used five seconds before it expires. It is refused as soon as the API server
+    refuses it, although the cache's lifetime has not ended.
+    """
     client = PeerClient(world, "node-a")
     token = client.token(seconds=600)
     world.advance(595)
-    assert client.status(LISTING, token) == 200
+    assert client.status(LISTING, token) == 200, "the HTTP status 5 s before the token expires"
     # An API server accepts a token for a minute past its expiry, and remembers that for 10 s.
     world.advance(5 + 60 + 10 + 1)
-    assert client.status(LISTING, token) == 401
+    assert client.status(LISTING, token) == 401, "the HTTP status 71 s after the token expired"
 
 
 @pytest.mark.rule("PS-SRV-02")
 def test_a_failed_token_review_serves_nothing(world: World) -> None:
-    """Without the right to review tokens nothing is served, and nothing is remembered of it."""
+    """The plugin loses the right to review tokens, and gets it back. It serves nothing in between,
+    and serves the same token at once afterwards.
+    """
     client = PeerClient(world, "node-a")
     with world.rights_withdrawn():
-        assert client.status(LISTING) >= 400
-    world.until(lambda: client.status(LISTING) == 200, "it is served again", within_seconds=5)
+        assert client.status(LISTING) >= 400, "the HTTP status while tokens cannot be reviewed"
+    what = "the HTTP status once tokens can be reviewed again"
+    world.expect(what, lambda: client.status(LISTING), 200, within_seconds=5)

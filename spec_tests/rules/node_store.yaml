@@ -53,7 +53,7 @@
   doc: node-store#the-resource
   seen: [api]
   text: >-
-    lastUsedTime is truncated to the hour.
+    lastUsedTime, the time of the latest mount or unmount, is truncated to the hour.
 
 - id: NS-RES-09
   doc: node-store#the-resource
@@ -212,9 +212,7 @@
   seen: [api]
   clock: true
   text: >-
-    spec.kubelet comes from kubelet's configz endpoint, read when the object is first written and every 30 minutes.
-  adds: >-
-    It is read again for every later write of spec.
+    spec.kubelet comes from kubelet's configz endpoint, read when the object is written and every 30 minutes.
 
 - id: NS-OWN-07
   doc: node-store#configuration-ownership
@@ -537,7 +535,8 @@
   seen: [hub]
   clock: true
   text: >-
-    A range that makes no progress for 30 seconds is retried from its last byte.
+    A range that makes no progress for 30 seconds is retried from its last byte. A range that breaks once does not
+    fail the attempt.
   adds: >-
     A range that stays silent is retried for at least 160 seconds, and fails the attempt within 260.
 
@@ -675,7 +674,7 @@
   doc: node-store#failure-reasons
   seen: [csi, api]
   text: >-
-    InsufficientCapacity: the reservation does not fit under the high watermark after collection.
+    InsufficientCapacity: the reservation does not fit under the high watermark after collection. It backs off.
 
 - id: NS-FR-06
   doc: node-store#failure-reasons
@@ -720,8 +719,6 @@
   seen: [csi]
   text: >-
     Unmounting needs the target path alone and succeeds for a target it never mounted, again and again.
-  adds: >-
-    The reference ends with the mount even if the call names another volume ID.
 
 - id: NS-REF-05
   doc: node-store#references-restart-and-collection

@@ -34,10 +34,11 @@
   seen: [http, hub]
   text: >-
     A cold node prefers ready peers holding the digest; a forged or truncated listing is refused and the next
-    candidate takes over; once one node is ready, the hub delivers no further copy for any number of nodes.
+    candidate takes over; once one node is ready, the hub delivers no further copy for any number of nodes. A
+    resolved artifact is delivered from a peer while the hub is unreachable.
   adds: >-
-    Nodes that start together also cost the hub one copy. A peer's listing replaces that of an unavailable hub for
-    an artifact that the hub resolved. A peer that failed is asked once, and then skipped for a minute.
+    Nodes that start together also cost the hub one copy. A peer that failed is asked once, and then skipped for a
+    minute.
 
 - id: PS-CLI-02
   doc: peer-sync#how-a-cold-node-pulls

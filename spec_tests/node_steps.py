@@ -1,0 +1,126 @@
+"""Steps and checks that the plugin's tests share.
+
+An argument `what` says what the test has done. A failure's message begins with it.
+"""
+
+from __future__ import annotations
+
+import zlib
+from typing import Final
+
+from emulator.contracts import Json
+from spec_tests.conditions import retry_at
+from spec_tests.contract import ExpectedFile, ExpectedTree, pseudo_random
+from spec_tests.nodes import SpecNode
+from spec_tests.observe import CsiResult, PublishCall, files_containing
+from spec_tests.pods import Artifact
+from spec_tests.scenario import World
+
+MEGABYTE: Final = 1_000_000
+DISK: Final = 10 * MEGABYTE
+"""The size of a small cache, of which the default high watermark allows 8 MB."""
+_ATTEMPT_SECONDS: Final = 120
+"""How long an attempt may retry a hub that answers with errors."""
+
+
+def model(world: World, name: str, *sizes: int, namespace: str = "team-a") -> Artifact:
+    """Create an artifact with files of these sizes in bytes, by default one small file.
+
+    The files are NAME-0.bin, NAME-1.bin and so on, and no other model has their content.
+    """
+    paths = {f"{name}-{number}.bin": size for number, size in enumerate(sizes or [2000])}
+    files = (
+        ExpectedFile(path, pseudo_random(size, zlib.crc32(path.encode())), lfs=True)
+        for path, size in paths.items()
+    )
+    repository = world.repository(f"acme/{name}", ExpectedTree(tuple(files)))
+    return world.artifact(name, namespace=namespace, repository=repository)
+
+
+def ask(world: World, artifact: Artifact, pod: str = "") -> CsiResult:
+    """Make one mount call, by default for a Pod that is named after the artifact."""
+    return world.node.publish(world.node.call(artifact, pod=pod or artifact.name))
+
+
+def unmount(world: World, artifact: Artifact, pod: str = "") -> None:
+    """Unpublish the volume of a Pod, whether it is mounted or still waiting."""
+    answer = world.node.unpublish(world.node.call(artifact, pod=pod or artifact.name))
+    expect_answer(answer, "OK", f"unmounting the artifact {artifact.name!r}")
+
+
+def use_once(world: World, *artifacts: Artifact) -> None:
+    """Mount each artifact and unmount it."""
+    for artifact in artifacts:
+        world.node.mount(artifact, pod=artifact.name)
+        unmount(world, artifact)
+
+
+def ended(world: World, artifact: Artifact, *, began: float = 0.0) -> Json:
+    """Wait for a Ready or Failed entry, ignoring a failure whose backoff ended before `began`."""
+
+    def probe() -> Json | None:
+        entry = world.node.entry(artifact.digest)
+        earlier = entry.get("state") == "Failed" and began and retry_at(entry) < began
+        return entry if entry.get("state") in {"Ready", "Failed"} and not earlier else None
+
+    what = f"status.models lists the download of {artifact.name!r} as Ready or Failed"
+    return world.until(probe, what, within_seconds=_ATTEMPT_SECONDS)
+
+
+def expect_delivery(world: World, artifact: Artifact, what: str) -> None:
+    """Request a mount, and check that the attempt which it starts or joins succeeds."""
+    _attempt(world, artifact, "Ready", what)
+
+
+def expect_failure(world: World, artifact: Artifact, reason: str, what: str) -> Json:
+    """Request a mount, check that its attempt fails for a reason, and return the status entry."""
+    return _attempt(world, artifact, f"Failed with {reason}", what)
+
+
+def _attempt(world: World, artifact: Artifact, expected: str, what: str) -> Json:
+    began = world.now() if world.node.entry(artifact.digest).get("retryTime") else 0.0
+    ask(world, artifact)
+    entry = ended(world, artifact, began=began)
+    found = "Ready" if entry["state"] == "Ready" else f"Failed with {entry.get('reason')}"
+    if found != expected:
+        detail = f" ({entry['message']})" if entry.get("message") else ""
+        raise AssertionError(f"{what}: expected the state {expected}, found {found}{detail}")
+    return entry
+
+
+def expect_answer(answer: CsiResult, code: str, what: str) -> None:
+    """Check the gRPC code of a CSI call."""
+    if answer.code != code:
+        raise AssertionError(f"{what}: expected {code}, but the plugin {answer}")
+
+
+def expect_files(node: SpecNode, call: PublishCall, tree: ExpectedTree) -> None:
+    """Check that a mount shows exactly the files of a tree."""
+    found, expected = node.read_all(call), tree.contents()
+    faults = [f"{path} is not part of the model" for path in sorted(found.keys() - expected.keys())]
+    for path, content in expected.items():
+        if path not in found:
+            faults.append(f"{path} is missing")
+        elif len(found[path]) != len(content):
+            faults.append(f"{path} has {len(found[path]):,} bytes instead of {len(content):,}")
+        elif found[path] != content:
+            faults.append(f"{path} has the right size and other content")
+    if faults:
+        what = f"the mount of {call.context['artifact']!r} on {node.name}"
+        raise AssertionError(f"{what} must show the hub's files, but {'; '.join(faults)}")
+
+
+def ready_names(world: World, *artifacts: Artifact) -> list[str]:
+    """Return the names of the artifacts that the node's status lists as Ready."""
+    return [a.name for a in artifacts if world.node.entry(a.digest).get("state") == "Ready"]
+
+
+def on_disk(world: World, *artifacts: Artifact) -> list[str]:
+    """Return the names of the artifacts whose first file is in the cache, published or not."""
+    root = world.node.cache_root
+    return [a.name for a in artifacts if files_containing(root, a.tree.files[0].content[-64:])]
+
+
+def requests_since(world: World, count: int = 0, path: str = "*") -> list[str]:
+    """Return the method and path of the hub's matching requests after the first `count`."""
+    return [f"{entry.method} {entry.path}" for entry in world.hub_requests(path)[count:]]

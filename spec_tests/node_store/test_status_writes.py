@@ -1,0 +1,158 @@
+"""node-store#the-resource: when the plugin writes its status."""
+
+from __future__ import annotations
+
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from itertools import pairwise
+from typing import Any
+
+import pytest
+
+from emulator.contracts import Json
+from emulator.faults import Delay
+from emulator.hubs.broken_bodies import Stall
+from emulator.hubs.wrong_answers import Status
+from spec_tests import contract
+from spec_tests.node_steps import MEGABYTE, ask, expect_failure, model, unmount, use_once
+from spec_tests.pods import Artifact
+from spec_tests.scenario import World
+from spec_tests.strict_dict import plain
+from spec_tests.targets import Unsupported
+
+
+@pytest.mark.rule("NS-RES-19")
+def test_an_idle_plugin_writes_no_status(world: World) -> None:
+    """A node has a mounted tree, an unused one and a failed digest, and nothing happens on it. The
+    plugin writes no status for fifteen minutes.
+    """
+    world.node.mount(world.artifact())
+    use_once(world, model(world, "unused"))
+    refused = model(world, "refused")
+    world.hub.faults.add(Status(403), at="tree")
+    expect_failure(world, refused, "AccessDenied", "a listing that gets HTTP 403")
+    unmount(world, refused)
+    world.advance(60)
+    before, writes = plain(world.node.store()), None
+    with suppress(Unsupported):  # only the emulator shows a write that changes nothing
+        faults = world.backend.cluster.faults
+        writes = faults.add(Delay(0), verb="write", resource="nodemodelstores/status")
+    world.advance(901)
+    assert plain(world.node.store()) == before, "the NodeModelStore after 15 idle minutes"
+    if writes:
+        assert writes.hits == 0, "requests that wrote the status during 15 idle minutes"
+
+
+def progress(status: Json) -> dict[str, float]:
+    """Return the share of each running download that has arrived, in percent."""
+    running = (each for each in status.get("models") or () if each["state"] == "Downloading")
+    return {
+        each["digest"]: 100 * each.get("downloadedBytes", 0) / each["sizeBytes"]
+        for each in running
+        if each.get("sizeBytes")
+    }
+
+
+def without_progress(status: Json) -> Json:
+    """Return a status without the fields that are written on thresholds."""
+    models = [{**each, "downloadedBytes": 0} for each in status.get("models") or ()]
+    return {**status, "models": models, "capacity": {**status["capacity"], "storedBytes": 0}}
+
+
+@pytest.mark.rule("NS-RES-16", "NS-RES-17")
+@pytest.mark.parametrize(
+    ("seconds", "names"),
+    [(900, ["slow"]), (150, ["stalled", "first", "second"])],
+    ids=["one slow download", "two fast downloads beside a stalled one"],
+)
+def test_progress_is_written_on_thresholds(world: World, seconds: int, names: list[str]) -> None:
+    """Downloads trickle in under a bandwidth limit. Their progress is written, but only when 30
+    seconds have passed since the node's last write and one of them has moved by 5% of its size.
+    """
+    models = [model(world, name, 2 * MEGABYTE) for name in names]
+    rate = 2 * MEGABYTE * len(set(names) - {"stalled"}) // seconds
+    world.hub.faults.add(Stall(offset=1000), path="stalled-*")
+    world.reconfigure(lambda spec: spec["download"].update(bytesPerSecond=rate))
+
+    def follow(events: Any) -> list[tuple[float, Json]]:
+        ours = (store for _, store in events if store["metadata"].get("name") == world.node.name)
+        return [(world.now(), store["status"]) for store in ours if store.get("status")]
+
+    with ThreadPoolExecutor(1) as pool, world.api.watch(contract.API, "NodeModelStore") as events:
+        following = pool.submit(follow, events)
+        for _ in range(min(seconds, 300) // 12 // len(models)):
+            for artifact in models:
+                ask(world, artifact)
+                world.advance(12)
+    writes = 0
+    for (earlier, before), (later, after) in pairwise(following.result()):
+        if progress(after) and without_progress(before) == without_progress(after):
+            writes += 1
+            moved = max(abs(now - progress(before)[key]) for key, now in progress(after).items())
+            pause = round(later - earlier)
+            assert pause >= 29, "seconds between a status write and the next write of progress"
+            assert round(moved, 3) >= 5, "percent that a download had moved at a write of progress"
+    assert writes >= 2, "writes of progress while a download moved by a third of its size or more"
+
+
+@pytest.mark.rule("NS-RES-18")
+def test_every_change_of_state_is_written_at_once(world: World) -> None:
+    """Within seconds, a download starts, another fails, the first is published and mounted, and the
+    disk fills up. Each change is written without the 30-second delay of progress, and the usage at
+    the next measurement.
+    """
+
+    def expect_written(artifact: Artifact, key: str, value: object, after: str) -> None:
+        what = f"{key} in the status entry once {after}"
+        world.expect(
+            what, lambda: world.node.entry(artifact.digest).get(key), value, within_seconds=2
+        )
+
+    good, bad = model(world, "good"), model(world, "bad")
+    world.hub.faults.add(Stall(offset=1000), path="good-*")
+    ask(world, good)
+    expect_written(good, "state", "Downloading", "a mount has asked")
+    world.hub.remove_repository("acme/bad")
+    ask(world, bad)
+    expect_written(bad, "state", "Failed", "the hub refused the listing")
+    world.hub.faults.clear()
+    expect_written(good, "state", "Ready", "the last byte arrived")
+    world.node.mount(good)
+    expect_written(good, "referenced", value=True, after="a Pod has mounted")
+    world.node.disk.fill(12)
+    world.advance(301)  # not `fill_disk`: its restart would write the status anyway
+    world.expect(
+        "usedPercent five minutes after usage rose to 12%",
+        lambda: world.node.store()["status"]["capacity"]["usedPercent"],
+        10,
+        within_seconds=0,
+    )
+
+
+@pytest.mark.rule("NS-RES-18")
+def test_a_change_is_written_at_once_with_current_progress(world: World) -> None:
+    """A tree is unmounted five seconds after another download's progress was written. The unmount
+    is written at once, together with the progress of that moment.
+    """
+    mounted, slow = model(world, "mounted"), model(world, "slow", 2 * MEGABYTE)
+    world.node.mount(mounted, pod=mounted.name)
+    world.reconfigure(lambda spec: spec["download"].update(bytesPerSecond=10_000))
+    ask(world, slow)
+
+    def downloaded() -> int:
+        return int(world.node.entry(slow.digest).get("downloadedBytes", 0))
+
+    first_bytes = world.until(downloaded, "the status has downloadedBytes", within_seconds=60)
+    before = world.until(
+        lambda: now if (now := downloaded()) > first_bytes else 0,
+        f"downloadedBytes grows beyond {first_bytes:,}",
+        within_seconds=60,
+    )
+    world.advance(5)
+    assert downloaded() == before, "downloadedBytes 5 s after a write of progress"
+    unmount(world, mounted)
+    world.until(
+        lambda: not world.node.entry(mounted.digest).get("referenced"),
+        "the unmount is written without the delay of progress",
+    )
+    assert downloaded() > before, "downloadedBytes written with the unmount, against 5 s before"
