@@ -93,7 +93,7 @@ def authorize(node: Node, call: Call) -> Json:
     inside = below and ".." not in target.parts
     namespace, name = context.get(f"{POD}/pod.namespace"), context.get("artifact")
     path = f"namespaces/{namespace}/modelartifacts/{name}"
-    artifact = node.api.request("GET", path) if namespace and name else None
+    artifact = node.api.request("GET", path) if namespace and name and "/" not in name else None
     if artifact is None and node.broken == "namespace":  # accept any namespace's
         everywhere = (node.api.request("GET", "modelartifacts") or {})["items"]
         artifact = next((each for each in everywhere if each["metadata"]["name"] == name), None)
