@@ -22,7 +22,9 @@ def cluster_arguments(parser: argparse.ArgumentParser) -> None:
         help="with --cluster: allow privileged Pods on its nodes, and stopping its programs",
     )
     parser.add_argument(
-        "--part", choices=("plugin", "worker"), help="with --privileged: only one of its two parts"
+        "--part",
+        choices=("plugin", "worker"),
+        help="with --privileged: only the tests of one program",
     )
     parser.add_argument(
         "--hub-address",

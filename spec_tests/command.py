@@ -78,7 +78,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         type=whole_number(1, 100_000),
         default=_Default(10),
         help="how long a test may wait at once for programs on the machine's clock (default: 10; "
-        "with --privileged 901 for the plugin and 61 for the worker)",
+        "901 with --privileged)",
     )
     parser.add_argument(
         "--cluster",

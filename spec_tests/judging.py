@@ -29,6 +29,9 @@ from spec_tests.targets import Unsupported
 ADDITION: Final = pytest.mark.feature("additions")
 """Marks a test or a parameter that asks for more than the contract, and so counts for no level."""
 
+OVERLAPS: Final = pytest.mark.overlaps
+"""Marks a long test of the worker that may run beside others on a cluster."""
+
 WITH_ADDITION: Final = pytest.mark.parametrize(
     "addition",
     [False, pytest.param(True, marks=ADDITION)],

@@ -91,7 +91,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         "(default: the one that it has towards the API server)",
     )
     # `targets.cluster.run` sets these three.
-    group.addoption("--part", choices=list(plan.REAL_SECONDS), default="", help=SUPPRESS)
+    group.addoption("--part", choices=plan.PARTS, default="", help=SUPPRESS)
     group.addoption("--lanes", type=int, default=1, help=SUPPRESS)
     group.addoption("--estimate", action="store_true", help=SUPPRESS)
     group.addoption("--no-trial", action="store_true", help="start no program before the tests")
@@ -117,6 +117,7 @@ def pytest_configure(config: pytest.Config) -> None:
         "rule(*ids): the rules of spec_tests/rules that this test proves",
         "needs(*tools): tools or rights this test needs; without them it is not run, by name",
         "feature(*names): features an implementation must declare for this test",
+        "overlaps: on a cluster, this test shares the worker with others while it waits",
     ):
         config.addinivalue_line("markers", line)
     config.stash[REGISTRY] = load(_SUITE)
@@ -152,8 +153,10 @@ def _manifest(config: pytest.Config) -> ProgramManifest:
     return manifest
 
 
-@pytest.hookimpl(tryfirst=True)
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+@pytest.hookimpl(wrapper=True)
+def pytest_collection_modifyitems(
+    config: pytest.Config, items: list[pytest.Item]
+) -> Generator[None, None, None]:
     """Validate the markers, record each test's rules, and apply `--rule` and `--level`."""
     registry = config.stash[REGISTRY]
     expected = expected_failures(config)
@@ -177,6 +180,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
                 item.add_marker(pytest.mark.xfail(reason="; ".join(reasons), strict=False))
     _count(items)
     _select(config, items)
+    yield  # to `-k` and `-m`
     if config.getoption("--target") == "cluster":
         _plan(config, items)
 
@@ -188,17 +192,19 @@ def _plan(config: pytest.Config, items: list[pytest.Item]) -> None:
     if option.estimate:
         name = f"the part {option.part}" if option.part else "the run"
         minutes = plan.minutes(items, option.part, option.lanes)
-        sys.stdout.write(f"{name} will take about {minutes} minutes\n")
+        if plan.note_count(items, option.part):
+            sys.stdout.write(f"{name} will take about {minutes} minutes\n")
         sys.stdout.flush()
         os._exit(0)  # pytest would go on to list the tests
-    if option.part == plan.PLUGIN:
-        plan.spread(items, option.part, option.lanes)
+    if option.part in plan.IN_LANES:
+        processes = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", option.lanes))
+        plan.spread(items, option.part, processes)
 
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> plan.LaneScheduling | None:
     """Keep the tests that cannot run side by side in one process."""
-    return plan.LaneScheduling(config, log) if config.option.part == plan.PLUGIN else None
+    return plan.LaneScheduling(config, log) if config.option.part in plan.IN_LANES else None
 
 
 def _select(config: pytest.Config, items: list[pytest.Item]) -> None:

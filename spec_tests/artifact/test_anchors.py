@@ -19,7 +19,7 @@ from spec_tests.conditions import (
     resolves_to,
     revoked,
 )
-from spec_tests.judging import WITH_ADDITION
+from spec_tests.judging import OVERLAPS, WITH_ADDITION
 from spec_tests.model_scope import ModelScopeWorld
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World
@@ -109,6 +109,7 @@ def test_a_matching_digest_resolves_from_the_hub(world: World) -> None:
 
 @pytest.mark.rule("AR-ANC-02")
 @pytest.mark.parametrize("outage", [DOWN, HubHangup()], ids=["503", "closed connections"])
+@OVERLAPS
 def test_a_confirmed_outage_resolves_to_the_expected_digest(world: World, outage: Fault) -> None:
     """Two artifacts with an expected digest are created 45 seconds apart during an outage. Each
     must resolve to that digest, without a commit, after its own minute and not before.
@@ -151,6 +152,7 @@ def test_an_early_retry_does_not_confirm_an_outage(world: World) -> None:
 
 
 @pytest.mark.rule("AR-ANC-02")
+@OVERLAPS
 def test_an_outage_without_an_expected_digest_stays_unresolved(world: World) -> None:
     """The hub answers 503 for five minutes to an artifact without an expected digest. The artifact
     must stay unresolved.
@@ -178,6 +180,7 @@ def test_a_short_outage_resolves_from_the_hub(world: World) -> None:
 
 
 @pytest.mark.rule("AR-ANC-02")
+@OVERLAPS
 def test_a_refusal_never_falls_back_to_the_expected_digest(world: World) -> None:
     """The hub answers four artifacts with an expected digest, but each fails for another reason.
     The hub must be asked again within ten minutes, and all four must stay unresolved.
@@ -210,6 +213,7 @@ def test_a_refusal_never_falls_back_to_the_expected_digest(world: World) -> None
 
 
 @pytest.mark.rule("AR-ANC-02")
+@OVERLAPS
 def test_a_refusal_resets_the_outage_timer(world: World) -> None:
     """The hub answers an artifact with an expected digest with 503, then with 403, and then with
     503 from there on. The minute until it resolves must count from the second outage.
@@ -235,6 +239,7 @@ def test_a_refusal_resets_the_outage_timer(world: World) -> None:
 
 
 @pytest.mark.rule("AR-ANC-02")
+@OVERLAPS
 def test_a_later_outage_keeps_what_the_hub_answered(world: World) -> None:
     """An artifact with an expected digest has resolved from the hub, which then fails for minutes.
     The artifact must stay resolved, with its commit and digestSource Hub.
@@ -257,6 +262,7 @@ def listings(world: World, commit: str) -> list[Any]:
 
 @pytest.mark.rule("AR-ANC-03")
 @WITH_ADDITION
+@OVERLAPS
 def test_revalidation_lists_the_resolved_commit(world: World, *, addition: bool) -> None:
     """An artifact with patterns and an expected digest has resolved, and its branch moves. The next
     check must list the resolved commit, pass, and change only lastValidatedTime.
@@ -287,6 +293,7 @@ def without_readme(entries: Any) -> Any:
 
 
 @pytest.mark.rule("AR-ANC-03")
+@OVERLAPS
 def test_a_repeated_digest_mismatch_revokes(world: World) -> None:
     """The hub begins to list other files for the commit of an artifact with an expected digest. The
     artifact must become Degraded, be revoked a minute later, and recover with the old listing.
@@ -308,6 +315,7 @@ def test_a_repeated_digest_mismatch_revokes(world: World) -> None:
 
 @pytest.mark.rule("AR-ANC-03")
 @pytest.mark.feature("modelscope")
+@OVERLAPS
 def test_revalidation_lists_the_resolved_commit_on_model_scope(world: World) -> None:
     """An artifact with an expected digest has resolved on ModelScope. Its next check must list the
     whole tree of the resolved commit, and look up no branch.

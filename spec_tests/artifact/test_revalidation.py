@@ -20,6 +20,7 @@ from spec_tests.conditions import (
     revoked,
 )
 from spec_tests.contract import one_file
+from spec_tests.judging import OVERLAPS
 from spec_tests.model_scope import ModelScopeWorld
 from spec_tests.pods import Artifact
 from spec_tests.private_artifacts import (
@@ -32,6 +33,8 @@ from spec_tests.scenario import World, Worlds
 from spec_tests.targets import Inapplicable, Unsupported
 
 PERIOD: Final = 300  # the interval of these tests, in seconds
+SHORT_PERIOD: Final = 120
+"""The interval of the tests that need the worker to themselves, whose waits add up on a cluster."""
 DAY: Final = 86_400
 INTERVAL: Final = "model-artifact-revalidate-interval"
 
@@ -61,6 +64,7 @@ def resolved(world: World, request: pytest.FixtureRequest) -> PrivateArtifact:
 
 
 @pytest.mark.rule("AR-REV-01")
+@OVERLAPS
 def test_revalidation_sends_one_head_request(resolved: PrivateArtifact) -> None:
     """A private artifact has resolved, and three intervals pass. After each, and not before, the
     hub must get one HEAD request with the token for a file at the commit, whose redirect is not
@@ -96,11 +100,12 @@ def test_checks_go_on_after_a_restart_and_follow_the_setting(world: World) -> No
     worker must check that token at once, and a public artifact when it is due at the latest. When
     the Setting is then shortened, the checks must follow it.
     """
+    world.set_setting(INTERVAL, f"{SHORT_PERIOD}s")
     private = resolve_private(world)
     nested = world.repository("acme/nested", one_file("no/file/at/the/root.bin", b"weights"))
     public = world.artifact("public", repository=nested)
     before = world.resolved(public)
-    world.advance(PERIOD // 2)
+    world.advance(SHORT_PERIOD // 2)
     with world.worker_stopped():
         private.rotate("another_token")
     world.until(
@@ -108,13 +113,14 @@ def test_checks_go_on_after_a_restart_and_follow_the_setting(world: World) -> No
         "the new worker checks the token that changed while no worker ran",
         within_seconds=30,
     )
-    world.advance(PERIOD // 2 + 15)
+    world.advance(SHORT_PERIOD // 2 + 15)
     assert_revalidated(world, public, before, "after an interval with a restart in its middle")
     world.set_setting(INTERVAL, "1m")
-    world.advance(PERIOD)  # A check that is already scheduled may keep its time.
-    before = world.resolved(public)
-    world.advance(75)
-    assert_revalidated(world, public, before, "within 75 s, after the interval became 1m")
+    world.advance(SHORT_PERIOD)  # A check that is already scheduled may keep its time.
+    for _ in range(2):  # The old interval may also put a check into one such span.
+        before = world.resolved(public)
+        world.advance(75)
+        assert_revalidated(world, public, before, "within 75 s, after the interval became 1m")
 
 
 @pytest.mark.rule("AR-REV-01")
@@ -197,6 +203,7 @@ def unchecked(world: World, before: dict[Artifact, Json]) -> list[str]:
 
 
 @pytest.mark.rule("AR-REV-01")
+@OVERLAPS
 def test_unrelated_changes_cause_no_hub_request(resolved: PrivateArtifact) -> None:
     """In the middle of an interval an artifact's labels and other Secrets change, one of them of
     the same name in another namespace. That must neither cause a check nor postpone the next.
@@ -237,6 +244,7 @@ def expect_revocation(resolved: PrivateArtifact, status: int, reason: str, when:
 
 
 @pytest.mark.rule("AR-REV-02")
+@OVERLAPS
 def test_a_refusal_revokes_when_it_is_repeated_a_minute_later(resolved: PrivateArtifact) -> None:
     """One of two namespaces loses access to a repository, regains it after the branch has moved,
     and loses it again. Each time only its artifact must become Degraded and, a minute later, be
@@ -266,21 +274,25 @@ def test_a_revocation_outlasts_a_restart_and_an_outage(world: World) -> None:
     restarts after the first refusal. Both must be revoked, stay so through another restart, a new
     token and an outage, and recover within ten minutes when access is back.
     """
+    world.set_setting(INTERVAL, f"{SHORT_PERIOD}s")
     resolved = resolve_private(world)
     repository = world.repository("acme/public", WEIGHTS)
     artifacts = (resolved.artifact, world.artifact("public", repository=repository))
     resolved.revoke_access()
     repository.hub.gated = True
-    pass_next_check(resolved)
+    world.advance(SHORT_PERIOD + 15)
     world.restart_worker()
     world.advance(75)
     for artifact in artifacts:
         revoked(world, artifact, "AccessDenied", "after refusals before and after a restart")
     resolved.hub.faults.add(Status(503), at="any")
     world.restart_worker()
+    resolved.hub.requests.clear()
     resolved.rotate("another_token")
-    for seconds in (5, 655):
-        world.advance(seconds)
+    for name in (resolved.repository.name, repository.name):
+        asked = partial(world.hub_requests, f"*/{name}*")
+        world.until(asked, f"the new worker asks the hub about {name}", within_seconds=660)
+        world.advance(5)
         for artifact in artifacts:
             assert world.resolution(artifact)[0] == "False", (
                 f"Resolved of the revoked artifact {artifact.name} after a restart in an outage"
@@ -293,6 +305,7 @@ def test_a_revocation_outlasts_a_restart_and_an_outage(world: World) -> None:
 
 
 @pytest.mark.rule("AR-REV-02")
+@OVERLAPS
 def test_a_transient_refusal_does_not_revoke(world: World) -> None:
     """The hub refuses two checks within seconds, passes the next, and later refuses again. The
     first two must not revoke the artifact, nor shorten the minute that the later refusal needs.
@@ -314,6 +327,7 @@ def test_a_transient_refusal_does_not_revoke(world: World) -> None:
 
 @pytest.mark.rule("AR-REV-02")
 @pytest.mark.parametrize("first", [403, 503])
+@OVERLAPS
 def test_a_different_refusal_resets_the_confirmation_timer(world: World, first: int) -> None:
     """A check fails with 403 or 503, and from the next one on the commit is not found. The earlier
     failure confirms nothing, so the revocation must come a minute after the first 404.
@@ -330,6 +344,7 @@ def test_a_different_refusal_resets_the_confirmation_timer(world: World, first: 
 
 
 @pytest.mark.rule("AR-REV-03")
+@OVERLAPS
 def test_an_outage_never_revokes(resolved: PrivateArtifact) -> None:
     """The hub answers 503 for ten minutes. The artifact must be Degraded but keep its resolution,
     be checked every minute, and recover when the hub does.
@@ -349,6 +364,7 @@ def test_an_outage_never_revokes(resolved: PrivateArtifact) -> None:
 
 
 @pytest.mark.rule("AR-REV-03")
+@OVERLAPS
 def test_an_unreachable_hub_never_revokes(world: World) -> None:
     """The hub refuses one check. It is then unreachable, fails only requests for files, and limits
     their rate, for two minutes each. None of that may confirm the refusal or revoke the artifact.
@@ -403,7 +419,9 @@ def secrets_unreadable(world: World) -> Iterator[None]:
     for its_kind, body in kept.items():
         world.api.create({"apiVersion": version, "kind": its_kind, "metadata": metadata} | body)
     for role in roles:
-        set_rules(world, role["metadata"]["name"], [*map(without_secrets, role["rules"])])
+        # A real API server refuses a rule without resources.
+        others = [rule for rule in role["rules"] if rule.get("resources") != ["secrets"]]
+        set_rules(world, role["metadata"]["name"], [*map(without_secrets, others)])
     try:
         yield
     finally:
@@ -433,9 +451,10 @@ def test_an_unreadable_secret_is_an_outage(world: World) -> None:
     """The worker loses its permission to read an artifact's Secret for minutes. The artifact must
     become Degraded but stay resolved, and the hub must not be asked without the token.
     """
+    world.set_setting(INTERVAL, f"{SHORT_PERIOD}s")
     resolved = resolve_private(world)
     with secrets_unreadable(world):
-        pass_next_check(resolved)
+        world.advance(SHORT_PERIOD + 15)
         if any(head.carries(resolved.repository.token) for head in resolved.heads()):
             raise Inapplicable("the worker has the Secret from a watch that is still open")
         degraded(world, resolved.artifact, "at a check that could not read its Secret")

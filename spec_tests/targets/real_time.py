@@ -54,7 +54,12 @@ def refusal(waits: Sequence[float], most_seconds: float) -> str:
 def steps(function: Callable[..., Any], cut: float = math.inf) -> Iterator[float]:
     """Yield the waits in a test's source and its module's helpers; `cut` ends a `stay_idle`."""
     tree = ast.parse(textwrap.dedent(inspect.getsource(function)))
-    return _steps(tree, function.__globals__, cut)
+    (definition,) = (node for node in tree.body if isinstance(node, ast.FunctionDef))
+    for statement in definition.body:
+        yield from _steps(statement, function.__globals__, cut)
+        match statement:
+            case ast.If(test=ast.Call(), body=[ast.Return(value=None)]):
+                return  # The test has a shortcut. If that fails, `RealTime` limits the rest.
 
 
 def _steps(node: ast.AST, names: dict[str, Any], cut: float) -> Iterator[float]:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import base64
 import json
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import cached_property
 from typing import Any, Final
@@ -107,6 +107,11 @@ class Installed:
             raise Unsupported(f"set cache-host-path in the manifest to one of {found}")
         return found[0]
 
+    @property
+    def lent_disk(self) -> str:
+        """Return where a privileged run mounts the tmpfs that holds a node's cache meanwhile."""
+        return f"{self.kubelet_dir}/conformance-cache"
+
     def nodes(self) -> list[str]:
         """Return the nodes on which a plugin runs."""
         running = (pod for pod in self._pods(MODEL_MANAGER) if pod["status"]["phase"] == "Running")
@@ -132,6 +137,20 @@ class Installed:
     def keep_settings(self) -> None:
         """Note the Settings, which tests change."""
         self.keep(self.settings())
+
+    def point_at_hub(self, settings: Mapping[str, str]) -> None:
+        """Store Settings with a Hugging Face endpoint, and wait until the nodes have applied it."""
+        self._client.change(self.settings(), {"stringData": settings})
+        url, nodes = settings[contract.HUB_ENDPOINT_SETTING], self.nodes()
+
+        def applied() -> bool:
+            return all(
+                is_observed(store) and store["spec"]["hub"].get("huggingFaceEndpoint") == url
+                for store in self._client.list(contract.API, "NodeModelStore")
+                if store["metadata"]["name"] in nodes
+            )
+
+        within_minutes(applied, "nodes follow the Settings")
 
     def reset_settings(self, before: Json) -> bool:
         """Store what an earlier `settings` returned, and say whether that changed anything."""
@@ -186,7 +205,7 @@ class Installed:
         return any(step["kind"] == "DaemonSet" for step in self._journal())
 
     def keep(self, found: Json) -> None:
-        """Note an object that is about to be deleted."""
+        """Note an object that is about to be deleted or replaced."""
         kept = ("name", "namespace", "labels", "annotations")
         metadata = {key: value for key, value in found["metadata"].items() if key in kept}
         self._write([*self._journal(), {**found, "metadata": metadata}])

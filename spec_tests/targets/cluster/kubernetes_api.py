@@ -62,14 +62,18 @@ class KubernetesClient:
         self.guarded = True
         """Whether the worker's webhooks are in force."""
         self.keep: Callable[[Json], None] | None = None
-        """Notes an object of the installation that a test deletes; without it, none may."""
-        self._api = ProxyUserClient(url)
+        """Notes an object of the installation that a test changes; without it, none may."""
+        self._api = self.as_user("", {})
         self._resources: dict[tuple[str, str], Json] = {}
         self._created: list[tuple[str, str, str, str]] = []
         self.namespaces: list[str] = []
         """The namespaces that tests created."""
         self.api = SimpleNamespace(heartbeat_seconds=HEARTBEAT_SECONDS)
         """The one attribute of the emulated server that `NodeObjects` reads."""
+
+    def as_user(self, user: str, extra: Mapping[str, str]) -> ProxyUserClient:
+        """Return an HTTP client that impersonates a user; "" is the kubeconfig's own."""
+        return ProxyUserClient(self.url, user, extra)
 
     def text(self, path: str) -> str:
         """Return a plain-text response, such as a log, also across a restart of kubelet."""
@@ -143,7 +147,12 @@ class KubernetesClient:
 
     def update(self, object_: Json, *, subresource: str = "") -> Json:
         """Replace an object by its metadata's name and namespace."""
-        self._check_object(object_)
+        metadata = object_["metadata"]
+        installed_role = object_["kind"] == "ClusterRole" and MARK not in metadata.get("labels", ())
+        if self.keep and installed_role:
+            self.keep(self.read(self._path_of(object_, "")))
+        else:
+            self._check_object(object_)
         return self._request("PUT", self._path_of(object_, subresource), object_)
 
     def update_status(self, object_: Json) -> Json:

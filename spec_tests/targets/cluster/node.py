@@ -68,9 +68,10 @@ class ClusterNode(SpecNode):
 
     _world: Any
 
-    def __init__(self, world: Any, name: str) -> None:
+    def __init__(self, world: Any, name: str, **machine: Any) -> None:
+        """`machine` has what the test may use of the node itself, such as its `disk`."""
         self._world = world
-        self._emulated: Any = Unavailable(_NO_NODE_ACCESS)
+        self._emulated: Any = Unavailable(_NO_NODE_ACCESS, **machine)
         self.csi: Any = Unavailable(
             "the test has to call the installed plugin's CSI socket, which only kubelet can reach"
         )

@@ -25,9 +25,14 @@ SLOTS: Final = "CONFORMANCE_SLOTS"
 """The variable with a folder that the processes of a run share."""
 PLUGIN: Final = "plugin"
 WORKER: Final = "worker"
-REAL_SECONDS: Final = {PLUGIN: 901, WORKER: 61}
-"""The parts of a privileged run, each with the longest wait that it allows by default."""
-_WORK_SECONDS: Final = {PLUGIN: 20, WORKER: 5}
+WAITS: Final = "worker-waits"
+"""The worker's tests that are marked `OVERLAPS`. `--part worker` includes them."""
+PARTS: Final = (PLUGIN, WAITS, WORKER)
+"""The parts of a privileged run, in their order."""
+IN_LANES: Final = {PLUGIN, WAITS}
+REAL_SECONDS: Final = 901
+"""The longest wait that a privileged run allows by default."""
+_WORK_SECONDS: Final = {PLUGIN: 20, WAITS: 20, WORKER: 5}
 """What a test takes beside its waits, on two cores."""
 _STARTS_AT_ONCE: Final = 4
 _SHORT_SECONDS: Final = 20
@@ -57,8 +62,8 @@ PLANNED: Final = pytest.StashKey[Planned]()
 def plan(items: Sequence[pytest.Function], real_seconds: float) -> None:
     """Give each test its `PLANNED`.
 
-    The worker's tests run one after the other. So one that waits is also left out if none of its
-    rules can pass in full, because each has a test whose waits are too long.
+    The tests of the part `worker` run one after the other. So one that waits is also left out if
+    none of its rules can pass in full, because each has a test whose waits are too long.
     """
     too_long = [item for item in items if refusal(list(steps(item.function)), real_seconds)]
     out_of_reach = {rule for item in too_long for rule in _rules(item)}
@@ -68,13 +73,18 @@ def plan(items: Sequence[pytest.Function], real_seconds: float) -> None:
         ours = [each for each in fixtures if "spec_tests" in inspect.getfile(each)]
         source = "".join(map(inspect.getsource, (item.function, *ours)))
         part = WORKER if "worker=True" in source or "registered(" in source else PLUGIN
+        if item.get_closest_marker("overlaps"):
+            part = WAITS
         waits = list(steps(item.function, real_seconds))
         seconds = sum(takewhile(lambda wait: wait <= real_seconds, waits))
-        # The first blocks of a test may judge rules that need no long wait.
-        why = "" if "judging(" in source else refusal(waits, real_seconds)
+        # The first blocks of a test may judge rules that need no long wait. A test that soon
+        # reaches its long wait is started too, as it may turn out to need the emulator anyway.
+        starts = "judging(" in source or (part == WORKER and seconds <= _SHORT_SECONDS)
+        why = "" if starts else refusal(waits, real_seconds)
         if part == WORKER and seconds > _SHORT_SECONDS and _rules(item) <= out_of_reach:
             why = refusal([math.inf], real_seconds)
-        item.stash[PLANNED] = Planned(part, _lane(source), 0 if why else seconds, why)
+        lane = _lane(source) if part == PLUGIN else Lane.ANY
+        item.stash[PLANNED] = Planned(part, lane, 0 if why else seconds, why)
 
 
 def _rules(item: pytest.Item) -> set[str]:
@@ -114,6 +124,18 @@ def _lanes_file() -> Path:
     return Path(os.environ[SLOTS], "lanes.json")
 
 
+def count_file(folder: Path, part: str) -> Path:
+    """Return where a part's estimate tells the runner how many tests that part has."""
+    return folder / f"tests-of-{part}"
+
+
+def note_count(items: Sequence[pytest.Item], part: str) -> int:
+    """Write the number of a part's tests to its `count_file`, and return it."""
+    count = sum(part in {item.stash[PLANNED].part, ""} for item in items)
+    count_file(Path(os.environ[SLOTS]), part).write_text(str(count), "utf-8")
+    return count
+
+
 def _seconds(item: pytest.Item, part: str) -> float:
     planned = item.stash[PLANNED]
     runs = not planned.refusal and part in {planned.part, ""}
@@ -122,7 +144,7 @@ def _seconds(item: pytest.Item, part: str) -> float:
 
 def minutes(items: Sequence[pytest.Item], part: str, lanes: int) -> int:
     """Estimate how long a part takes; "" is an unprivileged run, which has only one."""
-    if part != PLUGIN:
+    if part not in IN_LANES:
         return round(sum(_seconds(item, part) for item in items) / 60) + 1
     units: Counter[object] = Counter()
     for item in items:

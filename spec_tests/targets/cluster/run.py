@@ -2,8 +2,9 @@
 
     python -m spec_tests.targets.cluster.run MANIFEST [--privileged] [--part PART] [OPTION…]
 
-Other options are those of the suite's pytest plugin. A privileged run has two parts, whose reports
-add up to one: the plugin's tests side by side, and the worker's one after the other.
+Other options are those of the suite's pytest plugin. A privileged run has three parts, whose
+reports add up to one: the plugin's tests side by side, the worker's long tests side by side, and
+its other tests one after the other.
 """
 
 from __future__ import annotations
@@ -28,6 +29,7 @@ from spec_tests.report.results import STOPPED
 from spec_tests.report.run_info import COMMAND
 from spec_tests.targets import ProgramExited, Unsupported
 from spec_tests.targets.cluster.access import NodeAccess
+from spec_tests.targets.cluster.hub_router import routers
 from spec_tests.targets.cluster.installed import ClusterTimeout, Installed
 from spec_tests.targets.cluster.kubectl import (
     PROXY,
@@ -37,7 +39,8 @@ from spec_tests.targets.cluster.kubectl import (
     start_apart,
 )
 from spec_tests.targets.cluster.kubernetes_api import KubernetesClient
-from spec_tests.targets.cluster.plan import PLUGIN, REAL_SECONDS, SLOTS
+from spec_tests.targets.cluster.overlapping import SHARED_SETTINGS
+from spec_tests.targets.cluster.plan import PARTS, PLUGIN, REAL_SECONDS, SLOTS, WAITS, count_file
 from spec_tests.targets.cluster.signals import StopSignals
 from spec_tests.targets.disks import SIZE_BYTES
 from spec_tests.targets.manifest import ManifestError, load
@@ -100,7 +103,8 @@ class _Parts:
     ) -> None:
         self.to_merge: list[Path] = []
         self._args = args
-        self._names = [args.part or ""] if args.part or not args.privileged else list(REAL_SECONDS)
+        chosen = [part for part in PARTS if part.startswith(args.part or "")]
+        self._names = chosen if args.privileged else [""]
         self._lanes = args.workers or 28
         self._address = args.hub_address or address_towards_server()
         self._common = [*pytest_arguments("cluster", manifest), *others]
@@ -117,6 +121,7 @@ class _Parts:
         for part in self._names:
             if status := self._pytest(part, "--estimate", "--collect-only"):
                 return status
+        self._names = [part for part in self._names if self._test_count(part)] or self._names[-1:]
         for part in self._names:
             with ExitStack() as stack:
                 try:
@@ -146,11 +151,22 @@ class _Parts:
             (each / name).unlink(missing_ok=True)
         if part == PLUGIN:
             self._installed.stand_down()
-            return self._pytest(part, f"--spec-report={folder}", "-n", str(self._lanes))
+            return self._pytest(part, f"--spec-report={folder}", "-n", self._lanes_of(part))
         if nodes:
             self._lend_disks(nodes)
         self._installed.keep_settings()
+        if part == WAITS:
+            with routers(self._address, Path(self._environment[SLOTS])) as endpoints:
+                self._installed.point_at_hub(SHARED_SETTINGS | endpoints)
+                return self._pytest(part, f"--spec-report={folder}", "-n", self._lanes_of(part))
         return self._pytest(part, f"--spec-report={folder}")
+
+    def _test_count(self, part: str) -> int:
+        """Return how many of the selected tests belong to a part, as its estimate has found."""
+        return int(count_file(Path(self._environment[SLOTS]), part).read_text("utf-8"))
+
+    def _lanes_of(self, part: str) -> str:
+        return str(max(1, min(self._lanes, self._test_count(part))))
 
     def _reach_nodes(self, stack: ExitStack) -> list[NodeAccess]:
         """Fail once for a missing image or a wrong address, and not after minutes in each test."""
@@ -163,14 +179,15 @@ class _Parts:
 
     def _lend_disks(self, nodes: Sequence[NodeAccess]) -> None:
         """Keep the tests' models and failure records out of the real caches."""
-        folder = f"{self._installed.kubelet_dir}/conformance-cache"
+        folder = self._installed.lent_disk
         for node in nodes:
             node.call("own", folder)
             node.call("mount", folder, SIZE_BYTES)
-        self._installed.move_caches(folder)
+            node.call("path", f"{folder}/cache", "mkdir", [], {"exist_ok": True})
+        self._installed.move_caches(f"{folder}/cache")
 
     def _pytest(self, part: str, *options: str) -> int:
-        own = [f"--part={part}", f"--real-seconds={REAL_SECONDS[part]}"] if part else []
+        own = [f"--part={part}", f"--real-seconds={REAL_SECONDS}"] if part else []
         own += [f"--lanes={self._lanes}", f"--hub-address={self._address}"]
         command = [sys.executable, "-m", "pytest", *own, *self._common, *options]
         return _wait_for(command, self._environment)

@@ -27,13 +27,15 @@ from spec_tests.report.verdicts import OTHER_PART
 from spec_tests.scenario import World
 from spec_tests.targets import EmulatorOnly, Unsupported
 from spec_tests.targets.cluster.access import NodeAccess
+from spec_tests.targets.cluster.aliases import LaneClient
 from spec_tests.targets.cluster.description import machines
 from spec_tests.targets.cluster.hub import ClusterHub
 from spec_tests.targets.cluster.installed import Installed, is_observed, ports, within_minutes
 from spec_tests.targets.cluster.kubectl import PROXY, KubectlProxy, address_towards_server
 from spec_tests.targets.cluster.kubernetes_api import KubernetesClient
 from spec_tests.targets.cluster.node import NEEDS_EMULATOR, Unavailable
-from spec_tests.targets.cluster.plan import PLUGIN, SLOTS, Lane, Planned
+from spec_tests.targets.cluster.overlapping import OverlappingWorld
+from spec_tests.targets.cluster.plan import PLUGIN, SLOTS, WAITS, Lane, Planned
 from spec_tests.targets.cluster.plugin_world import PluginBackend, PluginWorld, Site
 from spec_tests.targets.cluster.world import NO_PEER_PORT, ClusterWorld
 from spec_tests.targets.manifest import CLOCK, MODEL_MANAGER, WORKER, ProgramManifest
@@ -71,10 +73,11 @@ class RealCluster:
         self._stack = ExitStack()
         url = os.environ.get(PROXY) or self._stack.enter_context(closing(KubectlProxy())).url
         self._hub_address = hub_address or address_towards_server()
-        self.client = KubernetesClient(url)
+        self._process = os.environ.get("PYTEST_XDIST_WORKER", "gw0")
+        self.client = LaneClient(url, self._process) if part == WAITS else KubernetesClient(url)
         self.installed = Installed(self.client, manifest)
         self.client.guarded = part != PLUGIN
-        self.client.keep = self.installed.keep if part else None
+        self.client.keep = self.installed.keep if part not in {"", WAITS} else None
         if part == PLUGIN and not self.installed.is_down:
             raise pytest.UsageError("start --part plugin through `conformance --cluster`")
         self._version = self.client.version()
@@ -128,11 +131,21 @@ class RealCluster:
             return self._plugin_world(options)
         if options.disk_bytes or options.peer_streams != usual.peer_streams:
             raise Unsupported("the test has to start its own plugin, which needs --privileged")
-        return self._installed_world(replace(options, kubernetes=self._version))
+        build = self._overlapping_world if self.part == WAITS else self._installed_world
+        return build(replace(options, kubernetes=self._version))
+
+    @contextmanager
+    def _overlapping_world(self, options: WorldOptions) -> Iterator[World]:
+        with self._hub.empty():
+            backend = ClusterBackend(self, self._hub)
+            with _turn_to_start():
+                world = OverlappingWorld(backend, options, self._process, Path(os.environ[SLOTS]))
+            with closing(world):
+                yield world
 
     @contextmanager
     def _plugin_world(self, options: WorldOptions) -> Iterator[World]:
-        lane = os.environ.get("PYTEST_XDIST_WORKER", "gw0")
+        lane = self._process
         workers = self._usable_nodes
         number = 0 if self._lane is Lane.KUBELET else int(lane[2:]) % len(workers)
         with ExitStack() as stack:
@@ -154,7 +167,7 @@ class RealCluster:
             backend = ClusterBackend(self, self._hub)
             if not self._hub_configured:
                 self._stack.enter_context(backend.settings())
-                backend.point_at_hub()
+                self.installed.point_at_hub({contract.HUB_ENDPOINT_SETTING: self._hub.url})
                 self._hub_configured = True
             with backend.settings():
                 world = ClusterWorld(backend, options)
@@ -184,7 +197,7 @@ class ClusterBackend:
     def __init__(self, target: RealCluster, hub: HuggingFaceHub) -> None:
         self.url = target.client.url
         self.access = target.access
-        self._installed, self._privileged = target.installed, bool(target.part)
+        self.installed, self._privileged = target.installed, bool(target.part)
         self.hub: Any = hub
         self.cluster: Any = Unavailable(
             NEEDS_EMULATOR,
@@ -212,12 +225,12 @@ class ClusterBackend:
         """Scale the worker to zero. Raises Unsupported."""
         if not self._privileged:
             raise Unsupported("the test has to stop the worker, which needs --privileged")
-        self._installed.stop_worker()
+        self.installed.stop_worker()
 
     def start_worker(self) -> None:
         """Scale the worker back."""
         if self._privileged:
-            self._installed.start_worker()
+            self.installed.start_worker()
 
     def node_names(self) -> list[str]:
         """Return the nodes that run a plugin, in the order in which tests take them."""
@@ -274,24 +287,13 @@ class ClusterBackend:
     @contextmanager
     def settings(self) -> Iterator[None]:
         """Restore the Settings on exit, and wait until the nodes have applied them."""
-        before, configured = self._installed.settings(), self._configurations()
+        before, configured = self.installed.settings(), self._configurations()
         try:
             yield
         finally:
-            changed = self._installed.reset_settings(before)
+            changed = self.installed.reset_settings(before)
             if changed or self._configurations().keys() != configured.keys():
                 self._until(lambda: self._configurations() == configured)
-
-    def point_at_hub(self) -> None:
-        """Set the Hugging Face endpoint to the emulated hub."""
-        endpoint = {contract.HUB_ENDPOINT_SETTING: self.hub.url}
-        self._client.change(self._installed.settings(), {"stringData": endpoint})
-        self._until(
-            lambda: all(
-                spec["hub"].get("huggingFaceEndpoint") == self.hub.url
-                for spec in self._configurations().values()
-            )
-        )
 
     def _until(self, configured: Callable[[], bool]) -> None:
         """Wait until a condition holds and every node has observed its spec."""

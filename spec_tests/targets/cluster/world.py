@@ -22,7 +22,6 @@ from spec_tests.scenario import World
 from spec_tests.targets import Unsupported
 from spec_tests.targets.cluster.fake_nodes import ClusterFakeNodes
 from spec_tests.targets.cluster.installed import within_minutes
-from spec_tests.targets.cluster.kubernetes_api import ProxyUserClient
 from spec_tests.targets.cluster.node import ClusterNode, Unavailable, container
 from spec_tests.targets.cluster.settings_stand_in import reconfigure
 from spec_tests.waiting import eventually
@@ -54,12 +53,8 @@ class ClusterWorld(World):
 
     def __init__(self, backend: Any, options: WorldOptions) -> None:
         """Use the cluster's first nodes, or fake nodes if the test wants no plugins."""
-        names = backend.node_names() if options.plugins else options.nodes
-        if len(names) < len(options.nodes):
-            raise Unsupported(
-                f"the test needs {len(options.nodes)} nodes with a plugin, and found {len(names)}"
-            )
         self.backend = backend
+        names = self._real_nodes(len(options.nodes)) if options.plugins else options.nodes
         self.options = replace(options, worker=True, peer_port=backend.peer_port())
         if options.peer_port and not self.options.peer_port:
             raise Unsupported(NO_PEER_PORT)
@@ -79,13 +74,21 @@ class ClusterWorld(World):
         self._fake_nodes = ClusterFakeNodes(self.api, () if options.plugins else options.nodes)
         self._hubs = ExitStack()
         backend.cluster.add_model_scope = self._add_model_scope
-        self.nodes = {
-            name: ClusterNode(self, real) for name, real in zip(options.nodes, names, strict=False)
-        }
+        self.nodes = dict(zip(options.nodes, map(self._node, names), strict=True))
+
+    def _real_nodes(self, count: int) -> list[str]:
+        names: list[str] = self.backend.node_names()
+        if len(names) < count:
+            raise Unsupported(f"the test needs {count} nodes with a plugin, and found {len(names)}")
+        return names[:count]
+
+    def _node(self, name: str) -> ClusterNode:
+        return ClusterNode(self, name)
 
     def as_user(self, user: str, extra: Mapping[str, str]) -> UserClient:
         """Return a client that impersonates a user; "" is the kubeconfig's own user."""
-        return ProxyUserClient(self.backend.url, user, extra)
+        client: UserClient = self.api.as_user(user, extra)
+        return client
 
     def advance(self, seconds: float) -> None:
         """Let time pass."""

@@ -1,0 +1,97 @@
+"""Lets tests that share one worker all use the same names.
+
+Nearly every test has a namespace `team-a`, a node `node-a` and a repository `acme/tiny`. On the way
+to the API server, a lane's client appends the lane's name to these, as in `team-a-gw3`. It removes
+that suffix from the answers, and hides the objects of other lanes.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Mapping
+from typing import Any, Final
+
+from emulator.contracts import Json
+from spec_tests.strict_dict import StrictDict
+from spec_tests.targets.cluster.kubernetes_api import KubernetesClient, ProxyUserClient
+
+LANE: Final = r"gw\d+"
+"""Matches the name of a lane, which is that of its pytest-xdist process."""
+_CLUSTER_SCOPED: Final = {"Namespace", "Node", "ModelStore", "InstanceType"}
+_WHOLE_NAME: Final = re.compile(r"(?:(?<=/)|(?<=%3D))[\w.-]+")
+"""Matches a segment of a path, or a value in an encoded selector."""
+
+
+class Aliases:
+    """The names of one lane: all repositories, and the cluster-scoped objects that it creates."""
+
+    def __init__(self, lane: str) -> None:
+        self._suffix = f"-{lane}"
+        self._names: set[str] = set()
+
+    def learn(self, created: Json) -> None:
+        """Give an alias to an object that is about to be created, if it needs one."""
+        if created.get("kind") in _CLUSTER_SCOPED:
+            self._names.add(created["metadata"]["name"])
+
+    def path(self, path: str) -> str:
+        """Return a request's path and query as the cluster must get them."""
+        return _WHOLE_NAME.sub(lambda found: self._alias("", found[0]), path)
+
+    def outgoing(self, value: Any) -> Any:
+        """Return a JSON value as the cluster must get it."""
+        return _renamed("", value, self._alias)
+
+    def incoming(self, answer: Json) -> Json:
+        """Return an answer of the cluster as the test must see it."""
+        if items := answer.get("items"):
+            answer = {**answer, "items": [item for item in items if not self._is_foreign(item)]}
+        return dict(_renamed("", answer, self._original))
+
+    def _alias(self, key: str, text: str) -> str:
+        return text + self._suffix if key == "repository" or text in self._names else text
+
+    def _original(self, key: str, text: str) -> str:
+        name = text.removesuffix(self._suffix)
+        return name if self._alias(key, name) == text else text
+
+    def _is_foreign(self, item: Json) -> bool:
+        scope = item["metadata"].get("namespace") or item["metadata"]["name"]
+        return bool(re.search(f"-{LANE}$", scope)) and not scope.endswith(self._suffix)
+
+
+def _renamed(key: str, value: Any, rename: Callable[[str, str], str]) -> Any:
+    if isinstance(value, Mapping):
+        return {name: _renamed(name, each, rename) for name, each in value.items()}
+    if isinstance(value, (list, tuple)):
+        return [_renamed(key, each, rename) for each in value]
+    return rename(key, value) if isinstance(value, str) else value
+
+
+class _LaneUserClient(ProxyUserClient):
+    def __init__(self, url: str, user: str, extra: Mapping[str, str], aliases: Aliases) -> None:
+        super().__init__(url, user, aliases.outgoing(extra))
+        self._aliases = aliases
+
+    def request(self, method: str, path: str, body: Any = None, **how: Any) -> tuple[int, Json]:
+        aliases = self._aliases
+        if method == "POST":
+            aliases.learn(body)
+        status, answer = super().request(method, aliases.path(path), aliases.outgoing(body), **how)
+        return status, StrictDict(aliases.incoming(answer), f"{method} {path}")
+
+
+class LaneClient(KubernetesClient):
+    """A client that applies one lane's aliases to everything but watches."""
+
+    def __init__(self, url: str, lane: str) -> None:
+        self._aliases = Aliases(lane)
+        super().__init__(url)
+
+    def as_user(self, user: str, extra: Mapping[str, str]) -> ProxyUserClient:
+        """Return an HTTP client that impersonates a user, and has the same aliases."""
+        return _LaneUserClient(self.url, user, extra, self._aliases)
+
+    def text(self, path: str) -> str:
+        """Return a plain-text response, such as a log."""
+        return super().text(self._aliases.path(path))

@@ -1,0 +1,77 @@
+"""Tests that share a cluster's worker see neither each other's objects nor each other's hubs."""
+
+import json
+from contextlib import ExitStack
+from http.client import RemoteDisconnected
+
+import pytest
+
+from emulator.hubs import HuggingFaceHub
+from emulator.hubs.wrong_answers import Status
+from spec_tests.contract import HUB_ENDPOINT_SETTING
+from spec_tests.observe import fetch
+from spec_tests.targets.cluster.aliases import Aliases
+from spec_tests.targets.cluster.hub_router import register, routers
+
+
+@pytest.fixture
+def aliases():
+    aliases = Aliases("gw1")
+    for kind, name in ("Namespace", "team-a"), ("ModelStore", "pool"), ("Secret", "token"):
+        aliases.learn({"kind": kind, "metadata": {"name": name}})
+    return aliases
+
+
+def test_only_whole_names_that_lanes_could_share_get_an_alias(aliases):
+    sent = {"namespace": "team-a", "repository": "a/b", "pool": ["pool", "gpu-pool", "token", 1]}
+    stored = aliases.outgoing(sent)
+    assert stored == {
+        "namespace": "team-a-gw1",
+        "repository": "a/b-gw1",
+        "pool": ["pool-gw1", "gpu-pool", "token", 1],
+    }
+    assert aliases.incoming(stored) == sent
+    path = "/namespaces/team-a{0}/pods/pool-1?labelSelector=store%3Dpool{0}"
+    assert aliases.path(path.format("")) == path.format("-gw1")
+
+
+def test_a_name_that_the_worker_derived_from_an_alias_stays(aliases):
+    """Otherwise a test could not get that object by its name."""
+    assert aliases.incoming({"name": "warm-pool-gw1"}) == {"name": "warm-pool-gw1"}
+
+
+def test_a_list_hides_the_objects_of_other_lanes(aliases):
+    items = [{"metadata": {"name": name}} for name in ("pool-gw1", "pool-gw11", "installed")]
+    items.append({"metadata": {"name": "model", "namespace": "team-a-gw2"}})
+    found = aliases.incoming({"items": items})["items"]
+    assert [item["metadata"]["name"] for item in found] == ["pool", "installed"]
+
+
+@pytest.fixture
+def lanes(tmp_path):
+    """Give a router's URL and two lanes' hubs, whose repositories have the same name."""
+    with ExitStack() as stack:
+        url = stack.enter_context(routers("127.0.0.1", tmp_path))[HUB_ENDPOINT_SETTING]
+        hubs = [stack.enter_context(HuggingFaceHub()) for _ in range(2)]
+        for number, hub in enumerate(hubs):
+            content = json.dumps({"lane": number}).encode()
+            hub.add_repository("acme/tiny", {"config.json": content})
+            register(tmp_path, HUB_ENDPOINT_SETTING, f"gw{number}", hub.url)
+        yield url, *hubs
+
+
+def test_a_request_reaches_only_the_lanes_own_hub(lanes):
+    url, first, second = lanes
+    assert fetch(f"{url}/acme/tiny-gw1/resolve/main/config.json") == (200, b'{"lane": 1}')
+    assert second.requests.entries("/acme/tiny/resolve/main/config.json")
+    assert first.requests.entries() == []
+
+
+def test_an_outage_concerns_one_lane(lanes):
+    url, first, _ = lanes
+    first.faults.add(Status(503), at="any")
+    assert fetch(f"{url}/api/models/acme/tiny-gw0")[0] == 503
+    first.stop()
+    with pytest.raises(RemoteDisconnected):
+        fetch(f"{url}/api/models/acme/tiny-gw0")
+    assert fetch(f"{url}/api/models/acme/tiny-gw1")[0] == 200
