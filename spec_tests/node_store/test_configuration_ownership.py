@@ -10,7 +10,7 @@ from typing import Any, Final
 import pytest
 
 from spec_tests import contract
-from spec_tests.judging import judging
+from spec_tests.judging import OVERLAPS, judging
 from spec_tests.scenario import World, Worlds
 from spec_tests.strict_dict import only
 from spec_tests.targets import Unsupported
@@ -255,6 +255,7 @@ def test_a_deleted_node_store_is_recreated(world: World) -> None:
 
 
 @pytest.mark.rule("NS-OWN-11")
+@OVERLAPS
 def test_the_node_store_survives_driver_deregistration(world: World) -> None:
     """The driver leaves a node's CSINode, ten minutes pass, and the worker restarts. The node keeps
     the same NodeModelStore, with its Ready condition unchanged.

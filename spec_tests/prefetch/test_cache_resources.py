@@ -8,6 +8,7 @@ import pytest
 
 from spec_tests.access import expect_refusal
 from spec_tests.contract import one_file, pseudo_random
+from spec_tests.judging import OVERLAPS
 from spec_tests.scenario import Worlds
 from spec_tests.warming import PrefetchWorld, in_pool, registered
 
@@ -285,6 +286,7 @@ def test_the_pins_of_a_deleted_prefetch_leave(warming: PrefetchWorld) -> None:
 
 
 @pytest.mark.rule("MP-RES-09")
+@OVERLAPS
 def test_a_deleted_prefetch_leaves_only_collectable_trees(worlds: Worlds) -> None:
     """A pinned prefetch is delivered and deleted, and the disk later fills up. Its Pods and pins
     must go at once, and its files only when the node needs the room.
@@ -298,10 +300,10 @@ def test_a_deleted_prefetch_leaves_only_collectable_trees(worlds: Worlds) -> Non
     warming.binding(allowPinned=True)
     warming.prefetch(artifact, retention={"pinned": True})
     warming.wait("Available", "True")
-    warming.wait_for_pins(node.name, artifact)
+    warming.wait_for_pins("node-a", artifact)
     warming.delete("ModelPrefetch", "warm")
     world.until(
-        lambda: not warming.pods() and not warming.pinned(node.name),
+        lambda: not warming.pods() and not warming.pinned("node-a"),
         "the Pods and pins of the deleted prefetch are gone",
         within_seconds=60,
     )

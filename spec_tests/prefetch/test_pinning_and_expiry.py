@@ -8,7 +8,7 @@ import pytest
 
 from emulator.contracts import Json
 from spec_tests.contract import one_file, pseudo_random
-from spec_tests.judging import judging
+from spec_tests.judging import OVERLAPS, judging
 from spec_tests.pods import Artifact
 from spec_tests.scenario import Worlds
 from spec_tests.warming import PrefetchWorld, in_pool, registered
@@ -27,6 +27,7 @@ def warming(worlds: Worlds) -> PrefetchWorld:
 
 
 @pytest.mark.rule("MP-PIN-01")
+@OVERLAPS
 def test_a_pinned_copy_outlives_collection(worlds: Worlds) -> None:
     """A pinned prefetch is delivered, and the disk fills beyond the high watermark. The copy must
     stay and count in storedBytes, and the node must report CapacityLow.
@@ -40,7 +41,7 @@ def test_a_pinned_copy_outlives_collection(worlds: Worlds) -> None:
     warming.binding(allowPinned=True)
     warming.prefetch(artifact, retention=PINNED)
     warming.wait("Available", "True")
-    warming.wait_for_pins(node.name, artifact)
+    warming.wait_for_pins("node-a", artifact)
     node.disk.fill(85)
     world.advance(900)
     world.until(

@@ -16,7 +16,7 @@ from emulator.predicates import toleration
 from spec_tests import contract
 from spec_tests.conditions import resolves
 from spec_tests.consumers import mount, volumes
-from spec_tests.judging import WITH_ADDITION
+from spec_tests.judging import OVERLAPS, WITH_ADDITION
 from spec_tests.model_scope import ModelScopeWorld
 from spec_tests.pods import Artifact
 from spec_tests.scenario import Worlds
@@ -89,6 +89,7 @@ def wait_for_volumes(warming: PrefetchWorld, artifact: Artifact, name: str = "wa
 
 
 @pytest.mark.rule("MP-POD-01")
+@OVERLAPS
 def test_every_target_has_one_pod_owned_by_the_prefetch(
     warming: PrefetchWorld, artifact: Artifact
 ) -> None:
@@ -422,6 +423,7 @@ def test_a_target_that_lacks_the_content_gets_a_pod(
 
 
 @pytest.mark.rule("MP-POD-05")
+@OVERLAPS
 def test_a_node_downloads_once_and_the_pod_ends(worlds: Worlds) -> None:
     """A prefetch warms a node, and a consumer then mounts the model there. The hub must send the
     weights once, and the warm-up Pod must end and not run again.
