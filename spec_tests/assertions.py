@@ -155,6 +155,8 @@ def expectation(item: pytest.Item) -> str:
 
 def describe(item: pytest.Item, error: BaseException) -> str:
     """Return what was seen; for a failed assertion also the test's case and expectation."""
+    if isinstance(error, LookupError):  # its text is only the key
+        return f"{type(error).__name__}: {first_line(error)}"
     if not isinstance(error, (AssertionError, pytest.fail.Exception)) or not expectation(item):
         return first_line(error)
     _, bracket, case = item.name.partition("[")

@@ -96,6 +96,8 @@ def test_a_broken_suite_is_not_a_failed_rule(suite: pytest.Pytester) -> None:
     suite.makepyfile(ALL + "def test_all(): {}['missing']\n")
     assert run(suite).ret == pytest.ExitCode.TESTS_FAILED
     assert report(suite)["XX-ONE-01"] == "suite-error"
+    text = (suite.path / "build/spec-report/in-process/report.json").read_text()
+    assert json.loads(text)["rules"][0]["tests"][0]["reason"] == "KeyError: 'missing'"
 
 
 @pytest.mark.parametrize(
