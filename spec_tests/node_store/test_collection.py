@@ -162,6 +162,14 @@ def test_a_mounted_tree_is_never_collected(small: World) -> None:
     expect_files(small.node, calls[1], shared.tree)
 
 
+def await_collection(world: World, artifact: Artifact) -> None:
+    """Let periodic collections pass until a tree is gone, for at most its grace and one more."""
+    for _ in range(3):
+        world.advance(301)
+        if not on_disk(world, artifact):
+            break
+
+
 @pytest.mark.rule("NS-GC-07", "MP-PIN-01")
 def test_a_pinned_tree_is_not_collected(small: World) -> None:
     """One tree is pinned before its download and one after it, and they bring the disk above the
@@ -184,11 +192,11 @@ def test_a_pinned_tree_is_not_collected(small: World) -> None:
     unmount(small, newcomer)
     assert on_disk(small, *models) == pinned, "trees after a restart and a reservation"
     small.reconfigure(lambda spec: spec.update(pinned=[early.digest]))
-    small.advance(901)
+    await_collection(small, late)
     small.expect("trees after one pin was withdrawn", lambda: on_disk(small, *models), [early.name])
     small.node.disk.fill(85)
     small.reconfigure(lambda spec: spec.pop("pinned"))
-    small.advance(901)
+    await_collection(small, early)
     small.expect("trees after the last pin was withdrawn", lambda: on_disk(small, *models), [])
 
 

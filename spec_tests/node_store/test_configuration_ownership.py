@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from functools import partial
 from itertools import permutations
 from typing import Any, Final
@@ -254,24 +255,39 @@ def test_a_deleted_node_store_is_recreated(world: World) -> None:
     assert node_stores(world) == [], "NodeModelStores after a deletion on a node without the driver"
 
 
-@pytest.mark.rule("NS-OWN-11")
-@OVERLAPS
-def test_the_node_store_survives_driver_deregistration(world: World) -> None:
-    """The driver leaves a node's CSINode, ten minutes pass, and the worker restarts. The node keeps
-    the same NodeModelStore, with its Ready condition unchanged.
-    """
+@contextmanager
+def kept_without_driver(world: World) -> Iterator[None]:
+    """Remove the driver from node-a's CSINode, and expect its object unchanged after the block."""
     ready = {"type": "Ready", "status": "True", "reason": "Serving", "message": ""}
     ready["lastTransitionTime"] = "2026-01-01T00:00:00Z"
     store = stored(world)
     world.write_node_status(store, conditions=[ready])
     set_driver(world, "node-a", listed=False)
-    world.advance(600)
-    world.restart_worker()
+    yield
     assert node_stores(world) == ["node-a"], "NodeModelStores after the driver left CSINode"
     assert world.nodes["node-a"].store()["metadata"]["uid"] == store["metadata"]["uid"], (
         "the NodeModelStore's UID after the driver left CSINode"
     )
     assert world.nodes["node-a"].condition("Ready") == ready, "Ready after the driver left CSINode"
+
+
+@pytest.mark.rule("NS-OWN-11")
+@OVERLAPS
+def test_the_node_store_survives_driver_deregistration(world: World) -> None:
+    """The driver leaves a node's CSINode, and ten minutes pass. The node keeps the same
+    NodeModelStore, with its Ready condition unchanged.
+    """
+    with kept_without_driver(world):
+        world.advance(600)
+
+
+@pytest.mark.rule("NS-OWN-11")
+def test_a_new_worker_keeps_the_store_of_a_deregistered_driver(world: World) -> None:
+    """The driver leaves a node's CSINode, and the worker restarts. The node keeps the same
+    NodeModelStore, with its Ready condition unchanged.
+    """
+    with kept_without_driver(world):
+        world.restart_worker()
 
 
 @pytest.mark.rule("NS-OWN-12")

@@ -22,7 +22,7 @@ from spec_tests.judging import WITH_ADDITION, judging
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World, Worlds
 from spec_tests.strict_dict import only
-from spec_tests.targets import Unsupported
+from spec_tests.targets import EmulatorOnly
 from spec_tests.targets.loopback import HOST
 from spec_tests.warming import PrefetchWorld
 
@@ -302,9 +302,7 @@ def test_many_nodes_neither_widen_nor_delay_the_answer(worlds: Worlds, target: A
     the answer must come within 13 seconds with the stored bytes of all.
     """
     if target.kind == "cluster":
-        raise Unsupported(
-            "the test runs a server on loopback, which a worker in a cluster cannot reach"
-        )
+        raise EmulatorOnly("the worker has to reach the test's servers on loopback")
     world = served(worlds(worker=True), ROOT)
     artifact = world.artifact()
     with ports(65, silent=8) as (numbers, called):

@@ -1,5 +1,6 @@
 """Tests that share a cluster's worker see neither each other's objects nor each other's hubs."""
 
+import ast
 import json
 from contextlib import ExitStack
 from http.client import RemoteDisconnected
@@ -12,6 +13,7 @@ from spec_tests.contract import HUB_ENDPOINT_SETTING
 from spec_tests.observe import fetch
 from spec_tests.targets.cluster.aliases import Aliases
 from spec_tests.targets.cluster.hub_router import register, routers
+from tests.house.tree import sources
 
 
 @pytest.fixture
@@ -75,3 +77,16 @@ def test_an_outage_concerns_one_lane(lanes):
     with pytest.raises(RemoteDisconnected):
         fetch(f"{url}/api/models/acme/tiny-gw0")
     assert fetch(f"{url}/api/models/acme/tiny-gw1")[0] == 200
+
+
+def test_no_test_that_overlaps_disturbs_the_worker():
+    """A cluster would refuse it too, but the emulator would not."""
+    marked = {
+        node.name: ast.unparse(node)
+        for source in sources("spec_tests")
+        for node in source.nodes
+        if isinstance(node, ast.FunctionDef) and "OVERLAPS" in map(ast.unparse, node.decorator_list)
+    }
+    calls = ("restart_worker(", "worker_stopped(", "set_setting(")
+    assert marked
+    assert [name for name, code in marked.items() if any(call in code for call in calls)] == []

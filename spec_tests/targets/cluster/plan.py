@@ -19,6 +19,7 @@ from typing import Final
 import pytest
 from xdist.scheduler import LoadScopeScheduling  # type: ignore[import-untyped]  # no stubs
 
+from spec_tests.targets.cluster.node import NEEDS_EMULATOR
 from spec_tests.targets.real_time import refusal, steps
 
 SLOTS: Final = "CONFORMANCE_SLOTS"
@@ -77,12 +78,12 @@ def plan(items: Sequence[pytest.Function], real_seconds: float) -> None:
             part = WAITS
         waits = list(steps(item.function, real_seconds))
         seconds = sum(takewhile(lambda wait: wait <= real_seconds, waits))
-        # The first blocks of a test may judge rules that need no long wait. A test that soon
-        # reaches its long wait is started too, as it may turn out to need the emulator anyway.
-        starts = "judging(" in source or (part == WORKER and seconds <= _SHORT_SECONDS)
-        why = "" if starts else refusal(waits, real_seconds)
+        # The first blocks of a test may judge rules that need no long wait.
+        why = "" if "judging(" in source else refusal(waits, real_seconds)
         if part == WORKER and seconds > _SHORT_SECONDS and _rules(item) <= out_of_reach:
             why = refusal([math.inf], real_seconds)
+        if "emulated_node(" in source:  # more time would not help
+            why = NEEDS_EMULATOR
         lane = _lane(source) if part == PLUGIN else Lane.ANY
         item.stash[PLANNED] = Planned(part, lane, 0 if why else seconds, why)
 
