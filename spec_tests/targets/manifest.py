@@ -63,7 +63,7 @@ PLACEHOLDERS: Final[Mapping[str, frozenset[str]]] = {
 
 FEATURES: Final[Mapping[str, tuple[str, ...]]] = {
     CLOCK: (),
-    "additions": ("MP-PLC-01", "MP-PLC-03"),
+    "additions": (),
     "peer-sync": ("PS-", "NS-DL-05"),
     "modelscope": ("AR-MS-",),
     "expected-digest": ("AR-ANC-", "AR-RES-06"),
