@@ -312,15 +312,25 @@ def _measure_hub(patience: Patience, detour: Detour, seen: Observation) -> Patie
             detour = replace(detour, until=seen.now)
     elif seen.now - detour.first.now >= WINDOW_SECONDS and (speed := _speed(detour.first, seen)):
         part = _CROWDED_PART if detour.cause is Cause.CROWDED else 1 / 2
-        if speed * part < detour.peer_speed:  # the peers have cost nothing after all
-            until = seen.now + (seen.now - seen.began_at)  # so such detours become ever rarer
-            return Patience((seen,), hub_speed=max(speed, detour.peer_speed), hub_slow_until=until)
+        if speed * part < detour.peer_speed:
+            return _excuse_peers(patience, seen, max(speed, detour.peer_speed))
         patience, detour = replace(patience, hub_speed=speed), replace(detour, faster=True)
         if seen.received_bytes > 2 * speed * (seen.now - seen.began_at):
             # The peers have saved more than they have cost, as they do if a fleet shares the hub.
             patience = replace(patience, lost_seconds=0)
             detour = replace(detour, until=min(detour.until, detour.began_at + DETOUR_SECONDS))
     return replace(patience, window=(seen,), detour=detour if seen.now < detour.until else None)
+
+
+def _excuse_peers(patience: Patience, seen: Observation, speed: float) -> Patience:
+    """End a detour at a hub that is no better than the peers, which both allow about `speed`."""
+    age = seen.now - seen.began_at
+    if speed < FASTER * CRAWL_BYTES_PER_SECOND:
+        # So slow a hub excuses crawling peers. It is measured again, at ever longer intervals.
+        return Patience((seen,), hub_speed=speed, hub_slow_until=seen.now + age)
+    # The peers may have recovered just before the detour. Their cost until then still counts.
+    late_seconds = max(age - seen.received_bytes / speed, 0)
+    return Patience((seen,), min(patience.lost_seconds, late_seconds), speed)
 
 
 def _paused(window: tuple[Observation, ...], now: float) -> tuple[Observation, ...]:
