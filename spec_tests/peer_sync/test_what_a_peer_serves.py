@@ -195,29 +195,29 @@ def test_path_traversal_is_refused(world: World, *, addition: bool) -> None:
 @pytest.mark.rule("PS-SRV-03")
 @ADDITION
 def test_a_symlink_in_a_tree_is_not_followed(world: World) -> None:
-    """While the plugin is stopped, a file and a directory of a published tree are replaced by
-    symbolic links that lead out of it. The plugin serves neither.
+    """A file and a directory of a published tree are replaced by symbolic links that lead to other
+    files of the same size. The plugin does not serve those files.
     """
     tree = world.node.tree(world.node.mount(world.artifact()))
-    world.node.stop_plugin()
     outside = world.node.cache_root / "outside"
     outside.mkdir()
-    (outside / "vocab.txt").write_bytes(TINY.contents()["tokenizer/vocab.txt"])
-    (outside / "config.json").write_bytes(TINY.contents()["config.json"])
-    for directory in (tree, tree / "tokenizer"):
-        directory.chmod(0o755)
-    (tree / "config.json").unlink()
-    (tree / "config.json").symlink_to(outside / "config.json")
-    (tree / "tokenizer/vocab.txt").unlink()
-    (tree / "tokenizer").rmdir()
-    (tree / "tokenizer").symlink_to(outside)
-    world.node.start_plugin()
-    world.advance(1)
+    paths = ("config.json", "tokenizer/vocab.txt")
+    planted = {path: b"x" * len(TINY.contents()[path]) for path in paths}
+    for path, content in planted.items():
+        (outside / path.rpartition("/")[2]).write_bytes(content)
+    # The plugin keeps running, because a check at its start would hide how it opens a file. It may
+    # therefore notice the change halfway, and discard or repair the tree, which is correct too.
+    with suppress(FileNotFoundError, FileExistsError):
+        for directory in (tree, tree / "tokenizer"):
+            directory.chmod(0o755)
+        (tree / "config.json").unlink()
+        (tree / "config.json").symlink_to(outside / "config.json")
+        (tree / "tokenizer/vocab.txt").unlink()
+        (tree / "tokenizer").rmdir()
+        (tree / "tokenizer").symlink_to(outside)
     client = PeerClient(world, "node-a")
-    for path in ("config.json", "tokenizer/vocab.txt"):
-        assert client.status(file_path(TINY.digest, path)) >= 400, (
-            f"the HTTP status of {path}, which is behind a symbolic link"
-        )
+    served = [p for p in paths if client.get(file_path(TINY.digest, p))[1] == planted[p]]
+    assert served == [], "the paths for which the plugin served a file from outside the tree"
 
 
 @pytest.mark.rule("PS-SRV-01")

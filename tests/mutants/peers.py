@@ -19,7 +19,6 @@ from gpustack_delivery.peers.neighbours import Neighbours
 from gpustack_delivery.peers.server import ServingSlots
 from gpustack_delivery.peers.swarm import Swarm
 from gpustack_delivery.peers.tokens import TokenAuthenticator
-from gpustack_delivery.store.checks.tree_check import TreeCheck
 from gpustack_delivery.vocabulary.audience import UNRECORDED, Audience
 from gpustack_delivery.vocabulary.manifest import Manifest, ManifestEntry
 from gpustack_delivery.vocabulary.node_store import ByteSource
@@ -64,11 +63,10 @@ def accepts_the_api_servers_audience(patch: Patch) -> None:
 
 @breaks("PS-SRV-03")
 def follows_links_out_of_a_tree(patch: Patch) -> None:
-    """Open a listed file by its path, and do not notice at the start that the tree has changed."""
+    """Open a listed file by its path."""
     patch.setattr(
         server, "_open_published", lambda tree, part: os.open(tree / part.path, os.O_RDONLY)
     )
-    patch.setattr(TreeCheck, "files", lambda _: "")
 
 
 @breaks("PS-CLI-01")
