@@ -204,6 +204,8 @@ class PluginBackend:
                 "containers": [{"name": "main", "image": IMAGE, "ports": [port]}],
             },
         }
+        if self._client.list("v1", "Pod", fields=f"metadata.name={metadata['name']}"):
+            self._client.delete_pod(_SPACE, metadata["name"], 0)  # of the plugin's previous start
         self._client.create(pod)
         ready = [{"type": "Ready", "status": "True"}]
         status = {"phase": "Running", "podIP": address, "podIPs": [{"ip": address}]}
