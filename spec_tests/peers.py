@@ -134,7 +134,9 @@ class FakePeer:
         dies_after: int | None = None,
     ) -> None:
         self._tree = tree
-        self._listing = listing
+        # Both hash the whole tree. During a request, that could outlast the plugin's timeout.
+        self._path = tree_path(tree.digest)
+        self._listing = json.dumps(listing(listing_of(tree))).encode()
         self._files = {path: content(data) for path, data in tree.contents().items()}
         self._bytes_left = dies_after
         self._lock = threading.Lock()
@@ -168,9 +170,9 @@ class FakePeer:
         if self._bytes_left is not None and self._bytes_left <= 0:
             return Response(500, [], b"gone")
         path = request.path
-        if path == tree_path(self._tree.digest):
-            return Response(200, [], json.dumps(self._listing(listing_of(self._tree))).encode())
-        name = unquote(path.removeprefix(tree_path(self._tree.digest) + "/files/"))
+        if path == self._path:
+            return Response(200, [], self._listing)
+        name = unquote(path.removeprefix(self._path + "/files/"))
         content = self._files[name]
         if not (asked := request.headers.get("Range")):
             return Response(200, [("Content-Length", str(len(content)))], self._pieces(content))
