@@ -77,6 +77,12 @@ func (r Repository) Probe(ctx context.Context, commit, path string) error {
 	return response.Body.Close()
 }
 
+// RejectsToken reports whether the hub refuses the token itself, whatever the repository.
+func (r Repository) RejectsToken(ctx context.Context) bool {
+	_, err := r.getJSON(ctx, r.Endpoint+"/api/whoami-v2", &struct{}{})
+	return err != nil && ReasonOf(err) == AccessDenied
+}
+
 // Download writes a file's content to dst and verifies it on the way.
 func (r Repository) Download(ctx context.Context, commit string, file File, dst io.Writer) error {
 	response, err := r.do(ctx, http.MethodGet, r.fileURL(commit, file.Path))

@@ -50,6 +50,8 @@ func newManifest(files []File) (Manifest, error) {
 			return nil, Errorf(InvalidManifest, "the hub lists a path that is not allowed")
 		case !digestSyntax.MatchString(file.Digest):
 			return nil, Errorf(InvalidManifest, "the hub lists a malformed digest")
+		case file.Size < 0:
+			return nil, Errorf(InvalidManifest, "the hub lists a negative size")
 		case i > 0 && files[i-1].Path == file.Path:
 			return nil, Errorf(InvalidManifest, "the hub lists a path twice")
 		}

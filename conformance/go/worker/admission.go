@@ -84,6 +84,8 @@ func (*admitter) createArtifact(_ context.Context, artifact *api.ModelArtifact) 
 		return errors.New("this worker does not support spec.expectedDigest")
 	case hub == nil && len(patterns) > 0:
 		return errors.New("only a hub source can have patterns")
+	case source.Claim != nil && leavesRoot(source.Claim.Path):
+		return errors.New("the path in a claim must be relative and have no .. element")
 	case hub == nil:
 		return nil
 	case !repositorySyntax.MatchString(hub.Repository), strings.Contains(hub.Repository, "--"), strings.Contains(hub.Repository, ".."):
@@ -104,6 +106,9 @@ func (*admitter) updateArtifact(_ context.Context, old, artifact *api.ModelArtif
 }
 
 func (a *admitter) createBinding(ctx context.Context, binding *api.ModelStoreBinding) error {
+	if binding.Spec.Quota.Bytes.Sign() <= 0 {
+		return errors.New("spec.quota.bytes must be more than zero")
+	}
 	for _, ref := range binding.Spec.StoreRefs {
 		if err := a.live.Get(ctx, client.ObjectKey{Name: ref.Name}, &api.ModelStore{}); err != nil {
 			return fmt.Errorf("spec.storeRefs: %v", err)
@@ -214,6 +219,10 @@ func (a *admitter) checkBudget(ctx context.Context, binding *api.ModelStoreBindi
 func exactlyOne(conditions ...bool) bool {
 	first := slices.Index(conditions, true)
 	return first >= 0 && !slices.Contains(conditions[first+1:], true)
+}
+
+func leavesRoot(path string) bool {
+	return strings.HasPrefix(path, "/") || slices.Contains(strings.Split(path, "/"), "..")
 }
 
 func hasControl(text string) bool { return strings.ContainsFunc(text, unicode.IsControl) }

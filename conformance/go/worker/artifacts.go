@@ -4,6 +4,7 @@ import (
 	"context"
 
 	corev1 "k8s.io/api/core/v1"
+	"k8s.io/client-go/tools/events"
 	ctrl "sigs.k8s.io/controller-runtime"
 	"sigs.k8s.io/controller-runtime/pkg/client"
 	"sigs.k8s.io/controller-runtime/pkg/controller/controllerutil"
@@ -17,6 +18,7 @@ const finalizer = "worker.gpustack.ai/model-artifact-protection"
 type artifactReconciler struct {
 	client.Client
 	settings settingsSource
+	events   events.EventRecorder
 
 	// live reads past the cache. A stale artifact would repeat a request to the hub, a stale Secret
 	// would revoke access, and a stale list of consumers would release an artifact that is in use.
@@ -28,6 +30,7 @@ type artifactReconciler struct {
 
 func (r *artifactReconciler) setup(mgr ctrl.Manager) error {
 	r.checks = map[client.ObjectKey]check{}
+	r.events = mgr.GetEventRecorder("go-worker")
 	all, nearby := enqueueAll(r, &api.ModelArtifactList{}), enqueueNamespace(r, &api.ModelArtifactList{})
 	return ctrl.NewControllerManagedBy(mgr).
 		For(&api.ModelArtifact{}).

@@ -103,7 +103,7 @@ func (i *intent) stateOn(store *api.NodeModelStore, next *alarm) api.State {
 		return lapsed // The node has collected the copy, which must not bring it back.
 	case model == nil:
 		return api.Downloading
-	case ttl == nil || model.Referenced || model.LastUsedTime.IsZero():
+	case ttl == nil || model.State != api.Ready || model.Referenced || model.LastUsedTime.IsZero():
 		return model.State
 	}
 	expiry := model.LastUsedTime.Add(time.Hour).Add(ttl.Duration) // Nodes round down to the hour.

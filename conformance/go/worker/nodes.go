@@ -45,6 +45,7 @@ func (r *nodeReconciler) setup(mgr ctrl.Manager) error {
 		Watches(&storagev1.CSIDriver{}, all).
 		Watches(&corev1.Secret{}, all, r.settings.only()).
 		Watches(&api.ModelStore{}, all).
+		Watches(&api.ModelStoreBinding{}, all).
 		Watches(&api.ModelPrefetch{}, all).
 		Watches(&api.ModelArtifact{}, all).
 		Watches(&api.ModelDeployment{}, all).
@@ -144,6 +145,13 @@ func (r *nodeReconciler) pins(ctx context.Context, node *corev1.Node, store *api
 	pinned := sets.New[string]()
 	for _, prefetch := range prefetches.Items {
 		if !prefetch.Spec.Retention.Pinned {
+			continue
+		}
+		var binding api.ModelStoreBinding
+		if _, err := find(ctx, r, prefetch.Namespace, prefetch.Spec.BindingRef.Name, &binding); err != nil {
+			return nil, err
+		}
+		if !binding.Spec.AllowPinned { // The binding may have been deleted since admission.
 			continue
 		}
 		intent, err := expand(ctx, r, &prefetch)

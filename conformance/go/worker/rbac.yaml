@@ -15,6 +15,7 @@ rules:
   - {apiGroups: [""], resources: [nodes, pods, secrets, persistentvolumeclaims], verbs: [get, list, watch]}
   - {apiGroups: [""], resources: [pods], verbs: [create, delete]}
   - {apiGroups: [""], resources: [nodes/proxy], verbs: [get]}
+  - {apiGroups: [events.k8s.io], resources: [events], verbs: [create, patch]}
   - {apiGroups: [storage.k8s.io], resources: [csinodes, csidrivers], verbs: [list, watch]}
   - {apiGroups: [authentication.k8s.io], resources: [tokenreviews], verbs: [create]}
 ---

@@ -101,6 +101,9 @@ func (r *artifactReconciler) resolveHub(ctx context.Context, artifact *api.Model
 			pass(status)
 			status.Resolved.LastValidatedTime = metav1.Now()
 		}
+		if token != last.token && token != "" && repository.RejectsToken(ctx) {
+			r.events.Eventf(artifact, nil, corev1.EventTypeWarning, "InvalidToken", "Resolve", "the hub rejects the token in the Secret")
+		}
 		*last = check{artifact: artifact.UID, token: token, time: time.Now()}
 	}
 	return ctrl.Result{RequeueAfter: max(untilDue(), time.Second)}, nil
