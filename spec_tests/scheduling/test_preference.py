@@ -161,8 +161,11 @@ def test_a_holder_is_preferred_and_not_required(
 
 
 def assert_only_preferences(pod: dict[str, Any], count: int) -> None:
-    """Check that so many preferred terms are all that places a Pod."""
-    terms = {kind: len(found) for kind, found in pod["spec"]["affinity"]["nodeAffinity"].items()}
+    """Check that so many preferred terms are all that places a Pod; an empty one has no effect."""
+    terms = {
+        kind: sum(not isinstance(term, dict) or bool(term.get("preference")) for term in found)
+        for kind, found in pod["spec"]["affinity"]["nodeAffinity"].items()
+    }
     assert terms == {"preferredDuringSchedulingIgnoredDuringExecution": count}, (
         "the numbers of the Pod's node affinity terms"
     )

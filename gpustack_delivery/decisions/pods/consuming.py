@@ -139,7 +139,7 @@ def render(
         mounts = [_mount(use) for use in uses]
         container["volumeMounts"] = [*(container.get("volumeMounts") or ()), *mounts]
     digests = dict.fromkeys(use.digest for use in uses if use.digest)
-    prefer(spec, given, (hostnames.get(digest, ()) for digest in digests))
+    prefer(spec, given, (hostnames.get(digest, ()) for digest in digests), lightest=True)
     pull_early = {PULL_EARLY_LABEL: "true"} if any(use.digest for use in uses) else {}
     return {
         "apiVersion": PODS.api_version,

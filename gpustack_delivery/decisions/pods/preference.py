@@ -68,13 +68,22 @@ def holders(
     return tuple(node for _, node in sorted(ranked)[:MAX_NODES])
 
 
-def prefer(spec: Json, metadata: Mapping[str, Any], hostnames: Iterable[Sequence[str]]) -> None:
+def prefer(
+    spec: Json,
+    metadata: Mapping[str, Any],
+    hostnames: Iterable[Sequence[str]],
+    *,
+    lightest: bool = False,
+) -> None:
     """Append one preferred node-affinity term to a Pod's spec for each non-empty list of hosts.
 
     The Pod's own terms are kept. Nothing is added if the Pod opts out with `PREFER_LABEL`, or uses
     Kueue's topology-aware scheduling.
 
     Rules: SC-PRF-01, NS-REQ-04.
+
+    Args:
+        lightest: rank the new terms below all others, so that they do not affect Karpenter.
     """
     declines = (metadata.get("labels") or {}).get(PREFER_LABEL) == "false"
     if declines or TOPOLOGY_ANNOTATION in (metadata.get("annotations") or {}):
@@ -82,7 +91,21 @@ def prefer(spec: Json, metadata: Mapping[str, Any], hostnames: Iterable[Sequence
     if terms := [term(hosts) for hosts in hostnames if hosts]:
         affinity = spec["affinity"] = spec.get("affinity") or {}
         of_nodes = affinity["nodeAffinity"] = affinity.get("nodeAffinity") or {}
-        of_nodes[PREFERRED] = [*(of_nodes.get(PREFERRED) or ()), *terms]
+        own = of_nodes.get(PREFERRED) or []
+        of_nodes[PREFERRED] = _ranked_below(own, terms) if lightest else [*own, *terms]
+
+
+def _ranked_below(own: Sequence[Json], terms: Sequence[Json]) -> list[Json]:
+    """Return a Pod's own terms, followed by ours with a weight that exceeds none of theirs.
+
+    Karpenter treats the heaviest term as a requirement, and no new node can meet ours. A Pod with
+    no term of its own therefore gets an empty one, which kube-scheduler ignores.
+    """
+    own = own or [{"weight": WEIGHT + 1, "preference": {}}]
+    # A template's terms are not validated yet. The API server refuses malformed ones.
+    weights = (one.get("weight") for one in own if isinstance(one, dict))
+    weight = min([WEIGHT, *(one for one in weights if isinstance(one, int))])
+    return [*own, *({**one, "weight": weight} for one in terms)]
 
 
 def asks_for_preference(pod: Mapping[str, Any]) -> bool:

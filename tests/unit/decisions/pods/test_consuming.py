@@ -5,6 +5,8 @@ from __future__ import annotations
 import copy
 from typing import Any
 
+import pytest
+
 from gpustack_delivery.decisions.pods.consuming import (
     CONSUMER_LABEL,
     MountedArtifact,
@@ -13,6 +15,7 @@ from gpustack_delivery.decisions.pods.consuming import (
     template_problem,
 )
 from gpustack_delivery.decisions.pods.preference import (
+    PREFERRED,
     TOPOLOGY_ANNOTATION,
 )
 from gpustack_delivery.vocabulary.artifact import ModelArtifact
@@ -81,11 +84,22 @@ def test_one_affinity_term_per_digest_except_under_kueue() -> None:
     """Two volumes of one digest are one term; Kueue's topology leaves no room for it."""
     hosts = {DIGEST: ["a", "b"]}
     twice = [HUB, MountedArtifact("again", "/again", HUB.artifact)]
-    (term,) = preferred(render(OWNER, "p", TEMPLATE, twice, hosts))
+    _, term = preferred(render(OWNER, "p", TEMPLATE, twice, hosts))
     assert term["preference"]["matchExpressions"][0]["values"] == ["a", "b"]
     annotated = {**TEMPLATE, "metadata": {"annotations": {TOPOLOGY_ANNOTATION: "rack"}}}
     assert not preferred(render(OWNER, "p", annotated, twice, hosts))
     assert not preferred(render(OWNER, "p", TEMPLATE, [CLAIM], hosts))
+
+
+@pytest.mark.parametrize(("weights", "ours"), [((), 50), ((100,), 50), ((80, 7, 20), 7)])
+def test_karpenter_reads_every_other_term_first(weights: tuple[int, ...], ours: int) -> None:
+    """It takes the heaviest term for a requirement, and of equal ones the first."""
+    zone = {"matchExpressions": [{"key": "zone", "operator": "Exists"}]}
+    own = [{"weight": weight, "preference": zone} for weight in weights]
+    template = {"spec": TEMPLATE["spec"] | {"affinity": {"nodeAffinity": {PREFERRED: own}}}}
+    *others, last = preferred(render(OWNER, "p", template, [HUB], {DIGEST: ["a"]}))
+    assert others == (own or [{"weight": 51, "preference": {}}])
+    assert last["weight"] == ours
 
 
 WRONG: tuple[Any, ...] = (None, "x", 5, True, [], {}, [5], ["x"], {"a": 5}, [None], [[]])
