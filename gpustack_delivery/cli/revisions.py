@@ -23,6 +23,7 @@ from gpustack_delivery.decisions.addresses import (
 )
 from gpustack_delivery.decisions.admission import validate_artifact
 from gpustack_delivery.decisions.artifacts.contents import describe_contents, describe_omitted
+from gpustack_delivery.decisions.artifacts.duplicate_weights import describe_duplicates
 from gpustack_delivery.decisions.artifacts.needed_files import describe_patterns
 from gpustack_delivery.errors import ConfigurationFault, HubFault, ResolutionReason
 from gpustack_delivery.redaction import Token, redacted_url
@@ -176,11 +177,12 @@ def warn(text: str) -> None:
 def select(
     args: argparse.Namespace, entries: Sequence[ManifestEntry], paths: Sequence[str]
 ) -> Manifest:
-    """Return the manifest of the selected files, and warn of patterns that match no path."""
+    """Return the manifest of the selected files, and warn if they look wrong or wasteful."""
     if unused := describe_patterns(patterns_of(args), paths):
         sys.stderr.write(f"{one_line(unused)}\n")
     if not entries:
         raise ConfigurationFault(f"{args.source!r} holds no file that the patterns keep")
+    warn(describe_duplicates(entries, as_flags=True))
     return Manifest.of(entries)
 
 

@@ -12,6 +12,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from gpustack_delivery.decisions.artifacts.contents import describe_contents, describe_omitted
+from gpustack_delivery.decisions.artifacts.duplicate_weights import describe_duplicates
 from gpustack_delivery.decisions.artifacts.needed_files import describe_patterns
 from gpustack_delivery.decisions.artifacts.outcomes import (
     Outcome,
@@ -138,7 +139,11 @@ class HubQuery:
         selection = FileSelection(patterns, also={SIGNATURE} if self.check else ())
         listed = hub.list_tree(source.repository, commit, token, selection)
         kept = patterns.filter(listed)
-        notes = describe_omitted(selection.omitted), describe_patterns(patterns, selection.paths)
+        notes = (
+            describe_omitted(selection.omitted),
+            describe_patterns(patterns, selection.paths),
+            describe_duplicates(kept),
+        )
         warnings = "; ".join(filter(None, notes))
         if not kept:
             seen = bool(selection.paths)

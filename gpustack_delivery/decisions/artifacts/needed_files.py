@@ -1,4 +1,4 @@
-"""Warns when an artifact's patterns keep weights but drop files that are needed to load them.
+"""Warns when the selected weights need files that the patterns drop, or that the source lacks.
 
 Such a model resolves and mounts normally. It fails only in the inference engine, or runs without
 its chat template. Each function below covers one way in which engines find the files that belong to
@@ -10,10 +10,12 @@ from __future__ import annotations
 
 import json
 import re
+from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence, Set
 from typing import Final
 
 from gpustack_delivery.decisions.artifacts.unused_patterns import describe_unused
+from gpustack_delivery.decisions.messages import abbreviate
 from gpustack_delivery.vocabulary.patterns import Patterns
 
 _MAX_REPORTED: Final = 10
@@ -22,7 +24,9 @@ _WEIGHTS: Final = re.compile(
     r"(?!(?:.*/)?(?:optimizer|scheduler|scaler|rng_state(?:_\d+)?)\.pth?$)"  # a trainer's state
     r".*(\.(safetensors|onnx|pt|pth|ckpt|engine|plan|msgpack|h5)|model[^/]*\.(bin|xml|pb))"
 )
-_SHARD: Final = re.compile(r"(.*)-\d{5,6}-of-(\d{5,6})\.(\w+)")
+SHARD: Final = re.compile(
+    r"(?P<stem>.*)[-_](?P<number>\d{1,6})-of-(?P<total>\d{1,6})\.(?P<format>\w+)"
+)
 _RANK: Final = re.compile(r"(.*(?:consolidated\.|rank))\d+\.(pth|engine|safetensors)")
 _BESIDE_WEIGHTS: Final = re.compile(
     r"(?!train|ds_|deepspeed)[\w.-]*config[\w.-]*\.(json|pbtxt)|config\.ya?ml"
@@ -43,13 +47,44 @@ _COMPONENT: Final = re.compile(
     r"(scheduler|tokenizer|text_encoder|image_encoder|feature_extractor|processor|unet|transformer"
     r"|vae)(_\d)?"
 )
-_PROJECTOR: Final = re.compile(r".*mmproj[^/]*\.gguf")
+PROJECTOR: Final = re.compile(r".*mmproj[^/]*\.gguf")
 
 
 def describe_patterns(patterns: Patterns, paths: Sequence[str]) -> str:
-    """Return all warnings about a repository's patterns, "" if there are none."""
-    warnings = describe_unused(patterns, paths), describe_left_out(patterns, paths)
-    return "; ".join(filter(None, warnings))
+    """Return all warnings about what patterns select from these paths, "" if there are none."""
+    checks = describe_unused, describe_left_out, _describe_gaps
+    return "; ".join(filter(None, (check(patterns, paths) for check in checks)))
+
+
+def _describe_gaps(patterns: Patterns, paths: Sequence[str]) -> str:
+    """Name the shards that the source itself lacks, of each series that is selected."""
+    series = defaultdict(list)
+    for path in paths:
+        if "-of-" in path and _is_weights(path):
+            series[set_of(path)].append(path)
+    selected = (shards for shards in series.values() if any(map(patterns.keeps, shards)))
+    if gaps := abbreviate(list(filter(None, map(find_gap, selected)))):
+        return f"the source lacks {gaps}: check that its upload has finished"
+    return ""
+
+
+def find_gap(paths: Iterable[str]) -> str:
+    """Describe the shards that are missing from one series; "" if it is complete."""
+    shards = {int(found["number"]): found for found in map(SHARD.fullmatch, paths) if found}
+    if not shards:
+        return ""
+    first = shards[min(shards)]
+    total = int(first["total"])
+    # A series that counts from 0 may end at its total, as gpt-oss does, or just before it.
+    expected = range(total) if 0 in shards else range(1, total + 1)
+    missing = len(expected) - sum(number in expected for number in shards)
+    if not missing:
+        return ""
+    start, end = first.span("number")
+    width = end - start if first["number"].startswith("0") else 1
+    number = next(number for number in expected if number not in shards)
+    name = json.dumps(f"{first[0][:start]}{number:0{width}}{first[0][end:]}"[-200:])
+    return f"the shard {name}" + f" and {missing - 1} more of its series" * (missing > 1)
 
 
 def describe_left_out(patterns: Patterns, paths: Sequence[str]) -> str:
@@ -89,10 +124,12 @@ def _folders_above(path: str) -> Iterator[str]:
         yield path
 
 
-def _set_of(path: str) -> tuple[str, ...]:
+def set_of(path: str) -> tuple[str, ...]:
     """Return a key that all files of one set of weights share."""
-    if split := _SHARD.fullmatch(path) or _RANK.fullmatch(path):
-        return split.groups()
+    if shard := SHARD.fullmatch(path):
+        return shard.group("stem", "total", "format")
+    if rank := _RANK.fullmatch(path):
+        return rank.groups()
     path = re.sub(r"(?<=\.onnx)[._]data(_\d+)?$", "", path)  # ONNX's external data
     path = re.sub(r"\.xml$", ".bin", path)  # OpenVINO's graph and its weights
     return (re.sub(r"(^|(?<=/))variables/.*", "saved_model.pb", path),)  # TensorFlow's
@@ -100,15 +137,15 @@ def _set_of(path: str) -> tuple[str, ...]:
 
 def _parts(weights: Set[str], dropped: Iterable[str]) -> Iterator[str]:
     """Yield the dropped parts of the kept weights: shards, their index, and a GGUF projector."""
-    sets = set(map(_set_of, weights))
-    for shard in filter(None, map(_SHARD.fullmatch, weights)):
-        stem, dot, variant = shard[1].rpartition(".")  # as in model.fp16-00001-of-00002.bin
-        sets.add((f"{shard[1]}.{shard[3]}.index.json",))
-        sets.add((f"{stem}.{shard[3]}.index{dot}{variant}.json",))
+    sets = set(map(set_of, weights))
+    for shard in filter(None, map(SHARD.fullmatch, weights)):
+        stem, dot, variant = shard["stem"].rpartition(".")  # as in model.fp16-00001-of-00002.bin
+        sets.add((f"{shard['stem']}.{shard['format']}.index.json",))
+        sets.add((f"{stem}.{shard['format']}.index{dot}{variant}.json",))
     ggufs = [path for path in weights if path.endswith(".gguf")]
-    lacks_projector = bool(ggufs) and not any(map(_PROJECTOR.fullmatch, ggufs))
+    lacks_projector = bool(ggufs) and not any(map(PROJECTOR.fullmatch, ggufs))
     for path in dropped:
-        if _set_of(path) in sets or (lacks_projector and _PROJECTOR.fullmatch(path)):
+        if set_of(path) in sets or (lacks_projector and PROJECTOR.fullmatch(path)):
             yield path
 
 

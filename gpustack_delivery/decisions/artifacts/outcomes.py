@@ -32,14 +32,14 @@ class StepFailure:
 class ResolvedRevision:
     """A revision's commit, and the digest, file count and size of its filtered manifest.
 
-    `unused_patterns` warns of patterns that match no file or leave out a needed one, or is "".
+    `warnings` says what looks wrong or wasteful about the selected files, or is "".
     """
 
     revision: str
     manifest_digest: str
     file_count: int
     size_bytes: int
-    unused_patterns: str = ""
+    warnings: str = ""
     signers: tuple[str, ...] = ()  # the signers whose signatures this step verified
 
 

@@ -265,9 +265,7 @@ def conclude(
         resolved = replace(resolved, last_validated_time=float(int(now)))
     again = interval_seconds if isinstance(spec.source, HubSource) else None
     message = (
-        outcome.unused_patterns
-        if isinstance(outcome, ResolvedRevision)
-        else resolved_message(status)
+        outcome.warnings if isinstance(outcome, ResolvedRevision) else resolved_message(status)
     )
     return Conclusion(with_success(status, resolved, now, message), again)
 
