@@ -48,17 +48,21 @@ class UrlSource:
     """A source, how it is reached, and with which credential.
 
     `assumed_name` is the default name given to an S3 endpoint that the user did not name. It
-    matters because the endpoint's name is part of the digest.
+    matters because the endpoint's name is part of the digest. `malformed` says why the stored login
+    could not be read. That is no error by itself, because a public source needs none.
     """
 
     source: HubSource
     access: HubAccess
     token: Token | None
     assumed_name: str = ""
+    malformed: str = ""
 
     @property
     def sent(self) -> str:
         """Return the advice to append to a denial if no credential was found, or else ""."""
+        if self.malformed:
+            return f"; no login was sent, because {self.malformed}"
         return "" if self.token else f"; {_NO_CREDENTIAL[self.source.hub]}"
 
     @contextmanager
@@ -109,7 +113,8 @@ def read_source_url(
     secret = _s3_secret(url, environment) if is_bucket else _docker_config(environment)
     access = HubAccess("", **{kind.record.access_field: entry})
     assumed_name = min(named) if is_bucket and "=" not in entry.split()[0] else ""
-    return UrlSource(source, access, source.credential(secret), assumed_name)
+    malformed = kind.record.secret.diagnose(secret, source.repository)
+    return UrlSource(source, access, source.credential(secret), assumed_name, malformed)
 
 
 def read_ca_file(file: str) -> str:

@@ -113,5 +113,5 @@ ACCESS_KEY: Final = SecretFormat(
     BEARER_TOKEN.keys | {names[0] for names in _KEY_NAMES},
     _read_access_key,
     "the Secret {name} needs the keys AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, one line each, "
-    "or for Google Cloud Storage the key token",
+    "or for Google Cloud Storage the key token, in UTF-8",
 )

@@ -25,11 +25,13 @@ class SecretFormat:
         keys: the Secret's keys that may hold the credential.
         read: given a Secret's data and a repository, returns the credential or None.
         lacking: the error message for a Secret without a credential; `{name}` is the Secret's name.
+        diagnose: given the same as `read`, returns why that found nothing, or "" if it cannot tell.
     """
 
     keys: frozenset[str]
     read: Callable[[Mapping[str, str], str], Token | None]
     lacking: str
+    diagnose: Callable[[Mapping[str, str], str], str] = lambda _secret, _repository: ""
 
 
 def secret_data(secret: Mapping[str, Any]) -> dict[str, str]:

@@ -13,7 +13,9 @@ from gpustack_delivery.redaction import Token
 from gpustack_delivery.vocabulary.sources.credentials import SecretFormat
 
 DOCKER_CONFIG: Final = ".dockerconfigjson"
+_BYTE_ORDER_MARK: Final = "\ufeff"
 _OLD_CONFIG: Final = ".dockercfg"
+_WRONG_STRUCTURE: Final = (TypeError, KeyError, AttributeError, RecursionError)
 HOST_PATTERN: Final = r"[a-z0-9*.:\[\]_-]{1,255}"
 REPOSITORY: Final = re.compile(r"[A-Za-z0-9.:\[\]_-]{1,253}/[a-z0-9]+(?:(?:[._/]|__|-+)[a-z0-9]+)*")
 REVISION: Final = re.compile(r"sha256:[0-9a-f]{64}|\w[\w.-]{0,127}", re.ASCII)
@@ -42,30 +44,56 @@ def docker_entry(secret: Mapping[str, str], repository: str) -> Any:
     """Return the most specific entry of a Secret's Docker config for a repository, or None.
 
     Raises:
-        ValueError, TypeError, KeyError: the config is malformed.
+        ValueError, TypeError, AttributeError: the config is malformed.
     """
-    if DOCKER_CONFIG in secret:
-        entries = json.loads(secret[DOCKER_CONFIG])["auths"]
-    else:
-        entries = json.loads(secret.get(_OLD_CONFIG, "{}"))
+    config = json.loads(_config_text(secret))
+    entries = (config.get("auths") or {}) if DOCKER_CONFIG in secret else config
     fitting = [key for key in entries if _covers(key, repository)]
     return entries[max(fitting, key=lambda key: len(_scope(key)))] if fitting else None
 
 
-def _read_login(secret: Mapping[str, str], repository: str) -> Token | None:
+def _config_text(secret: Mapping[str, str]) -> str:
+    text = secret.get(DOCKER_CONFIG, secret.get(_OLD_CONFIG, ""))
+    return text.removeprefix(_BYTE_ORDER_MARK).rstrip() or "{}"
+
+
+def _parse_login(secret: Mapping[str, str], repository: str) -> Token | None:
     """Return the user and password from the Docker config, or else from keys of those names."""
+    of_docker = docker_entry(secret, repository)
+    entry = secret if of_docker is None else of_docker
+    user, password = entry.get("username") or "", entry.get("password") or ""
+    if of_docker and entry.get("auth"):
+        user, _, password = base64.b64decode(entry["auth"]).decode().partition(":")
+    # `az acr login` stores its token as `identitytoken`, and ACR also accepts it as a password.
+    password = password or entry.get("identitytoken") or ""
+    user, password = (text.removeprefix(_BYTE_ORDER_MARK).strip() for text in (user, password))
+    # The password may have many lines: Google's is a whole key file.
+    return Token(f"{user}\n{password}") if user and password and "\n" not in user else None
+
+
+def _read_login(secret: Mapping[str, str], repository: str) -> Token | None:
     try:
-        of_docker = docker_entry(secret, repository)
-        entry = secret if of_docker is None else of_docker
-        user, password = entry.get("username") or "", entry.get("password") or ""
-        if of_docker and entry.get("auth"):
-            user, _, password = base64.b64decode(entry["auth"]).decode().partition(":")
-        # `az acr login` stores its token as `identitytoken`, and ACR also accepts it as a password.
-        user, password = user.strip(), (password or entry.get("identitytoken") or "").strip()
-        # The password may have many lines: Google's is a whole key file.
-        return Token(f"{user}\n{password}") if user and password and "\n" not in user else None
-    except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
+        return _parse_login(secret, repository)
+    except (ValueError, *_WRONG_STRUCTURE):
         return None
+
+
+def _diagnose(secret: Mapping[str, str], repository: str) -> str:
+    """Return what is malformed in a Docker config, without quoting any of it; "" if nothing is."""
+    try:
+        _parse_login(secret, repository)
+    except json.JSONDecodeError as error:
+        if error.doc.startswith(("eyJ", "ewo", "ew0")):  # the encodings of `{"`, `{\n` and `{\r`
+            return "the Docker config is still in base64: decode it"
+        return (
+            f"the Docker config is not valid JSON at line {error.lineno}, column {error.colno}: "
+            "look for a trailing comma, a comment or wrong quotes"
+        )
+    except ValueError:
+        return "the `auth` of this registry in the Docker config must be USER:PASSWORD in base64"
+    except _WRONG_STRUCTURE:
+        return 'the Docker config must have the form {"auths": {"REGISTRY": {"auth": "BASE64"}}}'
+    return ""
 
 
 def _scope(key: str) -> str:
@@ -87,5 +115,7 @@ LOGIN: Final = SecretFormat(
     frozenset({DOCKER_CONFIG, _OLD_CONFIG, "password"}),
     _read_login,
     "the Secret {name} needs a .dockerconfigjson with a user and password for this registry, as "
-    "`kubectl create secret docker-registry` writes it, or the keys username and password",
+    "`kubectl create secret docker-registry` writes it, or the keys username and password, "
+    "in UTF-8",
+    _diagnose,
 )

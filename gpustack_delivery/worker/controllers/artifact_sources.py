@@ -355,7 +355,10 @@ class ArtifactSources:
         token = source.credential(data := secret_data(secret))
         learned = self._note(artifact, expiry_of(data, token), RoleSecret.from_wire(secret))
         if token is None:
-            return _no_token(source.hub.record.secret.lacking.format(name=name)), None
+            form = source.hub.record.secret
+            if cause := form.diagnose(data, source.repository):
+                return _no_token(f"in the Secret {name}, {cause}"), None
+            return _no_token(form.lacking.format(name=name)), None
         try:
             why = purpose_problem(secret, source, token, partial(self._hubs.server_url, source))
         except (ConfigurationFault, HubFault) as fault:  # the Settings do not name the server

@@ -34,3 +34,25 @@ def test_a_denial_says_that_nothing_was_sent(monkeypatch, tmp_path, capsys, comm
     error = capsys.readouterr().err
     assert said in error
     assert "your login" not in error
+
+
+@pytest.mark.parametrize(
+    ("config", "said"),
+    [
+        ('{"auths": {"r": {"auth": "canary"},}}', "not valid JSON at line 1"),
+        ('{\n// canary\n"auths": {}}', "not valid JSON at line 2, column 1"),
+        ("eyJcanary", "still in base64"),
+        ('{"auths": {"r": {"auth": "u:canary"}}}', "USER:PASSWORD in base64"),
+        ('{"auths": {"r": "canary"}}', "must have the form"),
+        ('{"credsStore": "canary"}', "Credential helpers are not run"),
+    ],
+)
+def test_a_denial_names_the_fault_of_a_docker_config(monkeypatch, tmp_path, capsys, config, said):
+    """It quotes nothing from the file."""
+    (tmp_path / "config.json").write_text(config)
+    monkeypatch.setenv("DOCKER_CONFIG", str(tmp_path))
+    with Origin(denying) as server:
+        assert main(["manifest", "oci://r/a:v1", f"--endpoint=r={server.url}"]) == 1
+    error = capsys.readouterr().err
+    assert said in error
+    assert "canary" not in error

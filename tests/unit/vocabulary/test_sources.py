@@ -94,6 +94,8 @@ def user(name: str) -> dict[str, str]:
         ("s3", "", {"AWS_ACCESS_KEY_ID": "id", "secretkey": "key"}, None),
         ("s3", "", {"AccessKey": "i\nd", "SecretKey": "key"}, None),
         ("oci", "r/a", user("u"), ["u", "p"]),
+        ("oci", "r/a", {"username": "\ufeffu\r\n", "password": "\ufeffp\r\n"}, ["u", "p"]),
+        ("oci", "r/a", {".dockerconfigjson": '\ufeff{"auths":{"r":{"auth":"dTpw"}}}'}, ["u", "p"]),
         ("oci", "docker.io/a", docker({"https://index.docker.io/v1/": user("u")}), ["u", "p"]),
         (
             "oci",

@@ -85,6 +85,15 @@ def test_a_secret_goes_only_to_its_own_server(web, source, url, secret, sent):
         assert ("SecretNotFound" in run.condition_summary) is not sent
 
 
+def test_the_artifact_names_the_fault_of_a_docker_config():
+    """The API server checks the JSON only in a Secret of Docker's own type."""
+    with ArtifactHarness(hub=SimpleNamespace(open=open_hub)) as run:
+        put_secret(run, **{".dockerconfigjson": '{"auths": {},}'})
+        run.create({"oci": MEMBERS["oci"] | {"secretRef": {"name": "lake"}}})
+        stored = str(run.kube.all(MODEL_ARTIFACTS))
+    assert "in the Secret lake, the Docker config is not valid JSON at line 1" in stored
+
+
 @pytest.mark.parametrize(
     ("roles", "granted"),
     [
