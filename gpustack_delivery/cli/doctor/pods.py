@@ -36,6 +36,7 @@ from gpustack_delivery.vocabulary.artifact import RESOLVED, ModelArtifact
 from gpustack_delivery.vocabulary.conditions import find
 from gpustack_delivery.vocabulary.node_store import MAX_MODELS, ModelEntry, ModelState
 from gpustack_delivery.vocabulary.resources import DRIVER_NAME, PODS, Json
+from gpustack_delivery.vocabulary.sources import HubSource
 from gpustack_delivery.vocabulary.wire import optional_time
 
 _GRACE_SECONDS: Final = 60.0
@@ -189,8 +190,21 @@ class _Judge:
         if cause := self._damage(pod, volumes):
             yield cause
         for volume in volumes:
-            if cause := self._of_refusal(pod, volume, "will not come back after a reboot"):
+            refused = self._of_refusal(pod, volume, "will not come back after a reboot")
+            if cause := refused or self._of_missing_secret(pod, volume):
                 yield cause
+
+    def _of_missing_secret(self, pod: Json, volume: VolumeAttributes) -> _Cause | None:
+        """Warn of a volume without its artifact's Secret, which only a download needs."""
+        artifact = self._artifact(pod, volume)
+        source = artifact.spec.source if artifact else None
+        if volume.has_secret or not (isinstance(source, HubSource) and source.secret_name):
+            return None
+        return _Cause(
+            "may not start on a node that lacks the model",
+            f"the ModelArtifact {volume.artifact} has a Secret, but the volume names none",
+            f"add nodePublishSecretRef: {{name: {source.secret_name}}} to the volume",
+        )
 
     def _damage(self, pod: Json, volumes: Sequence[VolumeAttributes]) -> _Cause | None:
         """Return the cause if a running Pod's model is damaged or gone, and otherwise None.

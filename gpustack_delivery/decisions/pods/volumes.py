@@ -11,7 +11,7 @@ again after a reboot.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from difflib import get_close_matches
 from typing import Any, Final
 
@@ -50,6 +50,7 @@ class VolumeAttributes:
             one.
         fault: why a volume with these attributes can never be mounted, or "".
         ignored: a warning about unknown attributes that do not prevent the mount, or "".
+        has_secret: the volume was read from a Pod, and has a `nodePublishSecretRef`.
     """
 
     artifact: str
@@ -59,6 +60,7 @@ class VolumeAttributes:
     by_name: bool = False
     fault: str = ""
     ignored: str = ""
+    has_secret: bool = False
 
 
 def read_attributes(attributes: Mapping[str, str]) -> VolumeAttributes:
@@ -116,7 +118,8 @@ def _ours(volumes: Iterable[Mapping[str, Any]]) -> Iterator[VolumeAttributes]:
     for volume in volumes:
         source = volume.get("csi") or {}
         if source.get("driver") == DRIVER_NAME:
-            yield read_attributes(source.get("volumeAttributes") or {})
+            attributes = read_attributes(source.get("volumeAttributes") or {})
+            yield replace(attributes, has_secret=bool(source.get("nodePublishSecretRef")))
 
 
 def _by_name_problem(attributes: Mapping[str, str]) -> str:

@@ -131,3 +131,27 @@ def test_conditions_and_figures_that_no_list_names(capsys: pytest.CaptureFixture
         "ModelArtifact default/forgotten: still without a status after several minutes",
         "warning: ModelArtifact default/novel: Why: act",
     ]
+
+
+def test_a_private_models_volume_without_its_secret(capsys: pytest.CaptureFixture[str]) -> None:
+    """The Pod runs, but only because its node already had the model."""
+    time = "2026-01-01T00:00:00Z"
+    condition = {"type": "Resolved", "status": "True", "reason": "Resolved", "message": ""}
+    status = {
+        "conditions": [condition | {"lastTransitionTime": time}],
+        "resolved": {"manifestDigest": f"sha256:{'0' * 64}", "resolvedTime": time},
+    }
+    source = {"huggingFace": {"repository": "a/b", "secretRef": {"name": "hub"}}}
+    artifact = {"kind": "ModelArtifact", "metadata": {"name": "m", "namespace": "default"}}
+    csi = {"driver": "model.csi.gpustack.ai", "volumeAttributes": {"artifactName": "m"}}
+    container = {"name": "main", "image": "x", "volumeMounts": [{"name": "m", "mountPath": "/m"}]}
+    with Cluster() as cluster:
+        install_without_webhooks(cluster)
+        create(cluster, {"apiVersion": API, "spec": {"source": source}, **artifact}, status)
+        for name, more in {"lucky": {}, "right": {"nodePublishSecretRef": {"name": "hub"}}}.items():
+            spec = {"containers": [container], "volumes": [{"name": "m", "csi": csi | more}]}
+            pod = {"kind": "Pod", "metadata": {"name": name, "namespace": "default"}, "spec": spec}
+            create(cluster, {"apiVersion": "v1", **pod}, {"phase": "Running"})
+        found = "\n".join(run_doctor(cluster, capsys).values())
+    assert "warning: 1 Pod may not start on a node that lacks the model (default/lucky)" in found
+    assert "add nodePublishSecretRef: {name: hub}" in found
