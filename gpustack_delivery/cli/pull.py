@@ -22,12 +22,15 @@ from gpustack_delivery.cli.revisions import (
     patterns_of,
     print_manifest,
     select,
+    warn,
 )
 from gpustack_delivery.cli.source_urls import read_ca_file
 from gpustack_delivery.cli.wait.display import Display, open_display
 from gpustack_delivery.cli.wait.observing import Observation
+from gpustack_delivery.decisions.artifacts.contents import name_some
 from gpustack_delivery.decisions.node.reporting import format_size
 from gpustack_delivery.decisions.readiness import Stage
+from gpustack_delivery.decisions.settings import check_bandwidth, parse_bandwidth
 from gpustack_delivery.download.cancellation import Cancellation
 from gpustack_delivery.download.scheduler import Scheduler
 from gpustack_delivery.download.source import Source
@@ -40,19 +43,21 @@ from gpustack_delivery.errors import (
     HostFault,
     HubFault,
     ResolutionReason,
+    as_host_fault,
 )
 from gpustack_delivery.file_kinds import ARCHIVE_ENDINGS
 from gpustack_delivery.host.linux import KernelDisk, SystemClock
 from gpustack_delivery.host.memory import memory_limit_bytes
 from gpustack_delivery.node.hub_clients import HubClientFactory
 from gpustack_delivery.ports import Clock
-from gpustack_delivery.sources.folder_checks import check_target
+from gpustack_delivery.sources.folder_checks import check_folder, check_target
 from gpustack_delivery.sources.folders import read_folder
 from gpustack_delivery.store.ingest import Ingest
 from gpustack_delivery.store.layout import LAYOUT, hex_of
 from gpustack_delivery.store.markers import read_listing
 from gpustack_delivery.store.media.plain_folders import (
     Filler,
+    copy_if_matching,
     fill_folder,
     fill_medium,
     recall,
@@ -68,6 +73,7 @@ _SHOW_SECONDS: Final = 0.25
 EXAMPLES: Final = """\
   gpustack-delivery pull Qwen/Qwen2.5-0.5B-Instruct ./qwen             # plain files
   gpustack-delivery pull Qwen/Qwen3-32B@main /media/disk --medium      # for `import`
+  gpustack-delivery pull Qwen/Qwen3-32B ./export --medium --reuse ./qwen3  # from `hf download`
   gpustack-delivery pull Qwen/Qwen3-32B /mnt/nvme/try --concurrency 32 # how fast is this disk?
 """
 
@@ -83,6 +89,13 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     add("folder", type=non_empty, metavar="FOLDER", help="made if it is missing")
     add("--medium", action="store_true", help="write an export for `import`, not plain files")
+    add(
+        "--reuse",
+        type=non_empty,
+        metavar="DIR",
+        help="copy the files of DIR that match the source, instead of downloading them; with "
+        "--medium, the default is FOLDER",
+    )
     add("--overwrite", action="store_true", help="replace files of FOLDER that differ")
     add("--expected-digest", type=_digest, metavar="DIGEST", help="download nothing else")
     add(
@@ -91,6 +104,13 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         default=8,
         metavar="N",
         help="open requests, 1 to 64 (default: %(default)s)",
+    )
+    add(
+        "--bandwidth",
+        type=_bandwidth,
+        default=0,
+        metavar="RATE",
+        help="bytes per second, such as 20Mi (default: no limit)",
     )
     add_source_arguments(parser)
     add("-q", "--quiet", action="store_true", help="print the digest alone")
@@ -103,6 +123,9 @@ def run(args: argparse.Namespace) -> int:
     # any wait.
     logging.getLogger("gpustack_delivery").addHandler(logging.NullHandler())
     folder = _folder(args.folder, medium=args.medium)
+    if args.reuse:
+        with as_host_fault(f"{args.reuse!r} cannot be read"):
+            check_folder(Path(args.reuse))
     request = repr((args.source, args.hub, args.endpoint, args.allow, args.ignore))
     source = _RequestedSource(args)
     commit, manifest = _choose_files(source, folder, request, args)
@@ -110,7 +133,7 @@ def run(args: argparse.Namespace) -> int:
     workers = Workers(KernelDisk(), clock)
     try:
         with _display(args, clock) as display:
-            download = _Download(args, source, clock, display)
+            download = _Download(args, source, workers, display)
             download.show(Stage.WAITING, "checking what the folder has")
             waiting = partial(download.show, Stage.WAITING, "waiting for another pull")
             fill = partial(download.fill, manifest)
@@ -207,22 +230,27 @@ class _Download:
         self,
         args: argparse.Namespace,
         source: _RequestedSource,
-        clock: Clock,
+        workers: Workers,
         display: Display | None,
     ) -> None:
-        self._name, self._concurrency, self._ca_file = args.source, args.concurrency, args.ca_file
-        self._source, self._clock, self._display = source, clock, display
+        self._args, self._source, self._display = args, source, display
+        self._clock, self._hashing = workers.clock, workers.hashing
         self._received_bytes, self._seconds = 0, 0.0
         self._delay = ""
 
     def fill(self, manifest: Manifest, ingest: Ingest) -> None:
+        if self._args.reuse or self._args.medium:
+            self._copy_from(Path(self._args.reuse or self._args.folder), ingest)
         revision, _ = self._source.listing(manifest.digest)
         began, total_bytes = self._clock.monotonic(), ingest.manifest.size_bytes
         scheduler = Scheduler(
-            self._clock, concurrency=self._concurrency, memory_limit_bytes=memory_limit_bytes()
+            self._clock,
+            concurrency=self._args.concurrency,
+            bytes_per_second=self._args.bandwidth,
+            memory_limit_bytes=memory_limit_bytes(),
         )
         with (
-            _origin(revision, self._ca_file, self._clock) as origin,
+            _origin(revision, self._args.ca_file, self._clock) as origin,
             scheduler.fill(ingest, origin, self, Cancellation()) as transfer,
         ):
             transfer.use((), origin=True)
@@ -233,9 +261,21 @@ class _Download:
             self._received_bytes = transfer.received_bytes
         self._seconds = self._clock.monotonic() - began
 
+    def _copy_from(self, folder: Path, ingest: Ingest) -> None:
+        text, total_bytes = f"copying from {folder}", ingest.manifest.size_bytes
+        for entry in ingest.missing():
+            with suppress(OSError):  # a file that cannot be read is downloaded
+                if (folder / entry.path).is_file():
+                    self.show(Stage.WAITING, text, ingest.held_bytes(), total_bytes)
+                    copy_if_matching(folder / entry.path, entry, ingest, self._hashing)
+        if self._args.reuse and (names := name_some(entry.path for entry in ingest.missing())):
+            warn(f"downloading what is missing, unreadable or different in {folder}: {names}")
+
     def show(self, stage: Stage, text: str, done_bytes: int = 0, total_bytes: int = 0) -> None:
         if self._display is not None:
-            self._display.show([Observation(self._name, stage, text, done_bytes, total_bytes)])
+            self._display.show(
+                [Observation(self._args.source, stage, text, done_bytes, total_bytes)]
+            )
 
     def summary(self, manifest: Manifest) -> str:
         verified = f"{format_size(manifest.size_bytes)} verified"
@@ -294,6 +334,16 @@ def _folder(text: str, *, medium: bool) -> Path:
     except OSError as error:
         raise ConfigurationFault(f"{text!r} cannot be accessed: {error.strerror}") from None
     return folder
+
+
+def _bandwidth(text: str) -> int:
+    try:
+        problem = check_bandwidth(text)
+    except ValueError as error:
+        problem = str(error)
+    if problem:
+        raise argparse.ArgumentTypeError(f"{text!r} {problem}")
+    return parse_bandwidth(text)
 
 
 def _digest(text: str) -> str:

@@ -163,7 +163,8 @@ _PARSERS: Final[Mapping[settings.Setting, Callable[[str], object]]] = {
 }
 
 
-def _check_bandwidth(text: str) -> str:
+def check_bandwidth(text: str) -> str:
+    """Return why a valid limit is too low to be intended, or ""."""
     speed = parse_bandwidth(text)
     if not 0 < speed < MIN_PLAUSIBLE_BANDWIDTH:
         return ""
@@ -218,7 +219,7 @@ _PLAUSIBILITY_CHECKS: Final[Mapping[settings.Setting, Callable[[str], str]]] = {
     settings.HUGGING_FACE_ENDPOINT: partial(_check_endpoint, hub="huggingface"),
     settings.MODEL_SCOPE_ENDPOINT: partial(_check_endpoint, hub="modelscope"),
     settings.HTTPS_PROXY: _check_proxy,
-    settings.DOWNLOAD_BANDWIDTH: _check_bandwidth,
+    settings.DOWNLOAD_BANDWIDTH: check_bandwidth,
     settings.NO_PROXY: _check_no_proxy,
     settings.WARMUP_IMAGE: _check_image,
 }

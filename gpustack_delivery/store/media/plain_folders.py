@@ -30,6 +30,7 @@ import msgspec
 
 from gpustack_delivery.errors import ConfigurationFault, HostFault
 from gpustack_delivery.host import kernel
+from gpustack_delivery.host.hashing import Hashing
 from gpustack_delivery.host.threads import in_parallel
 from gpustack_delivery.store.checks.comparing import compare
 from gpustack_delivery.store.files import missing_folders, read_record, set_mode, try_delete_tree
@@ -116,6 +117,23 @@ def fill_medium(medium: Path, manifest: Manifest, filler: Filler) -> None:
     except FileExistsError:
         if read_listing(top, manifest.digest) is None:  # else another pull was quicker
             raise _occupied(top, LISTING) from None
+
+
+def copy_if_matching(path: Path, entry: ManifestEntry, ingest: Ingest, hashing: Hashing) -> None:
+    """Copy a user's file into an ingest, which keeps it only if it has the entry's hash.
+
+    A hard link would save room, but would share its mode and later edits with the user's file.
+
+    Raises:
+        OSError: the file cannot be read.
+    """
+    if path.stat().st_size != entry.size_bytes:
+        return
+    # Copying discards what an earlier run has downloaded of this file, so then compare first.
+    if ingest.offset(entry) and compare(path.resolve(), entry, hashing):
+        return
+    with path.open("rb", buffering=0) as file:
+        ingest.copy(entry, file.readinto)
 
 
 def remember(folder: Path, request: str, commit: str, manifest: Manifest, workers: Workers) -> None:

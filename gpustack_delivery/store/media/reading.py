@@ -43,7 +43,8 @@ _DECOMPRESSORS: Final[dict[str, Callable[[IO[bytes]], io.BufferedIOBase]]] = {
 _HEX: Final = "[0-9a-f]" * 64
 _NO_TRASH: Final = "[!.$]*"  # skips folders such as .Trashes, .Trash-1000 and $RECYCLE.BIN
 _NOT_A_MEDIUM: Final = (
-    "import takes what `export` or `pull --medium` wrote, not a model's own files"
+    "import takes what `export` or `pull --medium` wrote, not a model's own files, which "
+    "`pull SOURCE EXPORT --medium --reuse FOLDER` verifies and converts"
 )
 
 

@@ -1,0 +1,68 @@
+"""How `pull` spares the network: local files, a bandwidth limit, and advice on patterns."""
+
+from __future__ import annotations
+
+import shlex
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+
+from gpustack_delivery.__main__ import main
+from gpustack_delivery.download.scheduler import Scheduler
+from tests.unit.cli import test_pull
+from tests.unit.cli.test_pull import FILES, asked, files, pull
+
+hub = test_pull.hub
+
+
+def test_a_folder_of_plain_files_becomes_an_export_without_a_download(hub):
+    """`import` takes the result, and the plain files stay."""
+    assert pull() == 0
+    hub.requests.clear()
+    assert pull("--medium") == 0
+    assert asked(hub, "") == 0
+    assert FILES.items() < files().items()
+    Path("cache/published").mkdir(parents=True)
+    Path("cache/layout").write_text("gpustack-model-store v1\n")
+    assert main(["import", "--cache-root", str(Path("cache").resolve()), "out"]) == 0
+
+
+@pytest.mark.parametrize("wrong", [bytes(300_000), FILES["a.safetensors"] + b"x", None], ids=type)
+def test_only_what_differs_from_the_reused_folder_is_downloaded(hub, capsys, wrong):
+    """The files are symbolic links, as in the cache of `hf`."""
+    Path("have/deep").mkdir(parents=True)
+    for number, (name, content) in enumerate({**FILES, "a.safetensors": wrong}.items()):
+        Path("have", name).symlink_to(blob := Path(f"blob-{number}").resolve())
+        if content is not None:
+            blob.write_bytes(content)
+    assert pull("--reuse", "have") == 0
+    assert files() == FILES
+    assert asked(hub, "") == asked(hub, "a.safetensors") == 1
+    assert "different in have: 'a.safetensors'\n" in capsys.readouterr().err
+
+
+def test_a_mistyped_folder_starts_no_download(hub, capsys):
+    """It would otherwise cost the whole model."""
+    assert pull("--reuse", "typo") == 2
+    assert "'typo' is not there" in capsys.readouterr().err
+    assert asked(hub, "") == 0
+
+
+@pytest.mark.usefixtures("hub")
+def test_the_bandwidth_limit_reaches_the_scheduler(monkeypatch):
+    """It is written like the nodes' Setting."""
+    monkeypatch.setattr("gpustack_delivery.cli.pull.Scheduler", made := Mock(wraps=Scheduler))
+    assert pull("--bandwidth", "20Mi") == 0
+    assert made.call_args.kwargs["bytes_per_second"] == 20 << 20
+
+
+def test_the_suggested_flags_can_be_pasted(hub, capsys):
+    """Without them, every file is still downloaded."""
+    weights = dict.fromkeys(["model.safetensors", "pytorch_model.bin"], bytes(1 << 20))
+    hub.add_repository("acme/twice", weights)
+    assert main(["pull", "acme/twice", "all"]) == 0
+    assert Path("all/pytorch_model.bin").exists()
+    flags = shlex.split(capsys.readouterr().err.partition("save 1.0 MiB of 2.0 MiB, add ")[2])
+    assert main(["pull", "acme/twice", "out", *flags]) == 0
+    assert (list(files()), capsys.readouterr().err) == (["model.safetensors"], "")
