@@ -239,7 +239,7 @@ class Chooser:
         if oldest and self._ration.allows(oldest, available.now):
             return self._request(stats, oldest, oldest.gaps[0], available, leading=True)
         for plan in sorted(to_read_ahead, key=lambda plan: len(plan.requests)):
-            for gap in plan.gaps if _may_run_ahead(stats, plan) else ():
+            for gap in plan.gaps if _may_run_ahead(stats, plan, available.now) else ():
                 if self._may_take(stats, plan, gap, available):
                     return self._request(stats, plan, gap, available, leading=False)
         return None
@@ -314,7 +314,7 @@ class Chooser:
         )
         if (ahead := max(streams - max(large, 1), 0 if leading else 1)) > 0:
             length = min(length, available.memory().left_bytes // (ahead + 1))
-            if is_behind(stats, plan):
+            if is_behind(stats, plan, available.now):
                 length = min(length, int(stats.bytes_per_second * CATCH_UP_SECONDS))
         if not self.backlog.offsets:
             # The streams that other transfers leave to this one share its last bytes equally, so
@@ -353,11 +353,11 @@ def _preference(stats: SourceStats) -> tuple[bool, float, int]:
     return asked, -stats.bytes_per_second / (stats.requests + 1), stats.requests
 
 
-def _may_run_ahead(stats: SourceStats, plan: FilePlan) -> bool:
+def _may_run_ahead(stats: SourceStats, plan: FilePlan, now: float) -> bool:
     """Return whether a source may get a read-ahead request for a file.
 
     The latest response for the file must have been a range. A peer that is still downloading the
     file gets only one request for it at a time, unless this node has fallen behind.
     """
     busy = is_growing(stats, plan) and any(other.stats is stats for other in plan.requests)
-    return plan.ranged and (not busy or is_behind(stats, plan))
+    return plan.ranged and (not busy or is_behind(stats, plan, now))

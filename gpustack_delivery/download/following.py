@@ -29,6 +29,7 @@ _TOP_UP_BUFFERS: Final = 4
 _OVERDUE_SECONDS: Final = 1.5
 """No file waits longer for its turn. A node that leaves announced bytes alone looks stalled."""
 _BEHIND_SECONDS: Final = 1.0
+_LONGEST_BURST_SECONDS: Final = 6.0
 CATCH_UP_SECONDS: Final = 0.25
 """The length of a request while a follower is behind, and so the delay that reading ahead adds."""
 
@@ -67,9 +68,16 @@ def is_top_up(stats: SourceStats, plan: FilePlan, buffer_bytes: int) -> bool:
     return is_growing(stats, plan) and _unrequested(stats, plan) < _TOP_UP_BUFFERS * buffer_bytes
 
 
-def is_behind(stats: SourceStats, plan: FilePlan) -> bool:
-    """Return whether one connection would need over a second for a growing file's new bytes."""
-    in_time_bytes = stats.bytes_per_second * _BEHIND_SECONDS
+def is_behind(stats: SourceStats, plan: FilePlan, now: float) -> bool:
+    """Return whether one connection would need too long for a growing file's new bytes.
+
+    A peer that reads ahead announces its bytes in bursts. A connection that keeps up on average
+    therefore gets more time, since further ones would only pass those bursts down the line.
+    """
+    since, offered_bytes = plan.first_offer or (now, 0)
+    speed = stats.bytes_per_second
+    keeps_up = stats.available(plan.entry) - offered_bytes <= speed * (now - since)
+    in_time_bytes = speed * (_LONGEST_BURST_SECONDS if keeps_up else _BEHIND_SECONDS)
     return is_growing(stats, plan) and 0 < in_time_bytes < _unrequested(stats, plan)
 
 

@@ -170,6 +170,7 @@ class FilePlan:
         one_sender: whether the file has failed verification, and must now come from one source.
         sender, asked_at: the source and the time of the latest request.
         ahead: the read-ahead requests, running or ended, whose bytes may still be in memory.
+        first_offer: when a peer that still downloaded the file was first asked, and its offset.
         renewals: how often stragglers were renewed since a request last ended at a normal speed.
     """
 
@@ -183,6 +184,7 @@ class FilePlan:
         self.one_sender = one_sender
         self.sender: SourceStats | None = None
         self.asked_at = 0.0
+        self.first_offer: tuple[float, int] | None = None
         self.ahead: list[RunningRequest] = []
 
     def leads(self, position: int) -> bool:
@@ -214,6 +216,9 @@ class FilePlan:
 
     def take(self, gap: Gap, request: RunningRequest) -> None:
         """Assign the beginning of a gap to a request."""
+        offered_bytes = request.stats.available(self.entry)
+        if self.first_offer is None and offered_bytes < self.entry.size_bytes:
+            self.first_offer = request.sent_at, offered_bytes
         if not self.leads(gap.start):
             self.ahead.append(request)
         gap.start, gap.retry = request.end, None

@@ -77,14 +77,18 @@ def test_the_end_of_a_file_and_a_long_range_do_not_wait(
         eventually(lambda: len({wanted.entry for wanted in peer.asked}) == 20, "no clock is needed")
 
 
-@pytest.mark.parametrize(("new_pieces", "streams"), [(3, 1), (40, 4)])
+@pytest.mark.parametrize(
+    ("seconds", "new_pieces", "streams"),
+    [(1, 3, 1), (1, 16, 4), (5, 16, 1), (15, 40, 4)],
+    ids=["level", "outpaced", "a burst", "far behind"],
+)
 def test_only_a_follower_that_is_behind_reads_one_file_on_several_streams(
-    engine: EngineHarness, new_pieces: int, streams: int
+    engine: EngineHarness, seconds: int, new_pieces: int, streams: int
 ) -> None:
     with following(engine, 1, 50) as (peer, transfer):
         peer.bytes_per_second = 4 * PIECE
         announce(peer, transfer, 2 * PIECE)
-        engine.clock.advance(1)
+        engine.clock.advance(seconds)
         announce(peer, transfer, (2 + new_pieces) * PIECE)
         engine.clock.advance(0.1)
         assert len(peer.open_now) == streams
