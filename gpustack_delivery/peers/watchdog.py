@@ -21,6 +21,7 @@ from gpustack_delivery.decisions.node.patience import (
     Cause,
     Observation,
     Patience,
+    confirms,
     observe,
     report,
 )
@@ -195,10 +196,7 @@ class Watchdog:
             has_api_server = self._directory.reaches_api_server()
             if has_api_server and (no_source or sends_content(origin, ingest, stop)):
                 with self._changed:
-                    # A hub that takes this long explains a stall that has ended in the meantime.
-                    current = self.patience.stall
-                    lasts = current is not None and current.noticed_at <= began
-                    if lasts or clock.monotonic() - began < WINDOW_SECONDS:
+                    if confirms(self.patience, began, clock.monotonic()):
                         self._confirmation = began, api_failures
             else:
                 stop.pause(clock, RECHECK_SECONDS)

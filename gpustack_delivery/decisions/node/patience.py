@@ -172,9 +172,14 @@ def observe(patience: Patience, seen: Observation) -> Patience:
     patience = _forget_slow_hub(patience)
     cause = _cause(patience)
     patience = replace(patience, relies_on_source=cause not in {Cause.NO_SOURCE, Cause.SOURCE})
-    if cause is Cause.SLOW_LINE and not _is_slow_line(patience.stall):
+    recovers = cause is None or (cause is Cause.SLOW_LINE and not _is_slow_line(patience.stall))
+    if (stall := patience.stall) and recovers:
         patience = _end_stall(patience)
-    return _count_stall(patience, cause) if cause else _end_stall(patience)
+        # News of a repair further up arrives before its bytes. The line gets a new window to show
+        # them, or the next stall would begin with seconds that this one has counted already.
+        if stall.cause is Cause.UPSTREAM and patience.lost_seconds < ALLOWANCE_SECONDS:
+            return replace(patience, window=(seen,))
+    return _count_stall(patience, cause) if cause else patience
 
 
 def report(patience: Patience, *, source_stalled: bool | None) -> bool | None:
@@ -186,6 +191,15 @@ def report(patience: Patience, *, source_stalled: bool | None) -> bool | None:
     if patience.relies_on_source:
         return bool(source_stalled)
     return True if patience.stall else None
+
+
+def confirms(patience: Patience, began_at: float, now: float) -> bool:
+    """Return whether a successful check of the API server and the hub puts the blame on peers.
+
+    It does not if it took so long that the hub itself explains a stall that has since ended.
+    """
+    lasts = patience.stall is not None and patience.stall.noticed_at <= began_at
+    return lasts or now - began_at < WINDOW_SECONDS
 
 
 def _forget_slow_hub(patience: Patience) -> Patience:
