@@ -132,8 +132,11 @@ def choose(state: RouteState, view: View) -> RouteState:
     state = replace(state, abandoned=())
     length = _line_length(state, view)
     begins_line = length <= len(view.ring) and view.position % length == 0
-    if begins_line or _stays_head(state, view):
+    successor = _successor(state, view) if state.head and not begins_line else None
+    if begins_line or (state.head and successor is None):
         return _as_head(state, view)
+    if successor and view.node in successor.passed:
+        state = replace(state, slow_until=view.now + BOTTLENECK_COOLDOWN_SECONDS)
     if _has_waited_enough(state, view):
         return _end_wait(state, view)
     return _in_line(_branch(state, view, length), view)
@@ -200,11 +203,12 @@ def _on_detour(state: RouteState, view: View, detour: Detour) -> RouteState:
     return with_sources(state, Sources(hub=True))
 
 
-def _stays_head(state: RouteState, view: View) -> bool:
+def _successor(state: RouteState, view: View) -> Neighbour | None:
+    """Return the node that displaces this head, if there is one."""
     # Helpers may be ahead by what they have fetched for this node.
     helpers = {*state.sharing.helpers.values(), *state.sharing.dismissed}
     rivals = (other for other in _others(state, view) if other.head or other.node not in helpers)
-    return state.head and not any(_displaces(other, view) for other in rivals)
+    return next((other for other in rivals if _displaces(other, view)), None)
 
 
 def _has_waited_enough(state: RouteState, view: View) -> bool:

@@ -132,13 +132,16 @@ def _candidates(state: RouteState, view: View, sharing: Sharing) -> Iterator[str
     """Yield the idle nodes that have all that the head had a moment ago.
 
     A head's ring begins at the end of the line, where the uplinks have room for a second reader.
+    Another head's helpers are not idle, unless this node has passed that head over. It then takes
+    them over, together with what they have fetched.
     """
     least_bytes = view.size_bytes - sum(state.sharing.missing or sharing.missing)
     for node in view.ring:
         if sharing.dismissed.has(node, view.now) or node in sharing.helpers.values():
             continue
         other = visible(state, view, node)
-        if other is None or (other.helps and node not in state.sharing.helpers.values()):
-            continue  # it may work for another head
-        if other.can_help and other.held_bytes >= least_bytes:
+        if other is None:
+            continue
+        idle = not other.helps or node in state.sharing.helpers.values() or any(state.passed)
+        if idle and other.can_help and other.held_bytes >= least_bytes:
             yield node

@@ -145,6 +145,7 @@ def test_everything_at_once(seed: int) -> None:
     with_late_joins(fleet, 20)
     assert fleet.run(slowed(fleet, fleet.random.sample(range(COUNT), 5))) <= 1.75 * LINE
     # Up to three nodes that dead peers have left with a slow source may stay at the hub.
+    assert sum(node.patience.hub_speed > LINK / 10 for node in fleet.nodes) <= 3
     detours = sorted(node.hub_sent for node in fleet.nodes if node.patience.hub_speed)
     assert fleet.copies - sum(detours[-3:]) / fleet.size <= 1.1
 
@@ -231,6 +232,23 @@ def test_what_a_helper_has_read_ahead_counts_as_progress(read_ahead_mib, stays):
         seen = view(helper, now=now, size_bytes=128 << 20)
         state = share_out(state, seen, [own_mib << 20, 64 << 20, 0, 0])
     assert bool(state.sharing.helpers) == stays
+
+
+def test_a_head_takes_over_the_helpers_of_the_head_that_it_has_passed_over():
+    """What they have fetched puts them ahead, and would otherwise make it step down."""
+    helper = Neighbour("b", precedes=False, held_bytes=30 << 20, can_help=True, helps=True)
+    seen = view(replace(helper, has_new_bytes=True), size_bytes=128 << 20)
+    state, missing = RouteState(0, sources=Sources(hub=True)), [64 << 20, 64 << 20, 0, 0]
+    assert not share_out(state, seen, missing).sharing.helpers
+    state = share_out(replace(state, passed=Cooldowns({"a": 300})), seen, missing)
+    assert list(state.sharing.helpers.values()) == ["b"]
+
+
+@pytest.mark.parametrize("passed", [(), ("own",)])
+def test_a_head_that_was_passed_over_stays_behind_all_others(passed):
+    rival = Neighbour("a", precedes=True, held_bytes=100, head=True, passed=passed)
+    state = choose(RouteState(0, sources=Sources(hub=True)), view(rival))
+    assert (state.sources, state.slow) == (Sources("a"), bool(passed))
 
 
 @pytest.mark.parametrize(("end_bytes", "followed"), [(95, "end"), (10, "second")])
