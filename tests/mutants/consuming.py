@@ -20,7 +20,7 @@ def prefers_unready_nodes(patch: Patch) -> None:
 
 @breaks("NS-REQ-04")
 def sets_no_node_preference(patch: Patch) -> None:
-    patch.setattr(consuming, "prefer", lambda *_: None)
+    patch.setattr(consuming, "prefer", lambda *_, **__: None)
 
 
 @breaks("NS-REQ-02")
