@@ -8,6 +8,7 @@ import pytest
 
 from gpustack_delivery.decisions.artifacts.duplicate_weights import describe_duplicates
 from gpustack_delivery.decisions.artifacts.needed_files import describe_patterns
+from gpustack_delivery.terminal import one_line
 from gpustack_delivery.vocabulary.manifest import ManifestEntry
 from gpustack_delivery.vocabulary.patterns import Patterns
 
@@ -37,6 +38,10 @@ def listing(text):
         ("model.safetensors 2_Dense/pytorch_model.bin", "pytorch_model.bin"),
         ("[a]/model.safetensors a/pytorch_model.bin", "[a]/pytorch_model.bin"),
         ("m-Q4_K_M.gguf:40 mmproj-F16.gguf LICENSE:0", "m-UD-IQ2_M.gguf:20 BF16/m-BF16.gguf"),
+        ("m-Q4_0_4_8.gguf:40", "m-IQ2_XXS.gguf:20 m-IQ4_NL.gguf:50 m-Q8_K_XL/m-Q8_K_XL.gguf"),
+        (f"{SHARDS} model-00001-of-00001.safetensors", "pytorch_model.bin"),
+        ("model.safetensors", "pytorch_model.safetensors"),
+        ("pytorch_model.bin", "pytorch_model.safetensors"),
     ],
 )
 def test_the_patterns_leave_out_the_copies_and_nothing_else(needed, copies):
@@ -63,6 +68,10 @@ def test_the_patterns_leave_out_the_copies_and_nothing_else(needed, copies):
         "model.safetensors mmproj-f16.gguf",
         "m-Q4_0.gguf mmproj-m-f16.gguf mmproj-m-Q8_0.gguf m-lora-f16.gguf",
         "high/m-Q4_0.gguf low/m-Q4_0.gguf",
+        "m-Q4_0.gguf lora/m-f16.gguf:2",
+        "m-Q4_0.gguf m-Q4_0_lora.gguf:2",
+        "m_Q8_0_high.gguf m_Q8_0_low.gguf",
+        f"{SHARDS} model.safetensors",
         "onnx/encoder_model.onnx onnx/decoder_model.onnx",
         "model-00001-of-00002.safetensors pytorch_model.bin",
     ],
@@ -70,3 +79,12 @@ def test_the_patterns_leave_out_the_copies_and_nothing_else(needed, copies):
 def test_different_weights_are_not_copies(files):
     """Pipelines, adapters, heads and projectors are not, and neither is an incomplete series."""
     assert not describe_duplicates(listing(files))
+
+
+def test_long_advice_is_not_cut_in_the_middle():
+    """A cut could remove a quote, so the advice names fewer copies instead."""
+    names = "model.safetensors", "pytorch_model.bin", "training_args.bin:0"
+    paths = (f"{'run' * 12}/checkpoint-{step}/{name}" for step in range(16) for name in names)
+    said = describe_duplicates(listing(" ".join(paths)), as_flags=True)
+    assert one_line(said) == said
+    assert f"save {said.count('--ignore=')}00.0 MiB" in said
