@@ -124,8 +124,7 @@ def run(args: argparse.Namespace) -> int:
     logging.getLogger("gpustack_delivery").addHandler(logging.NullHandler())
     folder = _folder(args.folder, medium=args.medium)
     if args.reuse:
-        with as_host_fault(f"{args.reuse!r} cannot be read"):
-            check_folder(Path(args.reuse))
+        _check_reused(Path(args.reuse), folder)
     request = repr((args.source, args.hub, args.endpoint, args.allow, args.ignore))
     source = _RequestedSource(args)
     commit, manifest = _choose_files(source, folder, request, args)
@@ -151,6 +150,8 @@ def run(args: argparse.Namespace) -> int:
         raise HostFault(f"{why}; what has arrived is kept for the next run") from fault
     except OSError as error:
         raise _unwritable(folder, error) from error
+    if download.not_reused:  # said only now, because the progress display would erase it
+        warn(f"downloaded {download.not_reused}")
     print_manifest(manifest, args, revision=commit)
     return 0
 
@@ -236,6 +237,7 @@ class _Download:
         self._args, self._source, self._display = args, source, display
         self._clock, self._hashing = workers.clock, workers.hashing
         self._received_bytes, self._seconds = 0, 0.0
+        self.not_reused = ""
         self._delay = ""
 
     def fill(self, manifest: Manifest, ingest: Ingest) -> None:
@@ -255,7 +257,7 @@ class _Download:
         ):
             transfer.use((), origin=True)
             while not transfer.wait(_SHOW_SECONDS):
-                text = self._delay or "downloading"
+                text = self._delay or f"downloading {self.not_reused}".rstrip()
                 self.show(Stage.WAITING, text, ingest.held_bytes(), total_bytes)
             transfer.finish()
             self._received_bytes = transfer.received_bytes
@@ -269,7 +271,7 @@ class _Download:
                     self.show(Stage.WAITING, text, ingest.held_bytes(), total_bytes)
                     copy_if_matching(folder / entry.path, entry, ingest, self._hashing)
         if self._args.reuse and (names := name_some(entry.path for entry in ingest.missing())):
-            warn(f"downloading what is missing, unreadable or different in {folder}: {names}")
+            self.not_reused = f"what is missing, unreadable or different in {folder}: {names}"
 
     def show(self, stage: Stage, text: str, done_bytes: int = 0, total_bytes: int = 0) -> None:
         if self._display is not None:
@@ -334,6 +336,13 @@ def _folder(text: str, *, medium: bool) -> Path:
     except OSError as error:
         raise ConfigurationFault(f"{text!r} cannot be accessed: {error.strerror}") from None
     return folder
+
+
+def _check_reused(reused: Path, target: Path) -> None:
+    with as_host_fault(f"{str(reused)!r} cannot be read"):
+        # An earlier run of the same command may have made the target an export.
+        if not (reused.is_dir() and target.is_dir() and reused.samefile(target)):
+            check_folder(reused)
 
 
 def _bandwidth(text: str) -> int:

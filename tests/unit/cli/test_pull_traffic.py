@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shlex
+import sys
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -40,6 +41,27 @@ def test_only_what_differs_from_the_reused_folder_is_downloaded(hub, capsys, wro
     assert files() == FILES
     assert asked(hub, "") == asked(hub, "a.safetensors") == 1
     assert "different in have: 'a.safetensors'\n" in capsys.readouterr().err
+
+
+@pytest.mark.usefixtures("hub")
+def test_the_progress_bar_does_not_erase_what_was_not_reused(monkeypatch, capsys):
+    """On a terminal, each redraw clears the last lines, whichever stream wrote them."""
+    Path("have").mkdir()
+    with monkeypatch.context() as terminal:
+        terminal.setenv("TERM", "xterm")
+        terminal.setattr(sys.stdout, "isatty", lambda: True)
+        terminal.setattr(sys, "stderr", sys.stdout)
+        assert pull("--reuse", "have") == 0
+    _, cleared, remaining = capsys.readouterr().out.rpartition("\x1b[2K")
+    assert cleared
+    assert "different in have: 'a.safetensors'" in remaining
+
+
+def test_an_export_into_the_reused_folder_resumes(hub):
+    """The unfinished export does not make that folder a wrong one to reuse."""
+    Path("out").mkdir()
+    test_pull.interrupted_pull(hub, "--medium", "--reuse", "out")
+    assert pull("--medium", "--reuse", "out") == 0
 
 
 def test_a_mistyped_folder_starts_no_download(hub, capsys):
