@@ -1,12 +1,14 @@
-# The image of the worker and the plugin. None is published, so build one.
+# The image of the worker and the plugin.
 image:
-  # Without the tag. Set it: the default is only the name that `make release` gives its archive.
+  # Without the tag. A published chart names its own image here. With the chart of a checkout, set it to your own build,
+  # because this project does not publish the image that is named there.
   repository: docker.io/gpustack/gpustack-delivery
-  # A tag, or `TAG@sha256:…` to pin a digest. If empty, the chart's version.
+  # A tag, or `TAG@sha256:…` to pin a digest. If empty, the chart's version; a published chart adds its image's digest
+  # unless you change the repository.
   tag: ""
   # Always, IfNotPresent or Never.
   pullPolicy: IfNotPresent
-# For the worker and the plugin, such as `[{name: registry}]`.
+# For the worker and the plugin, such as `[registry]` or `[{name: registry}]`.
 imagePullSecrets: []
 
 # For the `condition` of a parent chart's dependency; false is rejected anywhere else.
@@ -16,7 +18,7 @@ enabled: true
 global:
   # Replaces the registry of every image, including the default for warm-up Pods. It may include a path.
   imageRegistry: ""
-  # Added to imagePullSecrets, as names or as `{name: NAME}`.
+  # Added to imagePullSecrets.
   imagePullSecrets: []
 
 # The worker resolves artifacts, configures nodes and serves the webhooks.

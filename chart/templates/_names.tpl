@@ -23,19 +23,26 @@ part of a name is a registry if it has a dot or a port, or is localhost. */}}
 {{- end }}
 {{- end }}
 
-{{- define "gpustack-delivery.image" -}}
-{{ include "gpustack-delivery.mirrored" (list . .Values.image.repository) }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+{{- /* The digest of the published image, if image.repository names it. `make publish` records it in Chart.yaml and not among
+the values, where --reuse-values would carry it over to the next release. */}}
+{{- define "gpustack-delivery.publishedDigest" -}}
+{{- $published := index (default (dict) .Chart.Annotations) "worker.gpustack.ai/image" | default "" }}
+{{- $prefix := printf "%s@" .Values.image.repository }}
+{{- if hasPrefix $prefix $published }}{{ trimPrefix $prefix $published }}{{ end }}
 {{- end }}
 
-{{- /* The items of a Pod's imagePullSecrets. Other charts list the global ones as names or as objects. */}}
+{{- define "gpustack-delivery.image" -}}
+{{- $release := printf "%s@%s" .Chart.AppVersion (include "gpustack-delivery.publishedDigest" .) | trimSuffix "@" -}}
+{{ include "gpustack-delivery.mirrored" (list . .Values.image.repository) }}:{{ .Values.image.tag | default $release }}
+{{- end }}
+
+{{- /* The items of a Pod's imagePullSecrets. */}}
 {{- define "gpustack-delivery.pullSecrets" -}}
 {{- $global := default (dict) .Values.global }}
 {{- $names := list }}
 {{- range concat (default (list) .Values.imagePullSecrets) (default (list) $global.imagePullSecrets) }}
-{{- if kindIs "string" . }}
+{{- with include "gpustack-delivery.secretName" . }}
 {{- $names = concat $names (list .) }}
-{{- else if .name }}
-{{- $names = concat $names (list .name) }}
 {{- end }}
 {{- end }}
 {{- range uniq $names }}

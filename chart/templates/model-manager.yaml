@@ -1,12 +1,15 @@
 {{- if .Values.modelManager.enabled }}
+{{- $kubeletDir := include "gpustack-delivery.path" .Values.modelManager.kubeletDir }}
+{{- $rootPath := include "gpustack-delivery.path" .Values.modelManager.rootPath }}
+{{- $requiredMount := include "gpustack-delivery.path" .Values.modelManager.requiredMount }}
 {{- /* The container must mount nothing inside kubelet's directory. That volume is Bidirectional, so such a mount would
 appear on the node, outlive the container, and double at each start. A cache below that directory therefore gets a prefix
 in the container. It still needs a volume of its own, because its path may be a symlink that leads out of the directory. */}}
 {{- $prefix := "" }}
-{{- if hasPrefix (printf "%s/" .Values.modelManager.kubeletDir) .Values.modelManager.rootPath }}
+{{- if hasPrefix (printf "%s/" $kubeletDir) $rootPath }}
 {{- $prefix = "/host-cache" }}
 {{- end }}
-{{- $cache := print $prefix .Values.modelManager.rootPath }}
+{{- $cache := print $prefix $rootPath }}
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -34,11 +37,11 @@ spec:
         {{- include "gpustack-delivery.labels" . | nindent 8 }}
         app.kubernetes.io/component: model-manager
         {{- with .Values.modelManager.podLabels }}
-        {{- toYaml . | nindent 8 }}
+        {{- include "gpustack-delivery.textMap" . | trim | nindent 8 }}
         {{- end }}
       {{- with .Values.modelManager.podAnnotations }}
       annotations:
-        {{- toYaml . | nindent 8 }}
+        {{- include "gpustack-delivery.textMap" . | trim | nindent 8 }}
       {{- end }}
     spec:
       serviceAccountName: {{ .Release.Name }}-model-manager
@@ -79,13 +82,13 @@ spec:
             - model-manager
             - --node-name=$(KUBERNETES_NODE_NAME)
             - --namespace=$(KUBERNETES_POD_NAMESPACE)
-            - --kubelet-dir={{ .Values.modelManager.kubeletDir }}
+            - --kubelet-dir={{ $kubeletDir }}
             - --cache-root={{ $cache }}
-            {{- with .Values.modelManager.requiredMount }}
+            {{- with $requiredMount }}
             - --required-mount={{ $prefix }}{{ . }}
             - --host-root=/host
             {{- end }}
-            - --csi-socket={{ .Values.modelManager.kubeletDir }}/plugins/model.csi.gpustack.ai/csi.sock
+            - --csi-socket={{ $kubeletDir }}/plugins/model.csi.gpustack.ai/csi.sock
             - --secure-port={{ .Values.modelManager.securePort }}
             {{- if hasKey .Values.modelManager "scrubMiBPerSecond" }}
             - --scrub-mib-per-second={{ .Values.modelManager.scrubMiBPerSecond }}
@@ -101,7 +104,7 @@ spec:
             - --peer-sync-streams-per-source={{ .Values.modelManager.peerSync.streamsPerSource }}
             {{- end }}
             {{- range .Values.modelManager.extraArgs }}
-            - {{ . | quote }}
+            - {{ include "gpustack-delivery.text" . | quote }}
             {{- end }}
           env:
             - name: KUBERNETES_NODE_NAME
@@ -114,11 +117,11 @@ spec:
                   fieldPath: metadata.namespace
             # For commands run with kubectl exec, such as doctor and gc.
             - name: MODEL_MANAGER_KUBELET_DIR
-              value: {{ .Values.modelManager.kubeletDir | quote }}
+              value: {{ $kubeletDir | quote }}
             - name: MODEL_MANAGER_CACHE_ROOT
               value: {{ $cache | quote }}
             {{- with .Values.modelManager.env }}
-            {{- toYaml . | nindent 12 }}
+            {{- include "gpustack-delivery.env" . | trim | nindent 12 }}
             {{- end }}
           ports:
             - name: https
@@ -157,11 +160,11 @@ spec:
           volumeMounts:
             # The whole directory, not only pods/, to detect whether the cache shares kubelet's filesystem.
             - name: kubelet
-              mountPath: {{ .Values.modelManager.kubeletDir }}
+              mountPath: {{ $kubeletDir }}
               mountPropagation: Bidirectional
             - name: cache
               mountPath: {{ $cache }}
-            {{- with .Values.modelManager.requiredMount }}
+            {{- with $requiredMount }}
             # To see the disk being mounted and unmounted.
             - name: above-mount
               mountPath: /host{{ $prefix }}{{ regexReplaceAll "/[^/]+$" . "" }}
@@ -182,13 +185,13 @@ spec:
           image: {{ include "gpustack-delivery.mirrored" (list . .Values.modelManager.registrar.image) | quote }}
           args:
             - --csi-address=/csi/csi.sock
-            - --kubelet-registration-path={{ .Values.modelManager.kubeletDir }}/plugins/model.csi.gpustack.ai/csi.sock
+            - --kubelet-registration-path={{ $kubeletDir }}/plugins/model.csi.gpustack.ai/csi.sock
           {{- else }}
           image: {{ include "gpustack-delivery.image" . | quote }}
           args:
             - registrar
             - --csi-address=/csi/csi.sock
-            - --registration-path={{ .Values.modelManager.kubeletDir }}/plugins/model.csi.gpustack.ai/csi.sock
+            - --registration-path={{ $kubeletDir }}/plugins/model.csi.gpustack.ai/csi.sock
           {{- end }}
           securityContext:
             # SELinux denies ordinary containers access to a privileged container's socket.
@@ -211,13 +214,13 @@ spec:
       volumes:
         - name: kubelet
           hostPath:
-            path: {{ .Values.modelManager.kubeletDir }}
+            path: {{ $kubeletDir }}
             type: Directory
         - name: cache
           hostPath:
-            path: {{ .Values.modelManager.rootPath }}
+            path: {{ $rootPath }}
             type: DirectoryOrCreate
-        {{- with .Values.modelManager.requiredMount }}
+        {{- with $requiredMount }}
         - name: above-mount
           hostPath:
             path: {{ default "/" (regexReplaceAll "/[^/]+$" . "") }}
@@ -225,11 +228,11 @@ spec:
         {{- end }}
         - name: socket
           hostPath:
-            path: {{ .Values.modelManager.kubeletDir }}/plugins/model.csi.gpustack.ai
+            path: {{ $kubeletDir }}/plugins/model.csi.gpustack.ai
             type: DirectoryOrCreate
         - name: registry
           hostPath:
-            path: {{ .Values.modelManager.kubeletDir }}/plugins_registry
+            path: {{ $kubeletDir }}/plugins_registry
             type: Directory
         - name: tmp
           emptyDir: {}

@@ -7,7 +7,7 @@ metadata:
   labels:
     {{- include "gpustack-delivery.labels" . | nindent 4 }}
     {{- with .Values.monitoring.podMonitor.labels }}
-    {{- toYaml . | nindent 4 }}
+    {{- include "gpustack-delivery.textMap" . | trim | nindent 4 }}
     {{- end }}
 spec:
   selector:
@@ -39,7 +39,7 @@ metadata:
   labels:
     {{- include "gpustack-delivery.labels" . | nindent 4 }}
     {{- with .Values.monitoring.rules.labels }}
-    {{- toYaml . | nindent 4 }}
+    {{- include "gpustack-delivery.textMap" . | trim | nindent 4 }}
     {{- end }}
 spec:
   {{- $page := "docs/alerts.md" }}
@@ -61,11 +61,11 @@ metadata:
   labels:
     {{- include "gpustack-delivery.labels" . | nindent 4 }}
     {{- with .Values.monitoring.dashboard.labels }}
-    {{- toYaml . | nindent 4 }}
+    {{- include "gpustack-delivery.textMap" . | trim | nindent 4 }}
     {{- end }}
   {{- with .Values.monitoring.dashboard.annotations }}
   annotations:
-    {{- toYaml . | nindent 4 }}
+    {{- include "gpustack-delivery.textMap" . | trim | nindent 4 }}
   {{- end }}
 data:
   gpustack-delivery.json: |-

@@ -78,10 +78,10 @@ spec:
         app.kubernetes.io/component: uninstall
         {{- /* A sidecar would keep the Job from completing, so these win over what the worker's Pods ask for. */}}
         {{- $labels := dict "sidecar.istio.io/inject" "false" "kuma.io/sidecar-injection" "disabled" }}
-        {{- merge $labels (default (dict) .Values.worker.podLabels) | toYaml | nindent 8 }}
+        {{- merge $labels (default (dict) .Values.worker.podLabels) | include "gpustack-delivery.textMap" | trim | nindent 8 }}
       annotations:
         {{- $annotations := dict "sidecar.istio.io/inject" "false" "linkerd.io/inject" "disabled" "consul.hashicorp.com/connect-inject" "false" "dapr.io/enabled" "false" "vault.hashicorp.com/agent-inject" "false" }}
-        {{- merge $annotations (default (dict) .Values.worker.podAnnotations) | toYaml | nindent 8 }}
+        {{- merge $annotations (default (dict) .Values.worker.podAnnotations) | include "gpustack-delivery.textMap" | trim | nindent 8 }}
     spec:
       restartPolicy: Never
       serviceAccountName: {{ .Release.Name }}-uninstall

@@ -31,11 +31,11 @@ spec:
         worker.gpustack.ai/public-api: on-webhook-port
         {{- end }}
         {{- with .Values.worker.podLabels }}
-        {{- toYaml . | nindent 8 }}
+        {{- include "gpustack-delivery.textMap" . | trim | nindent 8 }}
         {{- end }}
       {{- with .Values.worker.podAnnotations }}
       annotations:
-        {{- toYaml . | nindent 8 }}
+        {{- include "gpustack-delivery.textMap" . | trim | nindent 8 }}
       {{- end }}
     spec:
       serviceAccountName: {{ .Release.Name }}-worker
@@ -104,13 +104,13 @@ spec:
             {{- end }}
             {{- with .Values.worker.warmUpPods }}
             {{- range $key, $value := .labels }}
-            - {{ printf "--warm-up-pod-label=%s=%s" $key $value | quote }}
+            - {{ printf "--warm-up-pod-label=%s=%s" $key (include "gpustack-delivery.text" $value) | quote }}
             {{- end }}
             {{- range $key, $value := .annotations }}
-            - {{ printf "--warm-up-pod-annotation=%s=%s" $key $value | quote }}
+            - {{ printf "--warm-up-pod-annotation=%s=%s" $key (include "gpustack-delivery.text" $value) | quote }}
             {{- end }}
             {{- range .pullSecrets }}
-            - {{ printf "--warm-up-pull-secret=%s" . | quote }}
+            - {{ printf "--warm-up-pull-secret=%s" (include "gpustack-delivery.secretName" .) | quote }}
             {{- end }}
             {{- end }}
             {{- if .Values.volumeWebhook.enabled }}
@@ -124,7 +124,7 @@ spec:
             - --certificate-directory=/certificate
             {{- end }}
             {{- range .Values.worker.extraArgs }}
-            - {{ . | quote }}
+            - {{ include "gpustack-delivery.text" . | quote }}
             {{- end }}
           env:
             - name: KUBERNETES_POD_NAMESPACE
@@ -141,7 +141,7 @@ spec:
               value: {{ include "gpustack-delivery.mirrored" (list . "gpustack/mirrored-python:3.12-alpine") | quote }}
             {{- end }}
             {{- with .Values.worker.env }}
-            {{- toYaml . | nindent 12 }}
+            {{- include "gpustack-delivery.env" . | trim | nindent 12 }}
             {{- end }}
           ports:
             - name: webhook

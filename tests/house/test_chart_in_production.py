@@ -77,12 +77,12 @@ def test_notes_are_for_what_was_installed(name: str, tmp_path: Path) -> None:
     """NOTES.txt names the namespace, and the Pod Security label if the plugin is installed."""
     dry = ("install", RELEASE, str(CHART), "-n", "else-where", "--dry-run=client")
     nowhere = ("--kubeconfig", str(tmp_path / "none"))
-    values = VALUES[name] | {"global": {"storageClass": "fast"}}
+    values = VALUES[name] | {"global": {"storageClass": "fast", "imageRegistry": "a.example"}}
     _, notes = run_helm("4", *dry, *nowhere, values=values).split("\nNOTES:\n")
     assert "global.storageClass has no effect" in notes
     assert ("pod-security.kubernetes.io/enforce=privileged" in notes) == (name == "as it comes")
     assert "else-where" in notes
-    assert "this project publishes no image" in notes
+    assert "this project does not publish a.example/gpustack/gpustack-delivery:" in notes
     assert NAMESPACE not in notes
     assert notes.count("has no effect") == 1
 
@@ -96,7 +96,7 @@ def test_notes_name_values_without_effect(tmp_path: Path) -> None:
         "monitoring": dict.fromkeys(("podMonitor", "rules", "dashboard"), labels),
         "volumeWebhook": {"namespaceSelector": {"matchLabels": {"a": "b"}}},
         "publicApi": {"enabled": False, "port": 9444},
-        "imagePullSecrets": [{"secretName": "pull"}],
+        "imagePullSecrets": ["named", {"secretName": "pull"}],
         "networkPolicy": {"egress": [{"ports": [{"port": 443}]}]},
         "worker": {"env": [{"name": "HF_ENDPOINT", "value": "https://mirror.example"}]},
         "modelManager": {

@@ -66,21 +66,10 @@ def test_helm_renders_a_cache_below_kubelet_alike(major: str) -> None:
 
 @pytest.mark.parametrize("major", HELMS)
 @pytest.mark.parametrize(
-    ("values", "named"),
-    [
-        (_values(_KUBELET), "rootPath"),
-        (_values(f"{_KUBELET}/"), "rootPath"),
-        (_values("/data//k8s/kubelet/models"), "rootPath"),
-        (_values("/data/./k8s/kubelet/models"), "rootPath"),
-        (_values(f"/mnt/..{_KUBELET}/models"), "rootPath"),
-        (_values(_BELOW[0], kubelet=f"{_KUBELET}/"), "kubeletDir"),
-        (_values(_BELOW[0], f"{_KUBELET}/"), "requiredMount"),
-    ],
+    "cache", [_KUBELET, f"{_KUBELET}/", "/data/./k8s/kubelet/models", f"/mnt/..{_KUBELET}/models"]
 )
-def test_equal_paths_and_other_spellings_are_refused(
-    major: str, values: dict[str, Any], named: str
-) -> None:
-    """The template compares paths as text, which works only if each has a single spelling."""
+def test_equal_paths_and_dots_are_refused(major: str, cache: str) -> None:
+    """The template compares paths as text, and removes only their needless slashes before that."""
     with pytest.raises(CalledProcessError) as refused:
-        render_with_helm(major, values)
-    assert named in refused.value.stderr
+        render_with_helm(major, _values(cache))
+    assert "rootPath" in refused.value.stderr

@@ -21,6 +21,7 @@ The schema has no required keys, so that editors can validate partial values fil
 {{- include "gpustack-delivery.needs" (list "modelManager.peerSync." .peerSync (list "maxServingStreams" "streamsPerSource")) }}
 {{- include "gpustack-delivery.needs" (list "modelManager.networkPolicy." .networkPolicy (list "enabled")) }}
 {{- end }}
+{{- include "gpustack-delivery.checkForms" .Values }}
 {{- if eq (toString .Values.enabled) "false" }}
 {{- fail "enabled=false works only as the `condition` of a parent chart's dependency; here set worker.enabled or modelManager.enabled" }}
 {{- end }}
@@ -62,20 +63,23 @@ The schema has no required keys, so that editors can validate partial values fil
 {{- end }}
 {{- end }}
 {{- range .Values.worker.extraArgs }}
-{{- if regexMatch "^--(namespace|model-manager-service-account|(pod-)?webhook-.*|public-api-.*|certificate-directory|watch-own-secrets|run-consumers|startup-taint|warm-up-.*|complete-volumes)(=.*)?$" . }}
+{{- if regexMatch "^--(namespace|model-manager-service-account|(pod-)?webhook-.*|public-api-.*|certificate-directory|watch-own-secrets|run-consumers|startup-taint|warm-up-.*|complete-volumes)(=.*)?$" (toString .) }}
 {{- fail (printf "worker.extraArgs: %s is set by a value of its own; see values.yaml" .) }}
 {{- end }}
 {{- end }}
 {{- range .Values.modelManager.extraArgs }}
-{{- if regexMatch "^--(node-name|namespace|kubelet-dir|cache-root|csi-socket|secure-port|direct-writes|scrub-mib-per-second|peer-sync-port)(=.*)?$" . }}
+{{- if regexMatch "^--(node-name|namespace|kubelet-dir|cache-root|csi-socket|secure-port|direct-writes|scrub-mib-per-second|peer-sync-port)(=.*)?$" (toString .) }}
 {{- fail (printf "modelManager.extraArgs: %s is set by a value of its own; see values.yaml" .) }}
 {{- end }}
 {{- end }}
-{{- if and .Values.modelManager.enabled (eq .Values.modelManager.rootPath .Values.modelManager.kubeletDir) }}
-{{- fail (printf "modelManager.rootPath must be a directory of its own and not kubelet's; use %s/models, for example" .Values.modelManager.kubeletDir) }}
+{{- $kubeletDir := include "gpustack-delivery.path" .Values.modelManager.kubeletDir }}
+{{- $rootPath := include "gpustack-delivery.path" .Values.modelManager.rootPath }}
+{{- $requiredMount := include "gpustack-delivery.path" .Values.modelManager.requiredMount }}
+{{- if and .Values.modelManager.enabled (eq $rootPath $kubeletDir) }}
+{{- fail (printf "modelManager.rootPath must be a directory of its own and not kubelet's; use %s/models, for example" $kubeletDir) }}
 {{- end }}
-{{- with .Values.modelManager.requiredMount }}
-{{- if not (hasPrefix (printf "%s/" .) (printf "%s/" $.Values.modelManager.rootPath)) }}
+{{- with $requiredMount }}
+{{- if not (hasPrefix (printf "%s/" .) (printf "%s/" $rootPath)) }}
 {{- fail (printf "modelManager.requiredMount must be modelManager.rootPath or a folder above it; it is %q" .) }}
 {{- end }}
 {{- end }}
