@@ -28,7 +28,7 @@ ON_processes := $(PYTEST) spec_tests -n $(WORKERS) --dist worksteal --tb=no -rN 
 ON_cluster   := $(BIN)/python -m tests.cluster.enter $(BIN)/python -m spec_tests.targets.cluster.run
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo test gate check quick slow unit emulator huggingface spec user lowest newest cluster-test cluster-newest cluster-oldest conformance promises go-example engines cluster cluster-down cluster-life tutorial kind mutants bench bench-far network bench-faults bench-scale soak soak-full upgrades walk docs site figures headline stubs kubernetes-schema lock release clean
+.PHONY: help setup demo test gate check quick slow unit emulator huggingface spec user lowest newest cluster-test cluster-newest cluster-oldest conformance promises go-example engines cluster cluster-down cluster-life tutorial kind mutants bench bench-far network bench-faults bench-scale soak soak-full upgrades walk docs site figures headline stubs kubernetes-schema lock release publish workflows clean
 
 ##@ Start
 
@@ -211,13 +211,14 @@ stubs: $(READY) ## regenerate protobuf modules from their .proto files
 kubernetes-schema: ## regenerate the emulator's protobuf schema and its test samples from Kubernetes' Go types; needs Go
 	cd tools/kubernetes_schema && go run . ../../emulator/k8s_wire/schema.json ../../tests/emulator/go_samples.jsonl.gz
 
-lock: ## resolve the dependency locks again (needs uv)
-	uv pip compile -q --universal --python-version 3.11 --generate-hashes --no-emit-index-url --extra dev --custom-compile-command "make lock" -o requirements/dev.lock pyproject.toml
-	uv pip compile -q --universal --python-version 3.11 --resolution lowest-direct --generate-hashes --no-emit-index-url --extra test --custom-compile-command "make lock" -o requirements/lowest.lock pyproject.toml
-	uv pip compile -q --universal --python-version 3.11 --generate-hashes --no-emit-index-url -c requirements/dev.lock --custom-compile-command "make lock" -o requirements/run.lock pyproject.toml
-	uv pip compile -q --universal --python-version 3.11 --generate-hashes --no-emit-index-url -c requirements/dev.lock --extra demo --custom-compile-command "make lock" -o requirements/demo.lock pyproject.toml
-	uv pip compile -q --universal --python-version 3.11 --generate-hashes --no-emit-index-url --custom-compile-command "make lock" -o requirements/release.lock requirements/release.in
-	uv pip compile -q --universal --python-version 3.11 --generate-hashes --no-emit-index-url -c requirements/dev.lock --extra spec --custom-compile-command "make lock" -o requirements/engines.lock pyproject.toml requirements/engines.in
+LOCK = uv pip compile -q --universal --python-version 3.11 --generate-hashes --no-emit-index-url --custom-compile-command "make lock" $(LOCK_ARGS)
+lock: ## resolve the dependency locks again (LOCK_ARGS=--upgrade takes newer versions); needs uv
+	$(LOCK) --extra dev -o requirements/dev.lock pyproject.toml
+	$(LOCK) --resolution lowest-direct --extra test -o requirements/lowest.lock pyproject.toml
+	$(LOCK) -c requirements/dev.lock -o requirements/run.lock pyproject.toml
+	$(LOCK) -c requirements/dev.lock --extra demo -o requirements/demo.lock pyproject.toml
+	$(LOCK) -o requirements/release.lock requirements/release.in
+	$(LOCK) -c requirements/dev.lock --extra spec -o requirements/engines.lock pyproject.toml requirements/engines.in
 
 ##@ Releasing
 
@@ -227,3 +228,11 @@ gate: $(READY) ## everything that a release needs; resumes on the same commit; n
 release: $(READY) ## wheel, source distribution, chart, image, bill of materials and checksums into dist/; says whether the gate has passed
 	BUILDER="$(BUILDER)" .ci/release
 	@$(BIN)/python -m tests.gate status || true
+
+# It does not set up .venv, so the tests' many packages never run where a release can be signed.
+publish: ## push and sign the tagged release's image, chart and bill of materials (REGISTRY=, SIGNING_KEY=); needs Buildah, Helm and cosign
+	@.ci/publish
+
+workflows: ## lint the GitHub workflows and the scripts that they call; needs actionlint and shellcheck
+	actionlint
+	shellcheck .ci/*
