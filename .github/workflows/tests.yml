@@ -1,0 +1,61 @@
+name: Tests
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+  workflow_call:
+
+permissions:
+  contents: read
+
+jobs:
+  tests:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v7.0.1
+        with:
+          persist-credentials: false
+          # Some tests start earlier releases.
+          fetch-depth: 0
+      - uses: actions/setup-python@v7.0.0
+        with:
+          python-version: "3.11"
+      - uses: mamba-org/setup-micromamba@v3.0.0
+        with:
+          init-shell: none
+      - run: sudo apt-get update
+      # Most tests give up root's privileges, and could then not write to a checkout that belongs to the runner's account.
+      - run: sudo cp -R . /checkout
+      - run: sudo --set-home env "PATH=$PATH" /checkout/.ci/run
+
+  workflows:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    steps:
+      - uses: actions/checkout@v7.0.1
+        with:
+          persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v3.0.0
+        with:
+          init-shell: none
+          environment-name: lint
+          create-args: actionlint shellcheck
+      - run: micromamba run --name lint make workflows
+
+  action:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v7.0.1
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@v7.0.0
+        with:
+          go-version-file: conformance/go/go.mod
+          cache: false
+      - run: go build -C conformance/go -o bin/ ./plugin ./worker
+      - uses: ./
+        with:
+          manifest: conformance/go/plugin.toml
