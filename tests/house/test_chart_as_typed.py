@@ -51,6 +51,7 @@ REFUSED: Final = {
     "image.tag=1.10": QUOTE,
     "image.tag=1234567": QUOTE,
     "modelManager.nodeSelector.gpu=on": QUOTE,
+    "modelManager.nodeSelector={node.labels.example/gpu: true}": QUOTE,
     "modelManager.tolerations=[{key: gpu, value: true}]": QUOTE,
     "volumeWebhook.namespaceSelector.matchLabels.models=yes": QUOTE,
     "volumeWebhook.namespaceSelector.matchExpressions=[{values: [1]}]": QUOTE,
@@ -111,6 +112,20 @@ def test_variables_and_annotations_arrive_unchanged() -> None:
     pod = objects["Deployment gpustack-delivery-worker"]["spec"]["template"]
     assert pod["spec"]["containers"][0]["env"][-3:] == variables
     assert pod["metadata"]["annotations"] == {"on": text}
+
+
+@pytest.mark.parametrize(
+    ("value", "field", "entries"),
+    [
+        ("podAnnotations", "annotations", {"logs.example/add.labels.team": "on call"}),
+        ("podLabels", "labels", {"team": "${REPLACED_AFTER_RENDERING}"}),
+    ],
+)
+def test_text_that_kubernetes_checks_is_passed_on(
+    value: str, field: str, entries: dict[str, str]
+) -> None:
+    worker = ours({"worker": {value: entries}})["Deployment gpustack-delivery-worker"]
+    assert entries.items() <= worker["spec"]["template"]["metadata"][field].items()
 
 
 @pytest.mark.parametrize("setting", REFUSED)

@@ -25,7 +25,8 @@ expression or "'not' failed". Each check takes a list that begins with the value
 {{- end }}
 {{- end }}
 
-{{- /* Finds the selectors, tolerations, labels, annotations, flags, variables and quantities at any depth. */}}
+{{- /* Finds the selectors, tolerations, labels, annotations, flags, variables and quantities at any depth. Labels and
+annotations are matched from the start of the name, because a user's key may contain dots and these same words. */}}
 {{- define "gpustack-delivery.checkTree" }}
 {{- $name := index . 0 }}
 {{- $value := index . 1 }}
@@ -37,10 +38,11 @@ expression or "'not' failed". Each check takes a list that begins with the value
 {{- range $index, $item := $value }}
 {{- include "gpustack-delivery.checkTree" (list (printf "%s[%d]" $name $index) $item) }}
 {{- end }}
-{{- else if regexMatch "\\.(podLabels|labels)\\." $name }}
+{{- else if regexMatch "^worker\\.warmUpPods\\.labels\\." $name }}
+{{- /* The API server checks all other labels during the installation, but these only at the first prefetch. */}}
 {{- include "gpustack-delivery.mustBeText" . }}
 {{- include "gpustack-delivery.mustMatch" (list $name $value "^([A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?)?$" "a label's value: at most 63 letters, digits, '-', '_' and '.', with a letter or digit at each end") }}
-{{- else if regexMatch "\\.(podAnnotations\\.|annotations\\.|extraArgs\\[|env\\[[0-9]+\\]\\.value$)" $name }}
+{{- else if regexMatch "^(worker\\.warmUpPods|monitoring\\.\\w+|\\w+)\\.((podLabels|labels|podAnnotations|annotations)\\.|extraArgs\\[|env\\[[0-9]+\\]\\.value$)" $name }}
 {{- include "gpustack-delivery.mustBeText" . }}
 {{- else if regexMatch "\\.(nodeSelector\\.|matchLabels\\.|values\\[|value$|tag$)" $name }}
 {{- include "gpustack-delivery.mustBeString" . }}
