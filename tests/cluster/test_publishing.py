@@ -111,6 +111,14 @@ def test_the_image_has_both_architectures(owner: Owner, digest: str) -> None:
     assert [one["platform"]["architecture"] for one in index["manifests"]] == ["amd64", "arm64"]
 
 
+def test_a_published_version_is_not_replaced(owner: Owner, digest: str) -> None:
+    """Clusters have pinned its image, which a registry may collect once it has lost its tag."""
+    for major in ("3", "4"):
+        assert "already published" in owner.run(f"make publish HELM={helm(major)}", status=2)
+    image = f"{owner.registry}/gpustack-delivery:{VERSION}"
+    assert owner.run(f"oras resolve --plain-http {image}").strip() == digest
+
+
 def test_everything_is_signed(owner: Owner, digest: str) -> None:
     trust = "--key ../cosign.pub --insecure-ignore-tlog --trusted-root ../root"
     image = f"{owner.registry}/gpustack-delivery:{VERSION}"
