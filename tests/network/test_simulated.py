@@ -106,6 +106,27 @@ def test_a_hub_that_was_as_slow_as_the_peers_is_tried_again(ready):
     assert fleet.run(fleet.nodes) <= 30 + 20 + PROMISED_SECONDS
 
 
+@pytest.mark.parametrize("count", [2, 4])
+def test_a_head_is_replaced_if_a_slow_hub_recovers_for_all_but_it(count):
+    """Alone, the others would finish a minute after that."""
+    fleet = Fleet(1, count, 6, hub_rate=inf)
+    for node in fleet.nodes:
+        node.from_hub = LINK / 10
+        ends_at = 60 if node.place else inf
+        node.faults[Link.HUB] = Fault(Way.CRAWLING, ends_at=ends_at, crawl_rate=1e6)
+    assert fleet.run(fleet.nodes[1:]) <= 60 + 60 + PROMISED_SECONDS
+
+
+@pytest.mark.parametrize("way", [Way.CRAWLING, Way.LARGE_LOST])
+@pytest.mark.parametrize("sharded", [False, True])
+@pytest.mark.parametrize(("count", "place", "seconds"), [(4, 1, 600), (4, 2, 200), (8, 4, 200)])
+def test_a_broken_node_in_the_middle_of_a_line(way, sharded, count, place, seconds):
+    """If its follower is a helper, that node still receives its own share."""
+    fleet = Fleet(1, count, seconds, hub_rate=inf, sharded=sharded)
+    fleet.nodes[place].faults[Link.PEER] = Fault(way, 20, crawl_rate=2e6)
+    assert fleet.run(fleet.nodes) <= seconds + 0.75 + count * TICK + PROMISED_SECONDS
+
+
 def test_a_fleet_returns_to_its_peers_when_they_recover():
     """The nodes share one link to the hub, so staying there would take eight times as long."""
     fleet = Fleet(1, 8, 700)

@@ -167,6 +167,8 @@ class Sharing:
     Args:
         helpers: the node that downloads each share that the head has given away.
         dismissed: the nodes that get no share for a while.
+        lagging: the former helpers that must catch up before sharing goes on.
+        shared_speed: the head's average speed until sharing last paused, or 0.
         arrears: by how many bytes each helper has fallen short of what the head expects.
         reviewed_at: when the head last compared its helpers with itself.
         missing: how many bytes of each share it lacked then.
@@ -176,6 +178,8 @@ class Sharing:
 
     helpers: Mapping[int, str] = field(default_factory=dict)
     dismissed: Cooldowns[str] = field(default_factory=Cooldowns)
+    lagging: Sequence[str] = ()
+    shared_speed: float = 0
     arrears: Mapping[str, float] = field(default_factory=dict)
     reviewed_at: float = 0
     missing: Sequence[int] = ()

@@ -49,6 +49,7 @@ _FINISH_SECONDS: Final = 24.0  # a download that will end having lost less needs
 _THROTTLED_PART: Final = 1 / 12  # a source that passes on less of what it receives is crawling
 _CROWDED_PART: Final = 0.7  # more than the half that each of two readers gets
 _SECONDS_PER_MEASURING_NODE: Final = 150.0
+_REMEASURE_SECONDS: Final = 600.0
 
 
 class Cause(Enum):
@@ -203,11 +204,20 @@ def confirms(patience: Patience, began_at: float, now: float) -> bool:
 
 
 def _forget_slow_hub(patience: Patience) -> Patience:
-    """Stop excusing crawling peers by an old measurement, because the hub may have recovered."""
+    """Stop excusing crawling peers by an old measurement, because the hub may have recovered.
+
+    If the whole line crawls, the hub may have recovered for all but the head. It is enough that
+    the first nodes find that out, and only a long download is worth the traffic.
+    """
     first, seen = patience.window[0], patience.window[-1]
     lags = seen.missing_bytes > first.unoffered_bytes or seen.source_stalled
-    crawls = lags and _speed(first, seen) < CRAWL_BYTES_PER_SECOND
-    if crawls and seen.now >= patience.hub_slow_until:
+    speed = _speed(first, seen)
+    checks_head = seen.position <= 1 and seen.missing_bytes > speed * _REMEASURE_SECONDS
+    if (
+        (lags or checks_head)
+        and speed < CRAWL_BYTES_PER_SECOND
+        and seen.now >= patience.hub_slow_until
+    ):
         return replace(patience, hub_speed=0, hub_slow_until=inf)
     return patience
 

@@ -62,7 +62,7 @@ the number of downloading nodes of a lower rank, if there are any.
 """
 HOP_SECONDS: Final = 0.1
 """The delay that each node adds to a line, as measured between real plugins."""
-_SLOW_HOP_SECONDS: Final = 3 * HOP_SECONDS
+SLOW_HOP_SECONDS: Final = 3 * HOP_SECONDS
 BRANCH_NODES: Final = 8
 _UNBRANCHED_NODES: Final = 32  # such a line is through before its nodes could decide to branch
 
@@ -132,11 +132,8 @@ def choose(state: RouteState, view: View) -> RouteState:
     state = replace(state, abandoned=())
     length = _line_length(state, view)
     begins_line = length <= len(view.ring) and view.position % length == 0
-    successor = _successor(state, view) if state.head and not begins_line else None
-    if begins_line or (state.head and successor is None):
+    if begins_line or _stays_head(state, view):
         return _as_head(state, view)
-    if successor and view.node in successor.passed:
-        state = replace(state, slow_until=view.now + BOTTLENECK_COOLDOWN_SECONDS)
     if _has_waited_enough(state, view):
         return _end_wait(state, view)
     return _in_line(_branch(state, view, length), view)
@@ -203,12 +200,11 @@ def _on_detour(state: RouteState, view: View, detour: Detour) -> RouteState:
     return with_sources(state, Sources(hub=True))
 
 
-def _successor(state: RouteState, view: View) -> Neighbour | None:
-    """Return the node that displaces this head, if there is one."""
+def _stays_head(state: RouteState, view: View) -> bool:
     # Helpers may be ahead by what they have fetched for this node.
     helpers = {*state.sharing.helpers.values(), *state.sharing.dismissed}
     rivals = (other for other in _others(state, view) if other.head or other.node not in helpers)
-    return next((other for other in rivals if _displaces(other, view)), None)
+    return state.head and not any(_displaces(other, view) for other in rivals)
 
 
 def _has_waited_enough(state: RouteState, view: View) -> bool:
@@ -270,7 +266,7 @@ def _further_down(source: Neighbour, first: Neighbour, state: RouteState, view: 
     if end is None or end.node == source.node:
         return first
     speed = view.received_bytes / max(state.moved_at - view.began_at, PERIOD_SECONDS)
-    bytes_under_way = speed * len(view.ring) * _SLOW_HOP_SECONDS
+    bytes_under_way = speed * len(view.ring) * SLOW_HOP_SECONDS
     return end if end.has_new_bytes or view.held_bytes - end.held_bytes < bytes_under_way else first
 
 

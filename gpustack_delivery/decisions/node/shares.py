@@ -8,6 +8,9 @@ line carries them on as usual. The hub still sends each byte once.
 Only the head decides, and it remains responsible for every file. It takes a share back from a
 helper that is slower than itself, so no node has to wait for a late, slow, dead or older one. A
 helper stays close to what the head has read, so little is lost if either of them fails.
+
+Sharing pauses while a helper lags with the other files. Either sharing overloads the links between
+the nodes, or the line is broken, which the bytes of its own share would hide from the helper.
 """
 
 from __future__ import annotations
@@ -24,6 +27,8 @@ from gpustack_delivery.decisions.node.line_state import (
     View,
     visible,
 )
+from gpustack_delivery.decisions.node.ring import PERIOD_SECONDS, SLOW_HOP_SECONDS
+from gpustack_delivery.decisions.node.trials import CLEARLY_FASTER
 
 SHARES: Final = 4
 LEASE_SECONDS: Final = 3.0
@@ -77,12 +82,14 @@ def share_out(state: RouteState, view: View, missing: Sequence[int]) -> RouteSta
     failed = [node for node in busy.values() if _has_failed(visible(state, view, node), sharing)]
     helpers = {share: node for share, node in busy.items() if node not in failed}
     dismissed = sharing.dismissed.plus(failed, view.now, _DISMISSED_SECONDS)
-    sharing = replace(sharing, helpers=helpers, dismissed=dismissed)
+    sharing = _pause_for_laggards(
+        state, view, replace(sharing, helpers=helpers, dismissed=dismissed)
+    )
     # `zip` stops before it looks at any node if there is no share to give away.
     appointed = zip(
         _spare_shares(sharing, missing), _candidates(state, view, sharing), strict=False
     )
-    return replace(state, sharing=replace(sharing, helpers=helpers | dict(appointed)))
+    return replace(state, sharing=replace(sharing, helpers={**sharing.helpers, **dict(appointed)}))
 
 
 def _has_failed(helper: Neighbour | None, sharing: Sharing) -> bool:
@@ -95,6 +102,39 @@ def _has_failed(helper: Neighbour | None, sharing: Sharing) -> bool:
         return True
     arrears = sharing.arrears[helper.node] - helper.read_ahead_bytes
     return arrears > sharing.own_speed * _ARREARS_SECONDS
+
+
+def _pause_for_laggards(state: RouteState, view: View, sharing: Sharing) -> Sharing:
+    """Begin a pause if a helper lags, and otherwise forget the nodes that have caught up."""
+    if lagging := [n for n in sharing.helpers.values() if _lags(state, view, n, _ARREARS_SECONDS)]:
+        return Sharing(dismissed=sharing.dismissed, lagging=lagging, shared_speed=_speed(view))
+    lagging = [node for node in sharing.lagging if _lags(state, view, node, PERIOD_SECONDS)]
+    return replace(sharing, lagging=lagging)
+
+
+def _is_paused(sharing: Sharing) -> bool:
+    """Return whether a pause goes on. It never ends if the head is about as fast by itself."""
+    if not sharing.shared_speed:
+        return False
+    was_faster = 0 < sharing.own_speed < sharing.shared_speed / CLEARLY_FASTER
+    return bool(sharing.lagging) or not was_faster
+
+
+def _speed(view: View) -> float:
+    return view.received_bytes / max(view.now - view.began_at, PERIOD_SECONDS)
+
+
+def _lags(state: RouteState, view: View, node: str, seconds: float) -> bool:
+    """Return whether a node is `seconds` further behind this head than the line's length explains.
+
+    A node that has left the line, or has moved to its end as slow, holds nobody up.
+    """
+    other = visible(state, view, node)
+    if other is None or not other.can_help:
+        return False
+    usual_seconds = seconds + len(view.ring) * SLOW_HOP_SECONDS
+    usual_bytes = max(_speed(view) * usual_seconds, SMALLEST_SHARE_BYTES)
+    return view.held_bytes - other.held_bytes - other.read_ahead_bytes > usual_bytes
 
 
 def _count_arrears(sharing: Sharing, now: float, missing: Sequence[int]) -> Sharing:
@@ -121,7 +161,7 @@ def _count_arrears(sharing: Sharing, now: float, missing: Sequence[int]) -> Shar
 
 def _spare_shares(sharing: Sharing, missing: Sequence[int]) -> list[int]:
     """Return the shares that are worth giving away. The head keeps the largest one."""
-    if len(sharing.dismissed.until) >= _MOST_DISMISSED:
+    if len(sharing.dismissed.until) >= _MOST_DISMISSED or _is_paused(sharing):
         return []
     own = sorted(set(range(SHARES)) - sharing.helpers.keys(), key=lambda share: -missing[share])
     least_bytes = max(SMALLEST_SHARE_BYTES, sharing.own_speed * _WORTHWHILE_SECONDS)

@@ -216,6 +216,19 @@ def test_sharing_costs_little_where_it_cannot_help(count, hub_rate):
     assert shared.copies <= 1.1
 
 
+@pytest.mark.parametrize("place", [4, 6])
+def test_sharing_goes_on_when_the_helpers_have_passed_a_slow_node(place):
+    fleet = limited_by_the_hub(8)
+    assert fleet.run(slowed(fleet, [place], "down", 1 / 200)) <= 200 / 2
+
+
+def test_sharing_ends_if_it_overloads_the_links():
+    """The hub alone fills a node's link, and a late node takes the last helper's spare uplink."""
+    fleet = Fleet(1, 5, 600, hub_rate=100 * LINK, sharded=True)
+    fleet.nodes[-1].starts_at = 10
+    assert fleet.run(fleet.nodes) <= 1.05 * 600
+
+
 def view(*others: Neighbour, **changed: Any) -> View:
     """Return the view of a node that has a tenth of the tree, with others that download it."""
     known = {other.node: other for other in others}
@@ -242,13 +255,6 @@ def test_a_head_takes_over_the_helpers_of_the_head_that_it_has_passed_over():
     assert not share_out(state, seen, missing).sharing.helpers
     state = share_out(replace(state, passed=Cooldowns({"a": 300})), seen, missing)
     assert list(state.sharing.helpers.values()) == ["b"]
-
-
-@pytest.mark.parametrize("passed", [(), ("own",)])
-def test_a_head_that_was_passed_over_stays_behind_all_others(passed):
-    rival = Neighbour("a", precedes=True, held_bytes=100, head=True, passed=passed)
-    state = choose(RouteState(0, sources=Sources(hub=True)), view(rival))
-    assert (state.sources, state.slow) == (Sources("a"), bool(passed))
 
 
 @pytest.mark.parametrize(("end_bytes", "followed"), [(95, "end"), (10, "second")])
