@@ -128,6 +128,12 @@ def test_text_that_kubernetes_checks_is_passed_on(
     assert entries.items() <= worker["spec"]["template"]["metadata"][field].items()
 
 
+def test_a_quantity_may_be_a_placeholder() -> None:
+    objects = ours({"worker": {"resources": {"limits": {"memory": "${MEMORY}"}}}})
+    pod = objects["Deployment gpustack-delivery-worker"]["spec"]["template"]["spec"]
+    assert pod["containers"][0]["resources"]["limits"]["memory"] == "${MEMORY}"
+
+
 @pytest.mark.parametrize("setting", REFUSED)
 @pytest.mark.parametrize(
     "engine", [ours, pytest.param(with_helm, marks=pytest.mark.needs("helm-4"))]

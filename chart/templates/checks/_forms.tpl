@@ -46,7 +46,8 @@ annotations are matched from the start of the name, because a user's key may con
 {{- include "gpustack-delivery.mustBeText" . }}
 {{- else if regexMatch "\\.(nodeSelector\\.|matchLabels\\.|values\\[|value$|tag$)" $name }}
 {{- include "gpustack-delivery.mustBeString" . }}
-{{- else if regexMatch "\\.resources\\.(requests|limits)\\." $name }}
+{{- else if and (regexMatch "\\.resources\\.(requests|limits)\\." $name) (regexMatch "^[0-9]" (toString $value)) }}
+{{- /* Anything else may be a placeholder that another tool replaces after rendering. */}}
 {{- include "gpustack-delivery.mustMatch" (list $name $value "^ *\\+?[0-9.]+([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]+)? *$" "a Kubernetes quantity, such as 512Mi or 2Gi of memory, or 500m or 2 of CPU") }}
 {{- end }}
 {{- end }}
