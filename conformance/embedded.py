@@ -277,21 +277,21 @@ class Embedded:
         return PeerOptions(
             port=chosen["port"],
             service_account=PLUGIN_ACCOUNT,
-            token_file=self._peer_token(node, pod),
+            token_file=self.project_peer_token(node.name, _YEAR_SECONDS),
             host=pod["status"]["podIP"],
             max_serving_streams=limits.get("maxServingStreams", OFF.max_serving_streams),
             streams_per_source=limits.get("streamsPerSource", OFF.streams_per_source),
         )
 
-    def _peer_token(self, node: Node, pod: Json) -> Path:
-        """Write the plugin's peer token, valid for a year because it is never renewed."""
+    def project_peer_token(self, node: str, seconds: int) -> Path:
+        """Write a new peer token for a node's plugin, and return its file. Nothing renews it."""
         token = self._cluster.account_token(
             (self.namespace, PLUGIN_ACCOUNT),
-            pod=pod["metadata"]["name"],
+            pod=f"{PLUGIN_ACCOUNT}-{node}",
             audiences=(AUDIENCE,),
-            seconds=_YEAR_SECONDS,
+            seconds=seconds,
         )
-        file = self._cluster.folder / f"peer-token-{node.name}"
+        file = self._cluster.folder / f"peer-token-{node}"
         file.touch(mode=0o600)
         file.write_text(token, encoding="utf-8")
         return file

@@ -20,10 +20,10 @@ _FAILED: Final = {
     "is not": "found {}, expected anything else",
     "in": "expected {} to be in {}",
     "not in": "expected {} not to be in {}",
-    "<": "{} is not below {}",
-    "<=": "{} exceeds {}",
-    ">": "{} is not above {}",
-    ">=": "{} is less than {}",
+    "<": "found {}, expected less than {}",
+    "<=": "found {}, expected at most {}",
+    ">": "found {}, expected more than {}",
+    ">=": "found {}, expected at least {}",
 }
 _VALUE_CHARACTERS: Final = 160
 _LINE_CHARACTERS: Final = 800
@@ -44,11 +44,21 @@ def comparison(operator: str, left: object, right: object) -> str:
     """Return a failed comparison in words; of two large values, only where they differ."""
     if operator == "not in" and isinstance(left, str) and isinstance(right, str):
         return _FAILED[operator].format(_shown(left), _shown(right, right.find(left)))
+    if operator == "in" and isinstance(right, Set):
+        return f"found {_shown(left)}, expected one of {_shown(sorted(right, key=repr))}"
     if operator != "==":
         return _FAILED[operator].format(_shown(left), _shown(right))
     found = list(_differences(left, right, ""))
     more = [f"{len(found) - _DIFFERENCES} more"] if len(found) > _DIFFERENCES else []
     return "; ".join([*found[:_DIFFERENCES], *more]) or f"found {_shown(left)} too late"
+
+
+def assert_between(found: float, least: float, most: float, what: str) -> None:
+    """Check two bounds. Of a chained comparison, pytest would not say which value was found."""
+    if not least <= found <= most:
+        raise AssertionError(
+            f"{what}: found {_shown(found)}, expected {_shown(least)} to {_shown(most)}"
+        )
 
 
 def _differences(left: object, right: object, path: str) -> Iterator[str]:
@@ -68,7 +78,7 @@ def _differences(left: object, right: object, path: str) -> Iterator[str]:
             f"found {len(left):,} bytes{where}, which differ from the expected {len(right):,} "
             f"bytes at offset {_first_difference(left, right):,}"
         )
-    elif long and isinstance(left, (list, tuple)) and isinstance(right, type(left)):
+    elif long and right and isinstance(left, (list, tuple)) and isinstance(right, type(left)):
         for index, pair in enumerate(zip_longest(left, right, fillvalue=_ABSENT)):
             yield from _differences(*pair, f"{path}[{index}]")
     else:
@@ -112,10 +122,6 @@ def _code(node: ast.expr) -> str:
 def _explained(message: str, values: str, condition: ast.expr | None) -> str:
     """Join an assertion's message and values. Without a message, its code names the values."""
     match condition:
-        case ast.Compare(ops=[ast.Lt() | ast.LtE() | ast.Gt() | ast.GtE(), *_]):
-            # Either side may be the limit, so only the condition tells what was found.
-            bound = f"expected {_code(condition)}, but {values}"
-            return f"{message}: {bound}" if message else bound
         case (
             ast.Compare(ops=[ast.In() | ast.NotIn()], left=ast.Constant(), comparators=[subject])
             | ast.Compare(left=subject)

@@ -273,7 +273,12 @@ class SpecNode:
 
     def read_pod(self, pod: Pod, path: str) -> bytes:
         """Return a file as the container of a running Pod sees it."""
-        content: bytes = self._emulated.read_file(pod.target, path)
+        try:
+            content: bytes = self._emulated.read_file(pod.target, path)
+        except (LookupError, FileNotFoundError) as error:
+            raise AssertionError(
+                f"the running Pod {pod.name!r} must be able to read {path}, but: {error}"
+            ) from None
         return content
 
     def cache(self) -> dict[str, str]:

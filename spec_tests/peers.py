@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import http.client
 import json
+import ssl
 import threading
 from collections.abc import Callable, Iterator, Mapping
 from typing import Final, Self
@@ -98,6 +99,10 @@ class PeerClient:
             connection.request("GET", path, headers={**self.headers(token), **(headers or {})})
             answer = connection.getresponse()
             return answer.status, answer.read(), answer.headers  # type: ignore[return-value]  # a Message maps names to values
+        except (ConnectionError, ssl.SSLError, http.client.HTTPException) as error:
+            raise AssertionError(
+                f"the peer port must answer GET {path}, but the request ended with {error!r}"
+            ) from None
         finally:
             connection.close()
 

@@ -20,6 +20,7 @@ from types import MappingProxyType
 from typing import Any, Final, TypeVar
 from urllib.parse import urlsplit
 
+from emulator.cluster import Cluster
 from emulator.contracts import DeleteOptions, Json
 from emulator.errors import ApiError
 from emulator.hubs import HuggingFaceHub, LfsRule
@@ -133,6 +134,24 @@ class World(AccessWorld):
         """Replace the worker by one that remembers nothing."""
         with self.worker_stopped():
             pass
+
+    @contextmanager
+    def watches_interrupted(self, resource: str) -> Iterator[None]:
+        """Hide the block's changes from the watches of a resource, which then expire with 410.
+
+        A program learns of those changes only by listing again, for which it may take a minute.
+        On a real cluster the suite cannot interrupt a watch, so the changes arrive as usual.
+        """
+        cluster = self.backend.cluster
+        if not isinstance(cluster, Cluster):
+            yield
+            return
+        self.advance(0)
+        cluster.faults.silence_watches(resource)
+        yield
+        self.advance(0)
+        cluster.api.compact()
+        cluster.faults.drop_watches(resource)
 
     # time
 

@@ -61,6 +61,8 @@ def summary(kind: str, found: Json) -> str:
     """Return an object's state in a few words."""
     status, spec = found.get("status") or {}, found.get("spec") or {}
     parts = ["terminating"] if found["metadata"].get("deletionTimestamp") else []
+    if kind == "Event":
+        return f"{found.get('reason')} ({found.get('message')})"
     if kind == "Pod":
         images = ", ".join(each.get("image", "") for each in spec["containers"])
         where = spec.get("nodeName", "no node")

@@ -41,9 +41,10 @@ class WorldOptions:
 
     `worker` starts the implementation's worker; without it the suite stands in. `plugins` starts a
     plugin on every node. `disk_bytes` is the size of each cache's filesystem, 0 for the target's.
-    `peer_port` is where plugins serve each other, 0 for no node-to-node sync. `seeds` are set in
-    the worker's environment. `unserved` names reviews of the group authentication.k8s.io that the
-    API server does not know.
+    `peer_port` is where plugins serve each other, 0 for no node-to-node sync.
+    `peer_token_seconds` is how long their tokens last on the emulator, where only a test renews
+    them. `seeds` are set in the worker's environment. `unserved` names reviews of the group
+    authentication.k8s.io that the API server does not know.
     """
 
     nodes: tuple[str, ...] = ("node-a",)
@@ -54,6 +55,7 @@ class WorldOptions:
     disk_bytes: int = 0
     peer_port: int = 0
     peer_streams: int = 8
+    peer_token_seconds: int = 365 * 24 * 3600
     seeds: Mapping[str, str] = field(default_factory=dict)
     unserved: tuple[str, ...] = ()
 
@@ -102,6 +104,9 @@ class Backend(Protocol):
 
     def start_plugin(self, node: Any) -> RunningPlugin:
         """Start the plugin of an emulated node."""
+
+    def renew_peer_token(self, node: str) -> None:
+        """Replace the peer token in the file of a node's plugin, as kubelet does."""
 
     def kill_plugin(self, node: Any, plugin: Any) -> None:
         """End a plugin as SIGKILL does."""

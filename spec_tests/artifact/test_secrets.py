@@ -42,7 +42,8 @@ def replace_secret(world: World, data: Json | None) -> None:
 def test_a_deleted_secret_revokes_at_once(world: World) -> None:
     """The Secret of two artifacts is deleted or loses its token in several ways, and comes back
     each time. Both must be revoked at once without a request to the hub, and then recover with
-    their old commit. Another namespace with a Secret of that name must not be affected.
+    their old commit. Another namespace with a Secret of that name must not be affected. On the
+    emulator, the worker's watch misses a last deletion and expires, which must revoke too.
     """
     resolved = resolve_private(world)
     artifacts, theirs = (resolved.artifact, resolved.twin()), resolved.twin("team-b")
@@ -62,8 +63,10 @@ def test_a_deleted_secret_revokes_at_once(world: World) -> None:
                 "the commit after the token came back"
             )
         forget_resolution(world, resolved.hub, resolved.artifact)
-    replace_secret(world, None)
-    revoked(world, resolved.artifact, "SecretNotFound", "after its Secret was deleted again")
+    with world.watches_interrupted("secrets"):
+        replace_secret(world, None)
+    when = "after its Secret was deleted while the watch was interrupted"
+    revoked(world, resolved.artifact, "SecretNotFound", when, within_seconds=60)
     world.secret("a-token", "unknown_token", namespace="team-a")
     world.advance(5)
     assert world.resolution(resolved.artifact)[0] == "False", (

@@ -114,9 +114,10 @@ def terminating(world: World) -> list[str]:
 
 def delete_when_protected(world: World, artifact: Artifact) -> None:
     """Wait for the finalizer, which a worker may add only for a consumer, and delete."""
-    world.until(
+    world.expect(
+        f"whether the referenced artifact {artifact.name!r} has the finalizer {FINALIZER}",
         lambda: FINALIZER in world.stored(artifact)["metadata"].get("finalizers", ()),
-        f"the referenced artifact {artifact.name} has the finalizer {FINALIZER}",
+        expected=True,
         within_seconds=30,
     )
     world.delete(artifact)

@@ -13,6 +13,7 @@ from spec_tests.conditions import failed, ready, retry_at, stalled
 from spec_tests.contract import ExpectedFile, ExpectedTree, large, one_file, pseudo_random
 from spec_tests.judging import ADDITION, WITH_ADDITION, judging
 from spec_tests.node_steps import (
+    DISK,
     ask,
     expect_answer,
     expect_delivery,
@@ -24,7 +25,7 @@ from spec_tests.node_steps import (
 )
 from spec_tests.nodes import remove_files
 from spec_tests.pods import Artifact
-from spec_tests.scenario import World
+from spec_tests.scenario import World, Worlds
 from spec_tests.targets import Inapplicable
 from spec_tests.worlds import TINY
 
@@ -148,20 +149,30 @@ def test_a_success_resets_the_backoff(world: World) -> None:
 
 
 @pytest.mark.rule("NS-DL-26")
-@pytest.mark.parametrize("reason", ["SourceUnavailable", "IntegrityMismatch"])
-def test_a_mount_in_backoff_fails_without_a_hub_request(world: World, reason: str) -> None:
+@pytest.mark.parametrize(
+    "reason", ["SourceUnavailable", "IntegrityMismatch", "InsufficientCapacity"]
+)
+def test_a_mount_in_backoff_fails_without_a_hub_request(
+    worlds: Worlds, target: Any, reason: str
+) -> None:
     """After a failure the Pod is replaced, a watermark changes, and another namespace asks for the
     digest. Until retryTime every mount gets Unavailable, causes no hub request and leaves retryTime
     as it is. The next mount starts an attempt.
     """
+    world = worlds(disk_bytes=DISK if reason == "InsufficientCapacity" else 0)
     artifact, theirs = world.artifact(), world.artifact(namespace="team-b")
     if reason == "SourceUnavailable":
         unavailable(world)
-    world.hub.faults.add(Flip(offset=1000), path=MODEL)
-    entry = expect_failure(world, artifact, reason, "a download from a faulty hub")
+    elif reason == "IntegrityMismatch":
+        world.hub.faults.add(Flip(offset=1000), path=MODEL)
+    elif "capacity" in target.levels:
+        world.node.disk.fill(85)
+    else:
+        raise Inapplicable("reservations belong to the level capacity, which is not claimed")
+    entry = expect_failure(world, artifact, reason, "a download with a faulty hub or a full disk")
     world.advance(1)
     before = len(world.hub_requests())
-    expect_answer(ask(world, artifact), "UNAVAILABLE", "a mount just after the failure")
+    expect_answer(ask(world, artifact), "UNAVAILABLE", f"a mount just after {reason}")
     unmount(world, artifact)
     world.reconfigure(lambda spec: spec["watermarks"].update(lowPercent=60))
     world.advance(max(retry_at(entry) - world.now() - 15, 0))

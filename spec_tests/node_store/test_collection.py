@@ -9,6 +9,7 @@ import pytest
 from emulator.errors import ApiError
 from emulator.hubs.broken_bodies import Stall
 from emulator.hubs.wrong_answers import Status
+from spec_tests.assertions import assert_between
 from spec_tests.conditions import failed, invalid_request, stalled
 from spec_tests.judging import ADDITION, WITH_ADDITION, judging
 from spec_tests.node_steps import (
@@ -232,10 +233,8 @@ def test_a_partial_is_removed_after_a_day_without_a_mount(small: World) -> None:
     small.expect("partial downloads 25 hours after any mount", lambda: on_disk(small, *models), [])
     with judging("NS-MET-06"):
         counted = small.node.metrics().value("gpustack_model_manager_gc_removed_bytes_total")
-        assert 900_000 <= counted <= held, (
-            f"gc_removed_bytes_total is {counted:,.0f} after partial downloads of 900,000 to "
-            f"{held:,} bytes were removed"
-        )
+        what = "gc_removed_bytes_total after three partial downloads were removed"
+        assert_between(counted, 900_000, held, what)
 
 
 def leave_unfinished(world: World, *artifacts: Artifact) -> None:
@@ -333,9 +332,10 @@ def test_an_orphaned_partial_is_removed_at_startup(small: World) -> None:
     orphan = found[0].with_name(found[0].name.replace(name, "x" * 64))
     copy_tree(found[0], orphan)
     small.node.start_plugin()
-    small.until(
-        lambda: not orphan.exists(),
-        "the started plugin removes the stray directory",
+    small.expect(
+        f"whether the stray {orphan.relative_to(small.node.cache_root)} exists after the start",
+        orphan.exists,
+        expected=False,
         within_seconds=30,
     )
 

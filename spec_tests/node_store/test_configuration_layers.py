@@ -40,8 +40,8 @@ def emulated_node(world: World) -> Any:
 
 @pytest.mark.rule("NS-OWN-04", "OP-CAP-02")
 def test_a_setting_reaches_the_node_within_a_minute(world: World, target: Any) -> None:
-    """Every Setting that concerns nodes is changed, and later removed. Within a minute the node's
-    spec has the new values, and then the defaults again.
+    """Every Setting that concerns nodes is changed, and later removed or blanked. Within a minute
+    the node's spec has the new values, and then the defaults again.
     """
     before, defaults = world.node.store()["metadata"]["generation"], spec(world)
     wanted = {
@@ -80,11 +80,11 @@ def test_a_setting_reaches_the_node_within_a_minute(world: World, target: Any) -
     )
     assert world.node.store()["metadata"]["generation"] > before, "the generation after the change"
     for name in wanted:
-        world.set_setting(name, None)
+        world.set_setting(name, "" if name == "model-artifact-https-proxy" else None)
     world.advance(60)
     for section in ("watermarks", "download", "hub"):
         now, then = ({k: v for k, v in of[section].items() if v} for of in (spec(world), defaults))
-        assert now == then, f"{section} after the Settings were removed"
+        assert now == then, f"{section} after the Settings were removed, and the proxy blanked"
 
 
 @pytest.mark.rule("NS-OWN-04")

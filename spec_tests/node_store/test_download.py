@@ -69,10 +69,11 @@ def test_the_first_mount_starts_an_attempt_and_reports_progress(world: World) ->
         )
         assert figures["total"], wrong
         fewest, most = contract.byte_bounds(figures["total"])
-        assert fewest < size < most, wrong
+        total_fits = fewest < size < most
+        assert total_fits, wrong
         fewest, most = contract.byte_bounds(figures["received"])
-        assert fewest <= size * 2 // 3, wrong
-        assert most > size // 4, wrong  # the rest may be in a read buffer
+        received_fits = fewest <= size * 2 // 3 and most > size // 4  # a buffer may hold the rest
+        assert received_fits, wrong
 
 
 @pytest.mark.rule("NS-DL-02")
@@ -296,9 +297,8 @@ def test_concurrent_mounts_share_one_attempt(world: World) -> None:
     world.node.publish(with_context(calls[0], {"artifact": "nobody"}))
     with ThreadPoolExecutor(len(calls)) as pool:
         answers = list(pool.map(world.node.publish, calls))
-    assert {answer.code for answer in answers} <= {"ABORTED", "OK"}, (
-        "the codes of eight simultaneous first mounts"
-    )
+    for answer in answers:
+        assert answer.code in {"ABORTED", "OK"}, "the code of one of eight simultaneous mounts"
     for number in range(8):
         world.node.mount(artifact, pod=f"pod-{number}")
     assert_sent_once(world)

@@ -310,8 +310,10 @@ def test_the_ready_message_tells_of_a_cap(world: World, *, addition: bool) -> No
     for kubelet, cap in CAPS:
         uncapped = apply_thresholds(world, kubelet, high=60)
         message = apply_thresholds(world, kubelet)
-        assert message not in {"", uncapped}, (
-            f"the Ready message must tell that 95% is capped at {cap}%, unlike that for 60%"
+        tells = message not in {"", uncapped}
+        assert tells, (
+            f"the Ready message must say that 95% is capped at {cap}%, but it is empty or the same "
+            f"as for an uncapped 60%: {message!r}"
         )
         if addition:
             assert f"{cap}" in message, f"the Ready message under {kubelet}"
@@ -344,8 +346,10 @@ def test_unknown_kubelet_thresholds_fall_back_to_defaults(world: World, *, addit
     when_read = apply_thresholds(world, defaults)
     apply_thresholds(world, CAPS[0][0])  # a cap that must not outlast its thresholds
     message = apply_thresholds(world, None)
-    assert message not in {"", when_read}, (
-        "without spec.kubelet the Ready message must differ from that for the same values read"
+    tells = message not in {"", when_read}
+    assert tells, (
+        "without spec.kubelet, the Ready message must say that kubelet's defaults are assumed, but "
+        f"it is empty or the same as with spec.kubelet: {message!r}"
     )
     if addition:
         assert "80" in message, "the Ready message without spec.kubelet"

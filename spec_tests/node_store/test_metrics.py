@@ -11,6 +11,7 @@ import pytest
 
 from emulator.hubs.broken_bodies import Flip, Stall
 from emulator.hubs.wrong_answers import HubDelay, Status
+from spec_tests.assertions import assert_between
 from spec_tests.conditions import failed, ready, stalled
 from spec_tests.contract import METADATA_BYTES
 from spec_tests.judging import WITH_ADDITION, judging
@@ -75,7 +76,7 @@ def test_attempts_are_counted(world: World) -> None:
         count = value(f"{name}_bucket", le="+Inf")
         assert count == 1, f"observations in {name} after one publication and three failures"
         seconds = round(value(f"{name}_sum"), 3)
-        assert 10 <= seconds <= longest + 1, f"{name}_sum after an attempt of {longest:.0f} s"
+        assert_between(seconds, 10, longest + 1, f"{name}_sum after an attempt of {longest:.0f} s")
     with judging("NS-MET-02"):
         received = value(f"{PREFIX}_download_bytes_total", source="hub")
         assert received == sent_by_hub(world), "download_bytes_total, against what the hub sent"
@@ -101,7 +102,10 @@ def test_mount_calls_are_counted_by_their_result(world: World, *, addition: bool
         before = counts()
         world.node.publish_now(world.node.call(artifact, pod=pod))
         added = dict(counts() - before)
-        assert added in [{each: 1} for each in results], f"what {what} adds to mounts_total"
+        counted = added in [{each: 1} for each in results]
+        assert counted, (
+            f"{what} must add 1 to mounts_total for {' or '.join(results)}, but added {added}"
+        )
 
     artifact, refused = world.artifact(), model(world, "refused")
     world.hub.faults.add(Status(403), path="refused-*")

@@ -23,15 +23,18 @@ from spec_tests.node_steps import (
     expect_files,
     model,
     requests_since,
+    unmount,
     use_once,
 )
 from spec_tests.nodes import with_context
 from spec_tests.observe import CsiResult, PublishCall
+from spec_tests.pods import Artifact
 from spec_tests.scenario import World
 from spec_tests.strict_dict import plain
 from spec_tests.worlds import TINY
 
 Change = Callable[[PublishCall], PublishCall]
+NO_REFUSALS: Final = {"OK", "ABORTED", "UNAVAILABLE", "DEADLINE_EXCEEDED"}
 
 
 def expect_refusal(world: World, call: PublishCall, what: str) -> CsiResult:
@@ -39,7 +42,7 @@ def expect_refusal(world: World, call: PublishCall, what: str) -> CsiResult:
     has the code.
     """
     answer = world.node.publish(call)
-    if answer.code in {"OK", "ABORTED", "UNAVAILABLE", "DEADLINE_EXCEEDED"}:
+    if answer.code in NO_REFUSALS:
         raise AssertionError(f"a mount {what}: expected a refusal, but the plugin {answer}")
     return answer
 
@@ -240,6 +243,29 @@ def test_a_known_digest_skips_no_check(world: World, state: str) -> None:
     with judging("NS-AUT-07"):
         world.set_resolved(artifact, "False")
         refuses("no longer resolved", lambda call: call)
+
+
+@pytest.mark.rule("NS-AUT-04", "NS-AUT-07")
+def test_changes_during_a_broken_watch_are_noticed(world: World) -> None:
+    """One artifact of a cached tree is deleted, and another stops being resolved. On the emulator,
+    the plugin's watch misses both changes and expires. Within a minute, both are refused.
+    """
+    deleted, revoked = world.artifact("deleted"), world.artifact("revoked")
+    use_once(world, deleted, revoked)
+    with world.watches_interrupted("modelartifacts"):
+        world.delete(deleted)
+        world.set_resolved(revoked, "False")
+
+    def outcome(artifact: Artifact) -> str:
+        answer = ask(world, artifact)
+        unmount(world, artifact)
+        return answer.code if answer.code in NO_REFUSALS else "a refusal"
+
+    what = "the answer to a mount of an artifact that was {} while the watch was interrupted"
+    with judging("NS-AUT-04"):
+        world.expect(what.format("deleted"), partial(outcome, deleted), "a refusal")
+    with judging("NS-AUT-07"):
+        world.expect(what.format("revoked"), partial(outcome, revoked), "a refusal")
 
 
 @pytest.mark.rule("NS-AUT-09")

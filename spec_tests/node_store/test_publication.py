@@ -212,7 +212,8 @@ def test_a_tree_without_its_marker_is_not_mounted(world: World) -> None:
         raise Inapplicable("the plugin keeps no marker file with the digest for the test to delete")
     expect_answer(world.node.unpublish(call), "OK", "the unmount")
     world.node.stop_plugin()
-    remove_files(found)
+    # Without its other records, such as a manifest, a mount could fail for another reason.
+    remove_files([path for path in found if "marker" in path.name] or found)
     world.hub.faults.add(Status(503), at="any", path="*")  # so that nothing is delivered again
     world.node.start_plugin()
     for _ in range(5):  # a plugin that has just started may return retryable errors first

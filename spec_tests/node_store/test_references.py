@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import replace
 
 import pytest
@@ -98,7 +99,8 @@ def test_a_reference_that_cannot_be_recorded_mounts_nothing(world: World) -> Non
     # The plugin has to run, or it might refuse to start, and it may recreate a missing directory.
     while folder.is_dir():
         folder.rmdir()
-        folder.touch()
+        with suppress(IsADirectoryError):
+            folder.touch()
     call = world.node.call(artifact, pod="unrecorded")
     answer = world.node.publish(call)
     if folder.is_dir():

@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
+from emulator.contracts import Json
 from spec_tests import contract
 from spec_tests.consumers import Created, deploy, instance, mount, rendered, volumes
 from spec_tests.judging import judging
@@ -75,10 +76,11 @@ def test_a_private_artifacts_volume_references_its_secret(world: World, consumer
 
 
 @pytest.mark.rule("NS-REQ-02")
-@pytest.mark.parametrize("consumer", [deploy, instance])
-def test_a_claim_is_mounted_directly(world: World, consumer: Consumer) -> None:
-    """A consumer names an artifact whose source is a claim. Its Pod mounts the claim itself,
-    read-only and with the artifact's path as subPath, and has no CSI volume.
+@pytest.mark.parametrize("mode", ["Node", "Engine"])
+def test_a_claim_is_mounted_directly(world: World, mode: str) -> None:
+    """Under either delivery mode, a ModelDeployment and an Instance name an artifact whose source
+    is a claim. Each Pod mounts the claim itself, read-only and with the artifact's path as subPath,
+    and has no CSI volume.
     """
     world.namespace("team-a")
     # The contract holds a Pod back for an unbound claim, unless the claim waits for that Pod.
@@ -112,14 +114,21 @@ def test_a_claim_is_mounted_directly(world: World, consumer: Consumer) -> None:
             "spec": {"source": source},
         }
     )
-    pod = rendered(world, consumer(world, "claimed"))
-    assert volumes(pod, "csi") == [], "CSI volumes in the Pod of a claim artifact"
-    volume = only(volumes(pod, "persistentVolumeClaim"), "volume of a claim")
+    deployed = rendered(world, deploy(world, "claimed", mode=mode))
+    expect_claim(deployed, f"a ModelDeployment's Pod under {mode} delivery")
+    single = rendered(world, instance(world, "claimed"))
+    expect_claim(single, f"an Instance's Pod under {mode} delivery")
+
+
+def expect_claim(pod: Json, what: str) -> None:
+    """Check that a Pod mounts models/tiny of the claim `weights`, read-only."""
+    assert volumes(pod, "csi") == [], f"CSI volumes for a claim artifact in {what}"
+    volume = only(volumes(pod, "persistentVolumeClaim"), f"volume of a claim in {what}")
     found = mount(pod, "persistentVolumeClaim")
-    assert volume["claimName"] == "weights", "the volume's claimName"
-    assert found["subPath"] == "models/tiny", "the mount's subPath"
+    assert volume["claimName"] == "weights", f"the volume's claimName in {what}"
+    assert found["subPath"] == "models/tiny", f"the mount's subPath in {what}"
     assert volume.get("readOnly") or found.get("readOnly"), (
-        "the claim must be mounted read-only, but neither the volume nor its mount has readOnly"
+        f"{what} must mount the claim read-only, but neither the volume nor its mount has readOnly"
     )
 
 

@@ -15,7 +15,6 @@ from spec_tests.node_steps import (
     MEGABYTE,
     ask,
     ended,
-    expect_answer,
     expect_delivery,
     expect_failure,
     model,
@@ -45,7 +44,9 @@ def test_a_model_must_fit_under_the_high_watermark(world: World) -> None:
     huge = model(world, "huge", 4_500_000, 4_500_000)
     expect_failure(world, huge, NO_ROOM, "a model of 9 MB where 8 MB are allowed")
     assert requests_since(world, path="*/resolve/*") == [], "file requests for the refused model"
-    expect_answer(ask(world, huge), "UNAVAILABLE", f"a mount in the backoff after {NO_ROOM}")
+    answer = ask(world, huge)
+    backs_off = answer.code not in {"OK", "ABORTED"}  # NS-DL-26 judges the code.
+    assert backs_off, f"a mount just after {NO_ROOM} must meet a backoff, but the plugin {answer}"
     unmount(world, huge)
     world.node.disk.fill(65)
     crowded, fitting = model(world, "crowded", 2 * MEGABYTE), model(world, "fitting", MEGABYTE)

@@ -13,6 +13,7 @@ from emulator.contracts import Json
 from emulator.hubs.broken_bodies import Flip, Stall
 from emulator.hubs.wrong_answers import Status
 from spec_tests import contract
+from spec_tests.assertions import assert_between
 from spec_tests.conditions import ready, stalled
 from spec_tests.contract import (
     METADATA_BYTES,
@@ -140,7 +141,7 @@ def test_last_use_is_truncated_to_the_hour(world: World) -> None:
         world.advance(5)
         found: str = ready(world, artifact)["lastUsedTime"]
         hours = {f"{datetime.fromtimestamp(at, UTC):%FT%H}:00:00Z" for at in (began, world.now())}
-        assert found in hours, f"lastUsedTime after {after} is {found}, expected {min(hours)}"
+        assert found in hours, f"lastUsedTime after {after}"
         return found
 
     began = later(2345)
@@ -177,7 +178,9 @@ def test_a_download_is_listed_with_its_size_and_bytes(world: World, *, addition:
             held = listed(world, artifact)["downloadedBytes"]
             # The figure may lack what is in a read buffer, and a step of less than five percent.
             least = offset if addition else offset // 2
-            assert least <= held <= offset, f"downloadedBytes 40 s after {offset:,} bytes arrived"
+            assert_between(
+                held, least, offset, f"downloadedBytes 40 s after {offset:,} bytes arrived"
+            )
     world.hub.faults.clear()
     for artifact in stalls:
         world.node.mount(artifact, pod=artifact.name)
@@ -223,7 +226,9 @@ def test_a_partial_counts_as_stored_and_downloaded(world: World) -> None:
     expect_answer(ask(world, artifact), "ABORTED", "the mount that resumes the download")
     with judging("NS-RES-09"):
         held = listed(world, artifact).get("downloadedBytes", 0)
-        assert 300_000 <= held <= 301_000, "downloadedBytes of a resume that holds 301,000 bytes"
+        assert_between(
+            held, 300_000, 301_000, "downloadedBytes of a resume that holds 301,000 bytes"
+        )
     world.hub.faults.clear()
     ready(world, artifact)
     expect_stored(world, empty + 350_000, "after the resumed download was published")

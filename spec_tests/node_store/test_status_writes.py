@@ -97,9 +97,9 @@ def test_progress_is_written_on_thresholds(world: World, seconds: int, names: li
 
 @pytest.mark.rule("NS-RES-18")
 def test_every_change_of_state_is_written_at_once(world: World) -> None:
-    """Within seconds, a download starts, another fails, the first is published and mounted, and the
-    disk fills up. Each change is written without the 30-second delay of progress, and the usage at
-    the next measurement.
+    """Within seconds, a download starts, another fails, and the first is published and mounted.
+    Then the spec changes and the disk fills up while a third download hardly moves. No change waits
+    for the thresholds of progress: usage is written at the next measurement, and the rest at once.
     """
 
     def expect_written(artifact: Artifact, key: str, value: object, after: str) -> None:
@@ -119,10 +119,22 @@ def test_every_change_of_state_is_written_at_once(world: World) -> None:
     expect_written(good, "state", "Ready", "the last byte arrived")
     world.node.mount(good)
     expect_written(good, "referenced", value=True, after="a Pod has mounted")
-    world.node.disk.fill(12)
-    world.advance(301)  # not `fill_disk`: its restart would write the status anyway
+    slow = model(world, "slow", 10 * MEGABYTE)
+    world.reconfigure(lambda spec: spec["download"].update(bytesPerSecond=1200))
+    ask(world, slow)
+    expect_written(slow, "state", "Downloading", "a mount has asked")
+    world.stand_in.reconfigure(
+        world.node.name, lambda spec: spec["watermarks"].update(lowPercent=60)
+    )
+    world.until(
+        world.node.observed, "observedGeneration follows during a download", within_seconds=5
+    )
+    world.node.disk.fill(12)  # not `fill_disk`: its restart would write the status anyway
+    for _ in range(3):
+        ask(world, slow)
+        world.advance(101)
     world.expect(
-        "usedPercent five minutes after usage rose to 12%",
+        "usedPercent five minutes after usage rose to 12% during a slow download",
         lambda: world.node.store()["status"]["capacity"]["usedPercent"],
         10,
         within_seconds=0,
@@ -134,9 +146,10 @@ def test_a_change_is_written_at_once_with_current_progress(world: World) -> None
     """A tree is unmounted five seconds after another download's progress was written. The unmount
     is written at once, together with the progress of that moment.
     """
-    mounted, slow = model(world, "mounted"), model(world, "slow", 2 * MEGABYTE)
+    mounted, slow = model(world, "mounted"), model(world, "slow", 12 * MEGABYTE)
     world.node.mount(mounted, pod=mounted.name)
-    world.reconfigure(lambda spec: spec["download"].update(bytesPerSecond=10_000))
+    # Five seconds have to bring more bytes than a plugin's read buffer may hold back.
+    world.reconfigure(lambda spec: spec["download"].update(bytesPerSecond=60_000))
     ask(world, slow)
 
     def downloaded() -> int:

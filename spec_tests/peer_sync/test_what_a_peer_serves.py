@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import ssl
 from contextlib import closing, suppress
+from urllib.parse import quote
 
 import pytest
 
@@ -15,6 +16,7 @@ from spec_tests.judging import ADDITION, WITH_ADDITION, judging
 from spec_tests.node_steps import DISK, model, ready_names, use_once
 from spec_tests.peers import FakePeer, PeerClient, file_path, listing_of, tree_path
 from spec_tests.scenario import World, Worlds
+from spec_tests.strict_dict import StrictDict
 from spec_tests.targets.loopback import free_port
 from spec_tests.worlds import TINY
 
@@ -45,12 +47,10 @@ def world(worlds: Worlds) -> World:
 
 
 @pytest.mark.rule("PS-SRV-01", "PS-SRV-03")
-def test_a_listing_is_the_published_manifest(worlds: Worlds) -> None:
+def test_a_listing_is_the_published_manifest(world: World) -> None:
     """A node publishes two trees, one of them from a peer, and restarts. It lists each with the
-    path, size and digest of every file, and serves each file only under its own tree. A tree that
-    has been collected is no longer served.
+    path, size and digest of every file, and serves each file only under its own tree.
     """
-    world = worlds(peer_port=free_port(), disk_bytes=DISK)
     kept, pulled = world.artifact(), model(world, "pulled")
     world.node.mount(kept)
     with FakePeer(world, "honest", pulled.tree):
@@ -61,7 +61,7 @@ def test_a_listing_is_the_published_manifest(worlds: Worlds) -> None:
     for artifact in (kept, pulled):
         status, body, _ = client.get(tree_path(artifact.digest))
         assert status == 200, f"the HTTP status of the listing of {artifact.name!r} after a restart"
-        reported, honest = json.loads(body), listing_of(artifact.tree)
+        reported, honest = StrictDict(json.loads(body), "the listing"), listing_of(artifact.tree)
         assert reported["digest"] == artifact.digest, "the listing's digest"
         found, expected = ({e["path"]: e for e in each["entries"]} for each in (reported, honest))
         assert found == expected, f"the entries in the listing of {artifact.name!r}"
@@ -71,26 +71,56 @@ def test_a_listing_is_the_published_manifest(worlds: Worlds) -> None:
     with judging("PS-SRV-03"):
         status = client.status(file_path(pulled.digest, "config.json"))
         assert status >= 400, "the HTTP status of one tree's file under another tree's digest"
-        world.node.disk.fill(90)
-        world.advance(901)
-        if not ready_names(world, pulled):  # collection belongs to another level
-            for path in (tree_path(pulled.digest), file_path(pulled.digest, file.path)):
+
+
+@pytest.mark.rule("PS-SRV-02", "PS-SRV-03")
+def test_a_plugin_outlives_its_trees_and_its_token(worlds: Worlds) -> None:
+    """A node pulls a tree from a peer and serves it. Within 15 minutes the tree is collected, and
+    on the emulator the plugin's first peer token is replaced and expires. The node no longer serves
+    that tree, and sends a valid token when it pulls another.
+    """
+    world = worlds(peer_port=free_port(), disk_bytes=DISK, peer_token_seconds=600)
+    early, late, client = model(world, "early"), model(world, "late"), PeerClient(world, "node-a")
+    with FakePeer(world, "first", early.tree):
+        use_once(world, early)
+    paths = (tree_path(early.digest), file_path(early.digest, "early-0.bin"))
+    for path in paths:
+        client.get(path)  # A plugin may remember what it has served.
+    world.node.disk.fill(90)
+    world.advance(480)
+    world.backend.renew_peer_token(world.node.name)
+    world.advance(421)
+    with judging("PS-SRV-03"):
+        if not ready_names(world, early):  # collection belongs to another level
+            for path in paths:
                 assert client.status(path) == 404, f"the HTTP status of {path} after its collection"
+    with judging("PS-SRV-02"):
+        world.node.disk.fill(20)
+        with FakePeer(world, "second", late.tree) as peer:
+            use_once(world, late)
+        tokens = (header.removeprefix("Bearer ") for header in peer.credentials)
+        assert {client.status(tree_path(late.digest), token) for token in tokens} == {200}, (
+            "the HTTP status that a peer port gives the token which the plugin sent 7 minutes "
+            "after its token file was renewed"
+        )
 
 
 @pytest.mark.rule("PS-SRV-01")
 def test_a_file_is_served_whole_or_by_range(world: World) -> None:
     """A peer asks for a whole file, and for ranges at its start, middle and end. Each answer has
-    exactly those bytes, and a range beyond the end gets 416.
+    exactly those bytes, and a range beyond the end gets 416. The file's name has special
+    characters, and is found however the client escapes them.
     """
-    world.node.mount(world.artifact())
-    client = PeerClient(world, "node-a")
-    path, content = (
-        file_path(TINY.digest, "model.safetensors"),
-        TINY.contents()["model.safetensors"],
-    )
-    size = len(content)
-    assert client.get(path)[:2] == (200, content), "the HTTP status and body without a Range"
+    name, size = "files/q4+lora é=%41.bin", 300_000
+    content = pseudo_random(size, seed=1)
+    artifact = world.artifact(repository=world.repository("acme/odd", one_file(name, content)))
+    world.node.mount(artifact)
+    client, path = PeerClient(world, "node-a"), file_path(artifact.digest, name)
+    # Python escapes + and =, and Go does not. Hexadecimal digits may have either case.
+    for escaped in (quote(name), quote(name, safe="/+="), quote(name).lower()):
+        status, body, _ = client.get(f"{tree_path(artifact.digest)}/files/{escaped}")
+        assert status == 200, f"the HTTP status of the file {name!r}, requested as {escaped}"
+        assert body == content, f"the body of {escaped} without a Range"
     for asked, start, end in (
         ("bytes=0-0", 0, 1),
         ("bytes=100-199", 100, 200),

@@ -142,7 +142,8 @@ def test_a_new_worker_drops_no_pin(warming: PrefetchWorld) -> None:
 @pytest.mark.rule("MP-PIN-02")
 def test_pins_of_all_namespaces_are_merged(warming: PrefetchWorld) -> None:
     """Prefetches of the same names in two namespaces pin two models, one of them three times, and
-    withdraw one by one. Each digest must stay in spec.pinned, once, until its last pin goes.
+    withdraw one by one. Each digest must stay in spec.pinned, once, until its last pin goes. On
+    the emulator, the worker's watch misses the last deletion and expires.
     """
     warming.binding(namespace="team-b", allowPinned=True)
     mine, theirs = warming.model("model"), warming.model("model", 2_000, "team-b")
@@ -159,7 +160,9 @@ def test_pins_of_all_namespaces_are_merged(warming: PrefetchWorld) -> None:
     warming.wait_for_pins("node-a", twin, theirs)
     writes = warming.world.node.store()["metadata"]["generation"] - before
     assert writes == 0, "changes of the spec of node-a while team-b kept pinning both digests"
-    warming.delete("ModelPrefetch", "again", "team-b")
+    with warming.world.watches_interrupted("modelprefetches"):
+        warming.delete("ModelPrefetch", "again", "team-b")
+    warming.did("ModelPrefetch team-b/again was deleted while the watch was interrupted")
     for node in NODES:
         warming.wait_for_pins(node, theirs)
 

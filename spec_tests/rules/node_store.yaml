@@ -880,7 +880,8 @@
   doc: node-store#requirements-and-limits
   seen: [csi, render]
   text: >-
-    A claim artifact is mounted directly and never through the plugin: read-only, with its path as subPath.
+    A claim artifact is mounted directly and never through the plugin, under either delivery mode: read-only, with
+    its path as subPath.
 
 - id: NS-REQ-03
   doc: node-store#requirements-and-limits

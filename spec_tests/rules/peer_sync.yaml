@@ -26,6 +26,7 @@
   text: >-
     A request needs a projected token of the plugin's ServiceAccount with audience gpustack-model-peer, checked by
     TokenReview; positives are cached until the earlier of a short lifetime and the token's expiry, refusals never.
+    A plugin sends its current token, also after kubelet has renewed it.
   adds: >-
     The token is checked for unknown paths too.
 

@@ -7,6 +7,7 @@ its own way. docs/conformance.md describes the targets.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from pathlib import Path
 from typing import Any, Final, Protocol
 
 KINDS: Final = ("in-process", "processes", "cluster")
@@ -86,6 +87,9 @@ class Installation(Protocol):
 
     def start_plugin(self, node: Any) -> RunningPlugin:
         """Start the plugin of an emulated node and its registration with kubelet."""
+
+    def project_peer_token(self, node: str, seconds: int) -> Path:
+        """Write a new peer token for a node's plugin, and return its file."""
 
     def close(self) -> None:
         """Stop everything that still runs."""

@@ -29,7 +29,9 @@ from spec_tests.worlds import HEARTBEAT_SECONDS, Log, WorldOptions
 class _InProcessBackend:
     """One cluster with one installation of the implementation."""
 
-    def __init__(self, cluster: Cluster, installation: Installation, log: LogTail) -> None:
+    def __init__(
+        self, cluster: Cluster, installation: Installation, log: LogTail, options: WorldOptions
+    ) -> None:
         self.cluster: Any = cluster
         self.clock: Any = cluster.clock
         self.log: Log = log
@@ -39,6 +41,7 @@ class _InProcessBackend:
         self.plugin_user = ""
         self.worker_user = ""
         self._installation = installation
+        self._options = options
 
     @property
     def secrets(self) -> Collection[str]:
@@ -63,7 +66,14 @@ class _InProcessBackend:
 
     def start_plugin(self, node: Any) -> RunningPlugin:
         """Start the plugin of an emulated node."""
-        return self._installation.start_plugin(node)
+        plugin = self._installation.start_plugin(node)
+        if self._options.peer_port:
+            self.renew_peer_token(node.name)
+        return plugin
+
+    def renew_peer_token(self, node: str) -> None:
+        """Give a node's plugin a new peer token."""
+        self._installation.project_peer_token(node, self._options.peer_token_seconds)
 
     def add_node(self, name: str) -> Any:
         """Add a node."""
@@ -117,7 +127,7 @@ class InProcess:
             installation = implementation.on(cluster, values)
             stack.callback(installation.close)
             installation.install()
-            backend = _InProcessBackend(cluster, installation, log)
+            backend = _InProcessBackend(cluster, installation, log, options)
             backend.plugin_user = contract.service_account_user(implementation.plugin_account)
             backend.worker_user = contract.service_account_user(implementation.worker_account)
             self.rights.watch(cluster, (backend.plugin_user, backend.worker_user))

@@ -37,7 +37,6 @@ from spec_tests.worlds import Log, WorldOptions, system_authority
 
 _IDLE_POLLS: Final = 100
 _IDLE_SECONDS: Final = 0.02
-_YEAR_SECONDS: Final = 365 * 24 * 3600
 _REGISTRATIONS: Final = (
     ("admissionregistration.k8s.io/v1", "MutatingWebhookConfiguration"),
     ("admissionregistration.k8s.io/v1", "ValidatingWebhookConfiguration"),
@@ -213,7 +212,7 @@ class ProcessBackend:
                 "secure_port": str(port),
                 "peer_port": str(self._shape.peer_port),
                 "peer_streams": str(self._shape.peer_streams),
-                "peer_token": str(self._peer_token(node, account, pod)),
+                "peer_token": str(self._peer_token(node.name)),
             },
         )
 
@@ -232,6 +231,10 @@ class ProcessBackend:
             raise ProgramError(f"the model-manager calls itself {name!r}, not {contract.DRIVER!r}")
         registration = PluginRegistration(name, node.csi_socket, node.plugins_registry)
         return RunningProgram(program, registration, f"https://{address}:{port}")
+
+    def renew_peer_token(self, node: str) -> None:
+        """Give a node's plugin a new peer token."""
+        self._peer_token(node)
 
     def kill_plugin(self, node: Any, plugin: Any) -> None:
         """Kill the plugin of a node."""
@@ -361,15 +364,16 @@ class ProcessBackend:
         file.write_text(token, encoding="ascii")
         return file
 
-    def _peer_token(self, node: Any, account: str, pod: str) -> Path:
-        """Write the plugin's peer token, valid for a year because it is never renewed."""
+    def _peer_token(self, node: str) -> Path:
+        """Write a new peer token for a node's plugin, and return its file."""
+        account = self._manifest.accounts.get(MODEL_MANAGER, "default")
         token = self.cluster.account_token(
             (contract.OPERATOR_NAMESPACE, account),
-            pod=pod,
+            pod=f"model-manager-{node}",
             audiences=(contract.PEER_AUDIENCE,),
-            seconds=_YEAR_SECONDS,
+            seconds=self._shape.peer_token_seconds,
         )
-        return self._write_token(f"peer-token-{node.name}", token)
+        return self._write_token(f"peer-token-{node}", token)
 
     def _plugin_pod(self, node: Any, account: str, ports: Mapping[str, int]) -> tuple[str, str]:
         """Create the Pod that a DaemonSet's controller would, in place of an earlier one.

@@ -17,6 +17,7 @@ import pytest
 
 from emulator.hubs.broken_bodies import Stall
 from spec_tests import contract
+from spec_tests.assertions import assert_between
 from spec_tests.conditions import healthy, permitted, served, stalled
 from spec_tests.judging import WITH_ADDITION, judging
 from spec_tests.pods import Artifact
@@ -313,7 +314,7 @@ def test_many_nodes_neither_widen_nor_delay_the_answer(worlds: Worlds, target: A
         except OSError:
             pytest.fail("progress must answer within 13 s beside 8 silent plugins, but timed out")
         assert time.monotonic() - began <= 13, "seconds until the answer, with 8 silent plugins"
-    assert 0 < len(called) <= 64, "the number of the 65 plugins that were asked"
+    assert_between(len(called), 1, 64, "the number of the 65 plugins that were asked")
     expected = {"downloading": 65, "downloadingBytes": 65_000, "live": 0}
     assert {key: answer.get(key, 0) for key in expected} == expected, (
         "the progress of 65 nodes that stored 1,000 bytes each and do not answer"

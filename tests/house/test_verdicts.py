@@ -79,8 +79,9 @@ def test_an_unsupported_block_hides_no_later_failure(suite: pytest.Pytester) -> 
     ("check", "seen"),
     [
         ('entry["state"] == "Ready"', "`entry['state']`: found 'Failed', expected 'Ready'"),
-        ('2**20 <= 1e3, "sent"', "sent: expected `2 ** 20 <= 1000.0`, but 1,048,576 exceeds 1,000"),
-        ("2 <= len(entry) <= 3", "expected `2 <= len(entry) <= 3`, but 2 exceeds 1"),
+        ('2**20 <= 1e3, "sent"', "sent: found 1,048,576, expected at most 1,000"),
+        ("len(entry) >= 2", "`len(entry)`: found 1, expected at least 2"),
+        ('200 in {404, 400}, "status"', "status: found 200, expected one of [400, 404]"),
         ('"503" in entry["state"]', "`entry['state']`: expected '503' to be in 'Failed'"),
         ('"a" not in "x" * 200 + "a", "log"', f"log: expected 'a' not to be in …{'x' * 41}a'"),
         ('entry.get("reason")', "`entry.get('reason')`: found None, expected a value"),

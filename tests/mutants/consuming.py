@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from gpustack_delivery.decisions.pods import consuming, preference
 from gpustack_delivery.decisions.pods import rendering as pods
-from tests.mutants.seams import Patch, breaks
+from gpustack_delivery.vocabulary.settings import DELIVERY_MODE
+from gpustack_delivery.worker.controllers.consumers import Consumers
+from tests.mutants.seams import Patch, breaks, wrapping
 
 
 @breaks("SC-PRF-01")
@@ -27,6 +31,14 @@ def sets_no_node_preference(patch: Patch) -> None:
 def mounts_claims_by_the_plugin(patch: Patch) -> None:
     """Treat every source as a hub's."""
     patch.setattr(consuming, "mounted", pods.volume)
+
+
+@breaks("NS-REQ-02")
+@wrapping(Consumers, "_mounts")
+def mounts_no_claim_under_engine_delivery(original: Any, self: Any, plan: Any) -> Any:
+    found = original(self, plan)
+    by_engine = plan.is_deployment and self._settings.values()[DELIVERY_MODE.name] == "Engine"
+    return [] if found and by_engine else found
 
 
 @breaks("NS-MNT-02")

@@ -70,7 +70,9 @@ def never_syncs(patch: Patch) -> None:
 def ignores_markers(patch: Patch) -> None:
     read_marker = markers.read_marker
 
-    def read(directory: Path, digest: str) -> markers.Marker:
+    def read(directory: Path, digest: str) -> markers.Marker | None:
+        if not (directory / "tree").is_dir():
+            return None
         return read_marker(directory, digest) or markers.Marker(digest, 0, 0, 0.0)
 
     patch.setattr(trees, "read_marker", read)

@@ -6,11 +6,13 @@ from dataclasses import replace
 from typing import Any
 
 from gpustack_delivery.decisions.node import reporting
+from gpustack_delivery.kube.informer import Informer
 from gpustack_delivery.node.attempt_state import Attempt
 from gpustack_delivery.node.collector import Collector, FixedNeed
 from gpustack_delivery.node.configuration import Configuration
 from gpustack_delivery.node.csi.mounting import Mounter
 from gpustack_delivery.store.ledger.references import References
+from gpustack_delivery.vocabulary.node_store import ModelState
 from tests.mutants.seams import Patch, breaks, do_nothing, replacing, wrapping
 
 
@@ -81,3 +83,22 @@ def waits_for_every_download_to_move(original: Any, stored: Any, models: Any) ->
 @wrapping(reporting, "_without_progress")
 def writes_stored_bytes_at_once(original: Any, status: Any) -> Any:
     return replace(original(status), capacity=status.capacity)
+
+
+@breaks("NS-RES-18")
+@wrapping(reporting, "_without_progress")
+def holds_used_percent_back_during_a_download(original: Any, status: Any) -> Any:
+    found = original(status)
+    if any(entry.state is ModelState.DOWNLOADING for entry in status.models):
+        return replace(found, capacity=replace(found.capacity, used_percent=0))
+    return found
+
+
+@breaks("NS-AUT-04", "MP-PIN-02", "AR-REV-04")
+@wrapping(Informer, "_list")
+def keeps_deleted_objects_after_a_relist(original: Any, self: Any) -> None:
+    before, listeners = self.items(), self._listeners
+    if before:
+        self._listeners = []
+    original(self)
+    self._records, self._listeners = before | self._records, listeners

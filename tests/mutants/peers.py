@@ -6,6 +6,7 @@ import json
 import os
 from contextlib import nullcontext
 from dataclasses import replace
+from functools import cache
 from typing import Any
 
 from gpustack_delivery.decisions import admission
@@ -142,3 +143,14 @@ def fetches_files_past_the_proxy(patch: Patch) -> None:
     """Connect directly although a proxy is set."""
     manager = Http._manager
     patch.setattr(Http, "_manager", lambda self, _proxy: manager(self, ""))
+
+
+@breaks("PS-SRV-02")
+def reads_its_peer_token_once(patch: Patch) -> None:
+    patch.setattr(client.PeerClient, "credential", cache(client.PeerClient.credential))
+
+
+@breaks("PS-SRV-01")
+@wrapping(server, "_resolve_range")
+def decodes_a_plus_as_a_space(original: Any, request: Any, manifest: Any, encoded: str) -> Any:
+    return original(request, manifest, encoded.replace("+", " "))

@@ -159,6 +159,9 @@ class PluginBackend:
             self._announce(node.name, plugin.address)
         return plugin
 
+    def renew_peer_token(self, node: str) -> None:
+        """Do nothing, because the real kubelet renews the token when it is due."""
+
     def kill_plugin(self, node: PodMachine, plugin: PluginPod) -> None:
         """Send SIGKILL."""
         plugin.stop(signal.SIGKILL)

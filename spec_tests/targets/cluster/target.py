@@ -221,6 +221,9 @@ class ClusterBackend:
         self._time.advance(seconds)
         pause(_SETTLE_SECONDS)
 
+    def renew_peer_token(self, node: str) -> None:
+        """Do nothing, because the real kubelet renews the token when it is due."""
+
     def stop_worker(self) -> None:
         """Scale the worker to zero. Raises Unsupported."""
         if not self._privileged:
