@@ -13,6 +13,8 @@ from typing import Final
 
 import pytest
 
+from emulator.errors import ApiError
+
 _FAILED: Final = {
     "==": "found {}, expected {}",
     "is": "found {}, expected {}",
@@ -163,11 +165,17 @@ def describe(item: pytest.Item, error: BaseException) -> str:
     """Return what was seen; for a failed assertion also the test's case and expectation."""
     if isinstance(error, LookupError):  # its text is only the key
         return f"{type(error).__name__}: {first_line(error)}"
-    if not isinstance(error, (AssertionError, pytest.fail.Exception)) or not expectation(item):
-        return first_line(error)
+    seen = first_line(error)
+    if isinstance(error, ApiError) and "denied the request" in error.message:
+        write = getattr(error, "__notes__", ["a valid write"])[0]
+        seen = f"{_cut(write, 2 * _VALUE_CHARACTERS)} must be admitted, but {seen}"
+    elif not isinstance(error, (AssertionError, pytest.fail.Exception)):
+        return seen
+    if not expectation(item):
+        return seen
     _, bracket, case = item.name.partition("[")
     label = f"Test {bracket}{case}".strip()
-    return f"{first_line(error).rstrip('.')}. {label}: {expectation(item)}"
+    return f"{seen.rstrip('.')}. {label}: {expectation(item)}"
 
 
 def observation(reason: str, description: str) -> str:

@@ -97,7 +97,10 @@ def resolves(world: World, artifact: Artifact, when: str = "") -> Json:
     Here and below, `when` tells the reader of a failure what the test had done.
     """
     found = wait_for_resolution(world, artifact)
-    _check(f"the condition Resolved of {_named(artifact, when)}", found, ("True", "Resolved"))
+    conditions = world.stored(artifact)["status"]["conditions"]
+    message = next(each.get("message") for each in conditions if each["type"] == "Resolved")
+    what = f"the condition Resolved of {_named(artifact, when)}, whose message is {message!r}"
+    _check(what, found, ("True", "Resolved"))
     return world.resolved(artifact)
 
 

@@ -32,6 +32,7 @@ class PrefetchWorld:
         self.world = world
         self.api = world.api
         self._last_step = "the test began"
+        self._models: list[Artifact] = []
 
     # writing
 
@@ -45,6 +46,7 @@ class PrefetchWorld:
         tree = contract.one_file("model.bin", contract.pseudo_random(size_bytes, seed=3))
         repository = self.world.repository(f"acme/{namespace}-{name}", tree)
         artifact = self.world.artifact(name, repository=repository, namespace=namespace)
+        self._models.append(artifact)
         self.did(f"ModelArtifact {namespace}/{name} resolved with {size_bytes:,} bytes")
         return artifact
 
@@ -286,11 +288,14 @@ class PrefetchWorld:
 
     def wait_for_pins(self, node: str, *artifacts: Artifact) -> None:
         """Wait until a node's pins are these artifacts' digests, in any order."""
-        names = {each.digest: f"the digest of {each.namespace}/{each.name}" for each in artifacts}
+        names = {
+            each.digest: f"the digest of {each.namespace}/{each.name}"
+            for each in (*self._models, *artifacts)
+        }
         self.expect(
             f"spec.pinned of {node}",
             lambda: sorted(names.get(digest, digest) for digest in self.pinned(node)),
-            sorted(names.values()),
+            sorted({names[each.digest] for each in artifacts}),
         )
 
     def wait_for_targets(self, count: int, name: str = "warm", **where: str) -> None:
@@ -327,7 +332,8 @@ class PrefetchWorld:
             metadata["labels"] = dict(labels)
         body = {"apiVersion": contract.API, "kind": kind, "metadata": metadata, "spec": spec}
         created: Json = self.api.create(body)
-        self.did(f"{kind} {name} was created")
+        placed = f" with the placement {spec['placement']}" if spec.get("placement") else ""
+        self.did(f"{kind} {name} was created{placed}")
         return created
 
     def define(self, kind: str, scope: str = "Namespaced") -> None:

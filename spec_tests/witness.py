@@ -1,9 +1,10 @@
-"""Remembers what a wait has read, so that its timeout can say what was there instead."""
+"""Remembers what a wait has read, and what a refused write was, for the message of a failure."""
 
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from typing import Any, Final
 
 from emulator.contracts import Json
@@ -44,6 +45,26 @@ class Witness:
             self._seen |= named or {kind: "none"}
         return found
 
+    def create(self, body: Json, **how: Any) -> Any:
+        """Create an object."""
+        with _noting(f"creating {_described(body)}"):
+            return self._client.create(body, **how)
+
+    def update(self, body: Json, **how: Any) -> Any:
+        """Replace an object."""
+        with _noting(f"updating {_described(body)}"):
+            return self._client.update(body, **how)
+
+    def modify(self, api_version: str, kind: str, name: str, change: Any, **how: Any) -> Any:
+        """Read an object, change it and write it back."""
+        with _noting(f"the test's update of {kind} {name}"):
+            return self._client.modify(api_version, kind, name, change, **how)
+
+    def patch(self, api_version: str, kind: str, name: str, patch: Any, **how: Any) -> Any:
+        """Patch an object."""
+        with _noting(f"patching {kind} {name} with {'new data' if kind == 'Secret' else patch}"):
+            return self._client.patch(api_version, kind, name, patch, **how)
+
     def reads_of(self, probe: Callable[[], object]) -> str:
         """Run a probe, and return the objects that it read in one line; "" if it read none."""
         seen: dict[str, str] = {}
@@ -55,6 +76,20 @@ class Witness:
         lines = [f"{name}: {text}" for name, text in seen.items()]
         more = [f"{len(lines) - _SHOWN_OBJECTS} more"] if len(lines) > _SHOWN_OBJECTS else []
         return "; ".join([*lines[:_SHOWN_OBJECTS], *more])
+
+
+@contextmanager
+def _noting(write: str) -> Iterator[None]:
+    try:
+        yield
+    except ApiError as error:
+        error.add_note(write)
+        raise
+
+
+def _described(body: Json) -> str:
+    name = body.get("metadata", {}).get("name", "")
+    return f"{body.get('kind')} {name} with the spec {body.get('spec')}"
 
 
 def summary(kind: str, found: Json) -> str:

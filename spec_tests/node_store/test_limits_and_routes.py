@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import threading
+from collections import Counter
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
@@ -434,11 +435,14 @@ def test_a_truncated_status_keeps_referenced_and_recent_entries(world: World) ->
     world.advance(0)
     for artifact in recent:
         world.node.publish(world.node.call(artifact, pod=artifact.name))
-    kept = {old[0].digest, *(artifact.digest for artifact in recent)}
+    kinds = {artifact.digest: "recent" for artifact in recent}
+    kinds |= {each.digest: "old-mounted" if each is old[0] else "old-unused" for each in old}
 
-    def listed() -> set[str]:
-        return {model["digest"] for model in world.node.store()["status"]["models"]}
+    def listed() -> Counter[str]:
+        digests = (model["digest"] for model in world.node.store()["status"]["models"])
+        return Counter(kinds.get(digest, digest) for digest in digests)
 
-    world.expect("the digests in status.models", listed, kept, within_seconds=30)
+    kept = {"old-mounted": 1, "recent": 255}
+    world.expect("the number of trees in status.models, by kind", listed, kept, within_seconds=30)
     message = world.node.condition("Ready")["message"]
     assert re.search(r"\b3\b", message), f"Ready must count 3 omitted entries, but says {message!r}"

@@ -297,9 +297,10 @@ def test_admission_and_delivery_select_the_same_nodes(
     if nodes < len({*map(node_of, warming.pods())}):
         raise Unsupported("desiredNodes does not count the nodes that get a Pod")
     refused = refusal(warming, "team-b", nodes + 0.5, placement)
-    assert not refused, (
-        f"delivery has {nodes} targets, but a budget for {nodes}.5 copies is refused: {refused}"
-    )
+    if refused:
+        pytest.fail(
+            f"delivery has {nodes} targets, but a budget for {nodes}.5 copies is refused: {refused}"
+        )
     if nodes and not refusal(warming, "team-c", nodes - 0.5, placement):
         if not refusal(warming, "team-d", 0.5, {"nodeSelector": {}}):
             raise Unsupported("admission enforces no budget, so its count of nodes is not seen")

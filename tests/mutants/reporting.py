@@ -51,13 +51,10 @@ def names_the_file_in_a_failure_message(patch: Patch) -> None:
 
 
 @breaks("NS-RES-15")
-def never_overwrites_an_existing_status(patch: Patch) -> None:
-    should_write = reporting.should_write
-
-    def worth(stored: Any, new: Any, **facts: Any) -> bool:
-        return not stored.models and should_write(stored, new, **facts)
-
-    patch.setattr(reporter, "should_write", worth)
+@wrapping(reporter.Reporter, "_report")
+def keeps_the_previous_plugins_status(original: Any, self: Any, body: Any, collection: Any) -> None:
+    if self._written or not (body.get("status") or {}).get("models"):
+        original(self, body, collection)
 
 
 @breaks("NS-RES-06")
@@ -96,8 +93,9 @@ def reports_an_unknown_source_as_hub(original: Any, wire: Any) -> Any:
 def puts_the_error_detail_in_the_status(original: Any, self: Any) -> Any:
     return [
         replace(one, fault=AttemptFault(one.fault.reason, f"{one.fault} {one.fault.detail}"))
-        for one in original(self)
         if one.fault
+        else one
+        for one in original(self)
     ]
 
 
@@ -120,27 +118,15 @@ def delays_usage_changes(original: Any, status: Any) -> Any:
 
 
 @breaks("NS-RES-18")
-def writes_stale_progress(patch: Patch) -> None:
-    """Write a changed entry at once, and every other download as of the last write."""
-    report, content = reporter.Reporter._report, reporting.content
-    last: dict[str, int] = {}
-
-    def reported(self: Any, body: Any, collection: Any) -> None:
-        models = (body.get("status") or {}).get("models") or ()
-        last.clear()
-        last.update({model["digest"]: model.get("downloadedBytes", 0) for model in models})
-        report(self, body, collection)
-
-    def old(*given: Any, **more: Any) -> Any:
-        found = content(*given, **more)
-        models = (
-            replace(entry, downloaded_bytes=last.get(entry.digest) or entry.downloaded_bytes)
-            for entry in found.models
-        )
-        return replace(found, models=tuple(models))
-
-    patch.setattr(reporter.Reporter, "_report", reported)
-    patch.setattr(reporter, "content", old)
+@wrapping(reporter.Reporter, "_write")
+def writes_stale_progress(original: Any, self: Any, body: Any) -> None:
+    """Write a change at once, but within 30 seconds of a write keep that write's progress."""
+    if self._written and self._clock.monotonic() - self._written_at < reporting.PROGRESS_SECONDS:
+        last = {each["digest"]: each for each in self._written["status"].get("models") or ()}
+        for entry in body["status"].get("models") or ():
+            if "downloadedBytes" in entry:
+                entry["downloadedBytes"] = last.get(entry["digest"], {}).get("downloadedBytes", 0)
+    original(self, body)
 
 
 @breaks("NS-RES-19")
