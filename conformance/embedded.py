@@ -132,6 +132,7 @@ class Embedded:
         self._certificate_seconds = certificate_seconds
         self._heartbeat_seconds = heartbeat_seconds
         self.namespace = namespace
+        self.peer_token_seconds = _YEAR_SECONDS
         self._values = dict(values or {})
         self._values["modelManager"] = {"port": 0, **self._values.get("modelManager", {})}
         self._objects: list[Json] = []
@@ -277,19 +278,19 @@ class Embedded:
         return PeerOptions(
             port=chosen["port"],
             service_account=PLUGIN_ACCOUNT,
-            token_file=self.project_peer_token(node.name, _YEAR_SECONDS),
+            token_file=self.project_peer_token(node.name),
             host=pod["status"]["podIP"],
             max_serving_streams=limits.get("maxServingStreams", OFF.max_serving_streams),
             streams_per_source=limits.get("streamsPerSource", OFF.streams_per_source),
         )
 
-    def project_peer_token(self, node: str, seconds: int) -> Path:
+    def project_peer_token(self, node: str) -> Path:
         """Write a new peer token for a node's plugin, and return its file. Nothing renews it."""
         token = self._cluster.account_token(
             (self.namespace, PLUGIN_ACCOUNT),
             pod=f"{PLUGIN_ACCOUNT}-{node}",
             audiences=(AUDIENCE,),
-            seconds=seconds,
+            seconds=self.peer_token_seconds,
         )
         file = self._cluster.folder / f"peer-token-{node}"
         file.touch(mode=0o600)

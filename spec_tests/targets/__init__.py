@@ -76,6 +76,9 @@ class RunningPlugin(Protocol):
 class Installation(Protocol):
     """An implementation on one cluster."""
 
+    peer_token_seconds: int
+    """How long the peer tokens that it writes are valid."""
+
     def install(self) -> None:
         """Apply its objects: CRDs, CSIDriver, accounts, rights and, with a worker, webhooks."""
 
@@ -88,7 +91,7 @@ class Installation(Protocol):
     def start_plugin(self, node: Any) -> RunningPlugin:
         """Start the plugin of an emulated node and its registration with kubelet."""
 
-    def project_peer_token(self, node: str, seconds: int) -> Path:
+    def project_peer_token(self, node: str) -> Path:
         """Write a new peer token for a node's plugin, and return its file."""
 
     def close(self) -> None:

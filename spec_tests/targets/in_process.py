@@ -29,9 +29,7 @@ from spec_tests.worlds import HEARTBEAT_SECONDS, Log, WorldOptions
 class _InProcessBackend:
     """One cluster with one installation of the implementation."""
 
-    def __init__(
-        self, cluster: Cluster, installation: Installation, log: LogTail, options: WorldOptions
-    ) -> None:
+    def __init__(self, cluster: Cluster, installation: Installation, log: LogTail) -> None:
         self.cluster: Any = cluster
         self.clock: Any = cluster.clock
         self.log: Log = log
@@ -41,7 +39,6 @@ class _InProcessBackend:
         self.plugin_user = ""
         self.worker_user = ""
         self._installation = installation
-        self._options = options
 
     @property
     def secrets(self) -> Collection[str]:
@@ -66,14 +63,11 @@ class _InProcessBackend:
 
     def start_plugin(self, node: Any) -> RunningPlugin:
         """Start the plugin of an emulated node."""
-        plugin = self._installation.start_plugin(node)
-        if self._options.peer_port:
-            self.renew_peer_token(node.name)
-        return plugin
+        return self._installation.start_plugin(node)
 
     def renew_peer_token(self, node: str) -> None:
         """Give a node's plugin a new peer token."""
-        self._installation.project_peer_token(node, self._options.peer_token_seconds)
+        self._installation.project_peer_token(node)
 
     def add_node(self, name: str) -> Any:
         """Add a node."""
@@ -126,8 +120,9 @@ class InProcess:
             }
             installation = implementation.on(cluster, values)
             stack.callback(installation.close)
+            installation.peer_token_seconds = options.peer_token_seconds
             installation.install()
-            backend = _InProcessBackend(cluster, installation, log, options)
+            backend = _InProcessBackend(cluster, installation, log)
             backend.plugin_user = contract.service_account_user(implementation.plugin_account)
             backend.worker_user = contract.service_account_user(implementation.worker_account)
             self.rights.watch(cluster, (backend.plugin_user, backend.worker_user))
