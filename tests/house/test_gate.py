@@ -154,7 +154,8 @@ def test_an_interrupted_gate_resumes_with_the_interrupted_part(
 
 def test_the_gate_goes_on_beside_a_part_that_waits(checkout: Checkout) -> None:
     """The benchmark starts only after it, and its output and failure are not lost."""
-    script = "until grep -q promises work/ran; do sleep 0.05; done; echo ends | tee -a work/ran"
+    last = [part.target for part in GATE if not part.alone][-1]
+    script = f"until grep -q {last} work/ran; do sleep 0.05; done; echo ends | tee -a work/ran"
     checkout.script("cluster-life", f"{script}; false")
     status, output = checkout.run("gate")
     assert (status, checkout.ran[-3:]) == (1, ["ends", "bench-faults", "bench-far"])
