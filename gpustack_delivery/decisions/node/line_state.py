@@ -168,7 +168,7 @@ class Sharing:
         helpers: the node that downloads each share that the head has given away.
         dismissed: the nodes that get no share for a while.
         lagging: the former helpers that must catch up before sharing goes on.
-        shared_speed: the head's average speed until sharing last paused, or 0.
+        shared_speed: the head's speed before sharing last paused, or 0.
         arrears: by how many bytes each helper has fallen short of what the head expects.
         reviewed_at: when the head last compared its helpers with itself.
         missing: how many bytes of each share it lacked then.

@@ -107,7 +107,10 @@ def _has_failed(helper: Neighbour | None, sharing: Sharing) -> bool:
 def _pause_for_laggards(state: RouteState, view: View, sharing: Sharing) -> Sharing:
     """Begin a pause if a helper lags, and otherwise forget the nodes that have caught up."""
     if lagging := [n for n in sharing.helpers.values() if _lags(state, view, n, _ARREARS_SECONDS)]:
-        return Sharing(dismissed=sharing.dismissed, lagging=lagging, shared_speed=_speed(view))
+        # After a slow start, the average says nothing of what the helpers have added.
+        seconds = max(view.now - state.sharing.reviewed_at, PERIOD_SECONDS)
+        speed = max(_speed(view), (sum(state.sharing.missing) - sum(sharing.missing)) / seconds)
+        return Sharing(dismissed=sharing.dismissed, lagging=lagging, shared_speed=speed)
     lagging = [node for node in sharing.lagging if _lags(state, view, node, PERIOD_SECONDS)]
     return replace(sharing, lagging=lagging)
 

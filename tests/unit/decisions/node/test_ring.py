@@ -222,6 +222,14 @@ def test_sharing_goes_on_when_the_helpers_have_passed_a_slow_node(place):
     assert fleet.run(slowed(fleet, [place], "down", 1 / 200)) <= 200 / 2
 
 
+def test_sharing_goes_on_after_a_slow_start():
+    """When the hub speeds up, the line's usual delay looks like a lag for a moment."""
+    fleet = limited_by_the_hub(8)
+    for node in fleet.nodes:
+        node.faults[Link.HUB] = Fault(Way.CRAWLING, ends_at=90, crawl_rate=LINK / 200)
+    assert fleet.run(fleet.nodes) <= 90 + 200 / 2
+
+
 def test_sharing_ends_if_it_overloads_the_links():
     """The hub alone fills a node's link, and a late node takes the last helper's spare uplink."""
     fleet = Fleet(1, 5, 600, hub_rate=100 * LINK, sharded=True)
