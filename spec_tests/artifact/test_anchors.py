@@ -22,6 +22,7 @@ from spec_tests.conditions import (
 from spec_tests.judging import OVERLAPS, WITH_ADDITION
 from spec_tests.model_scope import ModelScopeWorld
 from spec_tests.pods import Artifact
+from spec_tests.private_artifacts import forget_resolution
 from spec_tests.scenario import World
 from spec_tests.worlds import TINY, HubRepository
 
@@ -275,9 +276,9 @@ def test_revalidation_lists_the_resolved_commit(world: World, *, addition: bool)
         "expectedDigest": kept.digest,
     }
     artifact = world.unresolved("a", repository, spec=spec)
+    forget_resolution(world, world.hub, artifact)
     before = resolves_to(world, artifact, kept)
     repository.hub.commit({"config.json": b"something else"})
-    world.hub.requests.clear()
     world.advance(330)
     when = "330 s after the resolution, with an interval of 5m"
     assert len(listings(world, repository.commit)) == 1, f"new listings of the commit {when}"
@@ -323,10 +324,9 @@ def test_revalidation_lists_the_resolved_commit_on_model_scope(world: World) -> 
     scope = ModelScopeWorld(world)
     repository = scope.repository()
     artifact = scope.unresolved("a", repository, spec={"expectedDigest": repository.tree.digest})
-    healthy(world, artifact)
-    asked = len(scope.requests())
+    forget_resolution(world, scope.hub, artifact)
     world.advance(330)
-    again = [entry for entry in scope.requests()[asked:] if entry.method != "HEAD"]
+    again = [entry for entry in scope.requests() if entry.method != "HEAD"]
     assert {entry.path for entry in again} == {"/api/v1/models/acme/tiny/repo/files"}, (
         "the paths that the check requested"
     )

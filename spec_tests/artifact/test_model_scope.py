@@ -48,6 +48,7 @@ def test_a_ref_is_resolved_by_both_api_and_git(scope: ModelScopeWorld) -> None:
     repository.hub.tag("annotated", commits["annotated"])
 
     def check(name: str, revision: str, commit: str) -> None:
+        scope.world.advance(0)  # A worker with a stale cache may resolve the last artifact again.
         scope.hub.requests.clear()
         artifact = scope.unresolved(name, repository, revision=revision)
         found = resolves(scope.world, artifact, f"of the revision {revision}")

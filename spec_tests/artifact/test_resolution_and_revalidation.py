@@ -44,6 +44,7 @@ def test_a_revision_resolves_to_a_commit(world: World) -> None:
         third: third,
     }
     for number, (revision, commit) in enumerate(commits.items()):
+        world.advance(0)  # A worker with a stale cache may resolve the last artifact again.
         world.hub.requests.clear()
         source = {"huggingFace": {"repository": "acme/refs", "revision": revision}}
         artifact = world.unresolved(f"a{number}", repository, spec={"source": source})

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import socket
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime
 from functools import partial
-from typing import Final
+from typing import Any, Final
+from urllib.parse import urlsplit
 
 import pytest
 
@@ -373,19 +375,29 @@ def test_an_unreachable_hub_never_revokes(world: World) -> None:
     resolved.hub.faults.add(Status(403), at="resolve")
     resolved.rotate("another_token")
     degraded(world, resolved.artifact, "after the hub refused its new token")
-    resolved.hub.stop()
-    try:
+    with unreachable(resolved.hub):
         resolved.hub.faults.clear()
         world.advance(130)
         degraded(world, resolved.artifact, "after one refusal and 130 s without a connection")
-    finally:
-        resolved.hub.start()
     for status in (502, 429):
         rule = resolved.hub.faults.add(Status(status, retry_after=1), at="resolve")
         world.advance(130)
         degraded(world, resolved.artifact, f"after 130 s of {status} for its files")
         resolved.hub.faults.remove(rule)
     healthy(world, resolved.artifact, "a minute after the outage", within_seconds=70)
+
+
+@contextmanager
+def unreachable(hub: Any) -> Iterator[None]:
+    """Stop a hub for the block. Its ports stay bound, or a parallel test could be given them."""
+    hub.stop()
+    with ExitStack() as stack:
+        stack.callback(hub.start)
+        for url in map(urlsplit, (hub.url, hub.content_url)):
+            holder = stack.enter_context(socket.socket())
+            holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            holder.bind((url.hostname, url.port))
+        yield
 
 
 @contextmanager

@@ -289,12 +289,8 @@ def test_a_stalled_range_is_retried_from_its_last_byte(world: World) -> None:
     no sooner.
     """
 
-    def ranges() -> list[str]:
-        return [
-            entry.range or "bytes=0-"
-            for entry in world.hub_requests(host="cdn")
-            if entry.method == "GET"
-        ]
+    def requests() -> list[Any]:
+        return [entry for entry in world.hub_requests(host="cdn") if entry.method == "GET"]
 
     artifact = world.artifact()
     for fault in (HubDelay(), Stall(offset=200_000), Stall(offset=250_000)):
@@ -302,15 +298,16 @@ def test_a_stalled_range_is_retried_from_its_last_byte(world: World) -> None:
     ask(world, artifact)
     stalled(world)
     for offset in (0, 200_000, 250_000):
-        before = len(ranges())
-        world.advance(25)
-        assert ranges()[before:] == [], (
-            f"ranges requested within 25 s of a stall at byte {offset:,}"
-        )
-        world.advance(5)
+        before = len(requests())
+        world.advance(30)
         what = f"the number of requests 30 s after a stall at byte {offset:,}"
-        world.expect(what, lambda: len(ranges()), before + 1, within_seconds=10)
-        assert ranges()[-1].partition("-")[0] == f"bytes={offset}", "the start of the retried range"
+        world.expect(what, lambda: len(requests()), before + 1, within_seconds=10)
+        # The times are the hub's, so a test that looks late cannot find the silence too short.
+        silent, retry = requests()[-2:]
+        seconds = retry.started - silent.started
+        assert seconds > 25, f"seconds from a stall at byte {offset:,} to the next request"
+        start = (retry.range or "bytes=0-").partition("-")[0]
+        assert start == f"bytes={offset}", "the start of the retried range"
     expect_delivery(world, artifact, "a download whose third retry was answered")
     expect_files(world.node, world.node.mount(artifact), TINY)
 

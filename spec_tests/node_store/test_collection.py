@@ -322,6 +322,7 @@ def test_an_orphaned_partial_is_removed_at_startup(small: World) -> None:
     small.hub.faults.add(Stall(offset=1000))
     small.node.publish(small.node.call(artifact))
     stalled(small)
+    small.advance(0)  # A plugin may create the directory only when the first bytes arrive.
     small.node.stop_plugin()
     name = artifact.digest.partition(":")[2]
     found = [path for path in small.node.cache_root.rglob(f"*{name}*") if path.is_dir()]

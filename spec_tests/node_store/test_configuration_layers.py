@@ -32,6 +32,11 @@ def spec(world: World) -> dict[str, Any]:
     return found
 
 
+def first_thresholds(world: World) -> Any:
+    """Wait for spec.kubelet, which a worker may add after it has created the object."""
+    return world.until(lambda: spec(world).get("kubelet"), "spec.kubelet is set", within_seconds=60)
+
+
 def emulated_node(world: World) -> Any:
     """Return the emulated node, whose kubelet responses the test controls."""
     (found,) = world.backend.cluster.nodes
@@ -231,7 +236,7 @@ def test_kubelets_thresholds_are_read_when_the_object_is_written(world: World) -
     """kubelet's thresholds change, and then a Setting makes the worker write the spec. The spec
     gets the new thresholds too, without a wait of half an hour.
     """
-    world.until(lambda: spec(world).get("kubelet"), "spec.kubelet is set", within_seconds=60)
+    first_thresholds(world)
     emulated_node(world).configuration["imageGCHighThresholdPercent"] = 70
     world.set_setting("model-store-download-concurrency", "4")
     world.expect(
@@ -246,7 +251,7 @@ def test_a_failed_configz_read_keeps_the_last_thresholds(world: World) -> None:
     """kubelet does not answer for over half an hour, and a Setting changes. The spec gets the
     Setting, and keeps the last thresholds.
     """
-    before = spec(world)["kubelet"]
+    before = first_thresholds(world)
     emulated_node(world).stop_kubelet()
     world.advance(HALF_AN_HOUR + 120)
     world.set_setting("model-store-download-concurrency", "4")
@@ -263,7 +268,7 @@ def test_a_new_worker_keeps_the_last_thresholds(world: World) -> None:
     earlier thresholds in it.
     """
     node = emulated_node(world)
-    before = spec(world)["kubelet"]
+    before = first_thresholds(world)
     with world.worker_stopped():
         node.stop_kubelet()
         world.set_setting("model-store-download-concurrency", "4")

@@ -43,11 +43,13 @@ def set_driver(world: World, node: str, *, listed: bool) -> None:
 def stored(world: World, node: str = "node-a") -> dict[str, Any]:
     """Let the worker create a node's object, and return it."""
     set_driver(world, node, listed=True)
-    return world.until(
+    world.until(
         lambda: world.nodes[node].store() or None,
         f"the worker creates the NodeModelStore of {node}",
         within_seconds=60,
     )
+    world.advance(0)  # A second write, of spec.kubelet, would conflict with the test's own.
+    return world.nodes[node].store()
 
 
 def plugin_pod(world: World, node: str, name: str = "plugin") -> dict[str, str]:
@@ -64,6 +66,7 @@ def plugin_pod(world: World, node: str, name: str = "plugin") -> dict[str, str]:
             },
         }
     )
+    world.advance(0)  # A webhook may look the Pod up in a cache.
     return {f"{EXTRA}/pod-name": name, f"{EXTRA}/pod-uid": pod["metadata"]["uid"]}
 
 

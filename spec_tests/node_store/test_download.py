@@ -277,6 +277,7 @@ def _ranges(world: World, size: int) -> list[tuple[int, int]]:
 
 def assert_sent_once(world: World) -> None:
     """Check that the hub sent every byte once; metadata requests do not count."""
+    world.advance(0)  # The hub counts the bytes of a response only after it has sent them.
     assert world.hub.requests.sent_bytes(f"*{MODEL}*", host="cdn") == 300_000, (
         f"bytes of {MODEL} that the hub sent for all Pods together"
     )

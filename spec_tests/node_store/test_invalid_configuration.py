@@ -155,6 +155,7 @@ def test_an_invalid_spec_stops_collection(worlds: Worlds, *, addition: bool) -> 
             [],
             within_seconds=10 if addition else 301,
         )
+        world.advance(0)  # The status may show a removal before the collection has ended.
         said = world.node.condition("Ready").get("message", "")
         assert "collection skipped" not in said, f"after a collection Ready still says: {said}"
 

@@ -169,6 +169,7 @@ def test_a_sync_that_fails_publishes_nothing(world: World, operation: str) -> No
     call = world.node.call(artifact)
     world.node.publish(call)
     stalled(world)
+    world.advance(0)  # The one fault must not go to a sync that is still under way.
     world.node.disk.fail(operation, errno.EIO, below=world.node.cache_root, times=1)
     world.hub.faults.clear()
     failed(world, artifact)

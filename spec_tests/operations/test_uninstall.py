@@ -19,6 +19,7 @@ def test_uninstall_deletes_node_stores_and_keeps_the_cache(worlds: Worlds) -> No
     """
     world = worlds(nodes=("node-a", "node-b"), worker=True)
     artifact = world.artifact()
+    world.advance(0)  # The plugins learn of the resolution by a watch.
     for name in ("node-a", "node-b"):
         node = world.nodes[name]
         node.unpublish(node.mount(artifact))

@@ -124,6 +124,7 @@ def test_the_hub_sends_one_copy_for_many_nodes(
         for node in world.nodes.values():
             node.mount(artifact)
             ready(world, artifact, node)
+            world.advance(0)  # The next node may know its peers from a watch.
     assert sent_by_hub(world) <= 1.02 * TINY.size_bytes, (
         f"bytes that the hub sent for {len(nodes)} nodes, against one copy"
     )

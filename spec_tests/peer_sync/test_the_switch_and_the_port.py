@@ -65,6 +65,7 @@ def test_the_setting_propagates_to_every_node(worlds: Worlds) -> None:
     world.set_setting("model-store-peer-sync", "false")
     applied(world, enabled=False)
     artifact = world.artifact()
+    world.advance(0)  # The plugins learn of the resolution by a watch.
     first.mount(artifact)
     ready(world, artifact, first)
     second.mount(artifact)

@@ -57,6 +57,7 @@ def test_a_listing_is_the_published_manifest(world: World) -> None:
         use_once(world, pulled)
     world.node.restart_plugin()
     world.node.mount(kept, pod="second")
+    world.advance(0)  # The peer port may open later than the CSI socket.
     client = PeerClient(world, "node-a")
     for artifact in (kept, pulled):
         status, body, _ = client.get(tree_path(artifact.digest))
@@ -229,6 +230,7 @@ def test_a_symlink_in_a_tree_is_not_followed(world: World) -> None:
     files of the same size. The plugin does not serve those files.
     """
     tree = world.node.tree(world.node.mount(world.artifact()))
+    world.advance(0)  # A plugin may still read the tree after it has answered the mount.
     outside = world.node.cache_root / "outside"
     outside.mkdir()
     paths = ("config.json", "tokenizer/vocab.txt")

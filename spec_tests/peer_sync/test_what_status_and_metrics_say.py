@@ -33,6 +33,7 @@ def test_hub_and_peer_bytes_are_counted_separately(worlds: Worlds) -> None:
     artifact, (first, second) = world.artifact(), world.nodes.values()
     first.mount(artifact)
     assert ready(world, artifact, first)["source"] == "Hub", "the first node's source"
+    world.advance(0)  # The next node may know its peers from a watch.
     second.mount(artifact)
     assert ready(world, artifact, second)["source"] == "Peer", "the second node's source"
     assert (received(first, "hub"), received(first, "peer")) == (TINY.size_bytes, 0), (

@@ -116,6 +116,7 @@ def test_a_failed_token_review_serves_nothing(world: World) -> None:
     """
     client = PeerClient(world, "node-a")
     with world.rights_withdrawn():
+        world.advance(2)  # An API server learns of a deleted binding by a watch.
         assert client.status(LISTING) >= 400, "the HTTP status while tokens cannot be reviewed"
     what = "the HTTP status once tokens can be reviewed again"
     world.expect(what, lambda: client.status(LISTING), 200, within_seconds=5)

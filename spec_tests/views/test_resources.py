@@ -105,6 +105,7 @@ def test_objects_are_created_updated_listed_and_deleted(world: World, *, additio
         for item in items:
             item.make()
             stack.callback(item.remove)
+            world.advance(0)  # The next admission may look for this object in a cache.
             listed = item.change()
             # Kubernetes' own server library leaves the version out of a list's items.
             assert listed.get("apiVersion") in ({PUBLIC} if addition else {PUBLIC, None}), (
