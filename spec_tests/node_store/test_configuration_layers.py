@@ -11,7 +11,7 @@ from emulator.errors import ApiError
 from spec_tests import contract
 from spec_tests.judging import judging
 from spec_tests.scenario import World, Worlds
-from spec_tests.targets import Inapplicable, Missing, ProgramExited
+from spec_tests.targets import Inapplicable, Missing, ProgramExited, Unsupported
 from spec_tests.targets.manifest import MODEL_MANAGER, STAND_IN_ACCOUNT
 from spec_tests.warming import PrefetchWorld
 
@@ -208,6 +208,45 @@ def test_invalid_watermarks_of_a_store_reach_no_node(world: World) -> None:
             warming.delete("ModelStore", "pool")
 
 
+@pytest.mark.rule("NS-RES-03")
+def test_the_spec_has_kubelets_thresholds(world: World) -> None:
+    """The configz endpoint of each registered node's kubelet is read. The node's spec.kubelet has
+    the three thresholds that it shows.
+    """
+
+    def stored() -> dict[str, Any]:
+        stores = world.api.list(contract.API, "NodeModelStore")
+        return {each["metadata"]["name"]: each["spec"].get("kubelet", {}) for each in stores}
+
+    shown = {node: found for node in stored() if (found := thresholds_in_configz(world, node))}
+    if not shown:
+        raise Unsupported("no registered node has a kubelet whose configz endpoint answers")
+    world.expect(
+        "spec.kubelet of each node",
+        lambda: {node: without_empty(each) for node, each in stored().items() if node in shown},
+        shown,
+    )
+
+
+def thresholds_in_configz(world: World, node: str) -> dict[str, Any]:
+    """Return a kubelet's thresholds under the spec's names, and none if it does not answer."""
+    code, answer = world.admin.request("GET", f"/api/v1/nodes/{node}/proxy/configz")
+    kubelet = answer["kubeletconfig"] if code == 200 else {}
+    hard = kubelet.get("evictionHard", {})
+    return without_empty(
+        {
+            "nodefsAvailable": hard.get("nodefs.available"),
+            "imagefsAvailable": hard.get("imagefs.available"),
+            "imageGCHighThresholdPercent": kubelet.get("imageGCHighThresholdPercent"),
+        }
+    )
+
+
+def without_empty(thresholds: dict[str, Any]) -> dict[str, Any]:
+    """Return the thresholds that are set."""
+    return {key: each for key, each in thresholds.items() if each}
+
+
 @pytest.mark.rule("NS-OWN-06", "OP-CAP-02", "NS-OWN-04")
 def test_kubelets_thresholds_are_read_every_half_hour(world: World) -> None:
     """Nothing changes for half an hour, and then kubelet's thresholds change twice, half an hour
@@ -226,7 +265,7 @@ def test_kubelets_thresholds_are_read_every_half_hour(world: World) -> None:
         kubelet["evictionHard"] = {f"{signal}.available": value}
         world.advance(HALF_AN_HOUR)
         world.advance(60)
-        found = {key: each for key, each in spec(world)["kubelet"].items() if each}
+        found = without_empty(spec(world)["kubelet"])
         expected = {"imageGCHighThresholdPercent": percent, f"{signal}Available": value}
         assert found == expected, "spec.kubelet 31 minutes after kubelet's configuration changed"
 

@@ -150,8 +150,8 @@ def test_the_spec_is_the_effective_configuration(world: World) -> None:
         assert found == owners, "the owner references after the spec was rewritten"
 
 
-@pytest.mark.rule("NS-RES-03")
-def test_the_spec_has_kubelets_thresholds(world: World) -> None:
+@pytest.mark.rule("NS-OWN-06")
+def test_each_node_has_its_own_kubelets_thresholds(world: World) -> None:
     """One node's kubelet has the default thresholds, and another's has its own. Each node's
     spec.kubelet has those of its own kubelet.
     """

@@ -216,8 +216,7 @@ def test_live_bytes_come_from_the_plugin_itself(worlds: Worlds, *, addition: boo
     world.node.stop_plugin()
     size = artifact.tree.size_bytes
     warming.report(
-        world.node.name,
-        warming.entry(artifact, "Downloading", sizeBytes=size, downloadedBytes=4_000),
+        "node-a", warming.entry(artifact, "Downloading", sizeBytes=size, downloadedBytes=4_000)
     )
     warming.did("the plugin stopped, with 4,000 bytes in its node's status")
     wait_for_figures(warming, artifact, downloading=1, downloadingBytes=4_000, downloadingPercent=1)

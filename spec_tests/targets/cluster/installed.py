@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import base64
 import json
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import cached_property
 from typing import Any, Final
@@ -37,6 +37,7 @@ _CREATED: Final = (
     ("apiextensions.k8s.io/v1", "CustomResourceDefinition"),
     ("storage.k8s.io/v1", "StorageClass"),
 )
+_REQUIRED: Final = "requiredDuringSchedulingIgnoredDuringExecution"
 _TIMEOUT_SECONDS: Final = 300
 _PROBE: Final = {
     "apiVersion": contract.API,
@@ -124,9 +125,61 @@ class Installed:
     def start_worker(self) -> None:
         """Scale the worker back, and wait until it serves."""
         for step in self._journal():
-            if step["kind"] == "Deployment":
+            if step["kind"] == "Deployment" and "replicas" in step["undo"]["spec"]:
                 self._undo(step)
         self._await_worker()
+
+    @contextmanager
+    def seeded(self, seeds: Mapping[str, str]) -> Iterator[None]:
+        """Run the worker with more environment variables during a block.
+
+        Raises:
+            ProgramExited: it does not start with them.
+        """
+        worker = self._workload("Deployment", WORKER)
+        added = [{"name": name, "value": value} for name, value in seeds.items()]
+        containers = [
+            each | {"env": [v for v in each.get("env", ()) if v["name"] not in seeds] + added}
+            for each in worker["spec"]["template"]["spec"]["containers"]
+        ]
+        old = {pod["metadata"]["uid"] for pod in self._pods(WORKER)}
+
+        def serves() -> bool:
+            for pod in self._pods(WORKER):
+                if pod["metadata"]["uid"] not in old:
+                    self._check_running(pod)
+            return self._serves()
+
+        with self.restoring():
+            self.patch(worker, {"spec": {"template": {"spec": {"containers": containers}}}})
+            within_minutes(serves, "the worker starts or exits")
+            yield
+
+    def _check_running(self, pod: Json) -> None:
+        """Raise ProgramExited if a container of a worker's Pod has exited."""
+        for status in pod["status"].get("containerStatuses", ()):
+            if "terminated" in status["state"] or status["restartCount"]:
+                path = f"/api/v1/namespaces/{_SPACE}/pods/{pod['metadata']['name']}/log"
+                path += f"?container={status['name']}"
+                # kubelet may restart the container at any moment, which begins a new log.
+                log = self._client.text(path) + self._client.text(f"{path}&previous=true")
+                raise ProgramExited(f"the worker has exited:\n{log[-2000:]}", log)
+
+    def keep_plugins_off(self, nodes: Collection[str]) -> None:
+        """Let the DaemonSet avoid exactly these nodes, and wait until their plugins have ended."""
+        affinity = self.template["spec"].get("affinity", {}).get("nodeAffinity", {})
+        avoided = [{"key": "metadata.name", "operator": "NotIn", "values": [n]} for n in nodes]
+        terms = [
+            term | {"matchFields": [*term.get("matchFields", ()), *avoided]}
+            for term in affinity.get(_REQUIRED, {}).get("nodeSelectorTerms", [{}])
+        ]
+        required = {"nodeSelectorTerms": terms} if nodes else affinity.get(_REQUIRED)
+        spec = {
+            "updateStrategy": {"type": "OnDelete"},  # The plugins of other nodes keep running.
+            "template": {"spec": {"affinity": {"nodeAffinity": {_REQUIRED: required}}}},
+        }
+        self.patch(self._workload("DaemonSet", MODEL_MANAGER), {"spec": spec})
+        within_minutes(lambda: set(nodes).isdisjoint(self.nodes()), "the plugin has ended")
 
     def settings(self) -> Json:
         """Return the Secret of the Settings, creating it if needed."""
@@ -300,7 +353,10 @@ class Installed:
             if (service["spec"].get("service") or {}).get("namespace") == _SPACE
         ]
         available = ([c["status"] for c in s["status"].get("conditions", ())] for s in services)
-        ready = worker["status"].get("readyReplicas", 0) == worker["spec"]["replicas"]
+        counts = {worker["status"].get(key, 0) for key in ("readyReplicas", "updatedReplicas")}
+        # A Pod of an earlier template that is still ending may hold the Lease.
+        counts.add(sum(p["status"]["phase"] in {"Pending", "Running"} for p in self._pods(WORKER)))
+        ready = is_observed(worker) and counts == {worker["spec"]["replicas"]}
         if not ready or any(statuses != ["True"] for statuses in available):
             return False
         # A Service refuses connections until kube-proxy has learned that its Pods are ready.
@@ -355,6 +411,8 @@ class Installed:
 def _inverse(before: Json, patch: Json) -> Json:
     """Return the merge patch that undoes one."""
     return {
-        key: _inverse(before.get(key) or {}, value) if isinstance(value, dict) else before.get(key)
+        key: _inverse(before[key], value)
+        if isinstance(value, dict) and key in before
+        else before.get(key)
         for key, value in patch.items()
     }

@@ -89,9 +89,8 @@ class ClusterNode(SpecNode):
         self._counted_before = {}
 
     def stop_plugin(self) -> None:
-        raise Unsupported(
-            "the test has to keep the plugin stopped, but its DaemonSet restarts it at once"
-        )
+        """End the plugin until `start_plugin`, or until the test ends."""
+        self._world.backend.stop_plugin(self.name)
 
     def restart_kubelet(self) -> None:
         raise Unsupported(

@@ -8,7 +8,7 @@ from __future__ import annotations
 import fcntl
 import os
 from collections.abc import Callable, Collection, Iterator, Mapping
-from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, nullcontext
 from dataclasses import replace
 from datetime import UTC, datetime
 from itertools import cycle
@@ -119,8 +119,8 @@ class RealCluster:
         usual = WorldOptions()
         if options.unserved:
             raise EmulatorOnly("the test has to turn off a Kubernetes API")
-        if options.seeds:
-            raise Unsupported("the test has to change the installed worker's environment variables")
+        if options.seeds and not self.part:
+            raise Unsupported("the test has to restart the worker, which needs --privileged")
         if options.kubernetes not in {usual.kubernetes, self._version}:
             raise Unsupported(
                 f"the test needs Kubernetes {options.kubernetes}; the cluster runs {self._version}"
@@ -169,7 +169,8 @@ class RealCluster:
                 self._stack.enter_context(backend.settings())
                 self.installed.point_at_hub({contract.HUB_ENDPOINT_SETTING: self._hub.url})
                 self._hub_configured = True
-            with backend.settings():
+            seeded = self.installed.seeded(options.seeds) if options.seeds else nullcontext()
+            with backend.settings(), seeded:
                 world = ClusterWorld(backend, options)
                 with closing(world), self.installed.restoring():
                     yield world
@@ -211,6 +212,7 @@ class ClusterBackend:
         self.secrets: Collection[str] = ()
         self._client = target.client
         self._reached = target.reached
+        self._stopped_plugins: set[str] = set()
         self._time = RealTime(target.max_advance_seconds)
         self._accounts = target.manifest.accounts
         self.worker_user = self._user(WORKER)
@@ -273,8 +275,18 @@ class ClusterBackend:
         metadata = pod["metadata"]
         self._client.delete_pod(metadata["namespace"], metadata["name"], grace_seconds)
 
+    def stop_plugin(self, node: str) -> None:
+        """End a node's plugin, and keep the DaemonSet from starting another. Raises Unsupported."""
+        if not self._privileged:
+            raise Unsupported("the test has to keep a plugin stopped, which needs --privileged")
+        self._stopped_plugins.add(node)
+        self.installed.keep_plugins_off(self._stopped_plugins)
+
     def await_plugin(self, node: str) -> None:
-        """Wait until a node has a plugin that serves."""
+        """Let a node have a plugin again if it was stopped, and wait until one serves."""
+        if node in self._stopped_plugins:
+            self._stopped_plugins.remove(node)
+            self.installed.keep_plugins_off(self._stopped_plugins)
 
         def serves() -> bool:
             pause(_SETTLE_SECONDS)
