@@ -42,7 +42,7 @@ class WorldOptions:
     `worker` starts the implementation's worker; without it the suite stands in. `plugins` starts a
     plugin on every node. `disk_bytes` is the size of each cache's filesystem, 0 for the target's.
     `peer_port` is where plugins serve each other, 0 for no node-to-node sync.
-    `peer_token_seconds` is how long their tokens last on the emulator, where only a test renews
+    `peer_token_seconds` is how long their tokens last at most; on the emulator only a test renews
     them. `seeds` are set in the worker's environment. `unserved` names reviews of the group
     authentication.k8s.io that the API server does not know.
     """

@@ -77,8 +77,8 @@ def test_a_listing_is_the_published_manifest(world: World) -> None:
 @pytest.mark.rule("PS-SRV-02", "PS-SRV-03")
 def test_a_plugin_outlives_its_trees_and_its_token(worlds: Worlds) -> None:
     """A node pulls a tree from a peer and serves it. Within 15 minutes the tree is collected, and
-    on the emulator the plugin's first peer token is replaced and expires. The node no longer serves
-    that tree, and sends a valid token when it pulls another.
+    the plugin's first peer token is replaced and expires. The node no longer serves that tree, and
+    sends a valid token when it pulls another.
     """
     world = worlds(peer_port=free_port(), disk_bytes=DISK, peer_token_seconds=600)
     early, late, client = model(world, "early"), model(world, "late"), PeerClient(world, "node-a")

@@ -21,7 +21,6 @@ from spec_tests.report.summary import GAPS, ReportedRule, by_level, omission
 from spec_tests.report.verdicts import SuiteRun, TestOutcome, TestResult, Verdict
 
 _FAILURES: Final = {TestOutcome.FAILED, TestOutcome.SUITE_ERROR}
-_PASSES: Final = {TestOutcome.PASSED, TestOutcome.PASSED_IN_PART}
 # XML 1.0 has no place for most control characters, and a failure's text may hold any.
 _UNPRINTABLE: Final = {code: "�" for code in range(32) if chr(code) not in "\t\n\r"}
 
@@ -127,9 +126,12 @@ def _as_text(test: TestResult) -> str:
 
 def as_junit(info: RunInfo, run: SuiteRun) -> bytes:
     """Return the run as JUnit XML, one case a test, its rules among the properties."""
-    tests = {test.nodeid: test for result in run.rules for test in result.tests}
-    # A leak is a second result under the same node ID, and must override a pass.
-    tests |= {t.nodeid: t for r in run.rules for t in r.tests if t.outcome in _FAILURES}
+    results = [test for result in run.rules for test in result.tests]
+    # A leak, and each rule of a merged report, is another result under the same node ID.
+    # A gap overrides a pass, and a failure overrides both.
+    tests = {test.nodeid: test for test in results}
+    tests |= {test.nodeid: test for test in results if test.outcome is not TestOutcome.PASSED}
+    tests |= {test.nodeid: test for test in results if test.outcome in _FAILURES}
     outcomes: dict[str, list[tuple[str, TestOutcome]]] = {nodeid: [] for nodeid in tests}
     for result in run.rules:
         for test in result.tests:
@@ -140,7 +142,9 @@ def as_junit(info: RunInfo, run: SuiteRun) -> bytes:
         tests=str(len(tests)),
         failures=str(sum(test.outcome is TestOutcome.FAILED for test in tests.values())),
         errors=str(sum(test.outcome is TestOutcome.SUITE_ERROR for test in tests.values())),
-        skipped=str(sum(test.outcome not in _FAILURES | _PASSES for test in tests.values())),
+        skipped=str(
+            sum(test.outcome not in {*_FAILURES, TestOutcome.PASSED} for test in tests.values())
+        ),
         time=f"{sum(test.seconds for test in tests.values()):.3f}",
         timestamp=datetime.fromtimestamp(info.date, UTC).isoformat(timespec="seconds"),
     )
@@ -158,7 +162,7 @@ def as_junit(info: RunInfo, run: SuiteRun) -> bytes:
             message = f"{', '.join(broken)}: {test.reason}".translate(_UNPRINTABLE)
             child = ElementTree.SubElement(case, tag, message=message)
             child.text = _as_text(test).translate(_UNPRINTABLE)
-        elif test.outcome not in _PASSES:
+        elif test.outcome is not TestOutcome.PASSED:
             message = f"{test.outcome}: {test.reason}".translate(_UNPRINTABLE)
             ElementTree.SubElement(case, "skipped", message=message)
     root = ElementTree.Element("testsuites")

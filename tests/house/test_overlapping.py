@@ -69,6 +69,11 @@ def test_a_request_reaches_only_the_lanes_own_hub(lanes):
     assert first.requests.entries() == []
 
 
+def test_the_clusters_own_artifacts_meet_an_outage_and_no_refusal(lanes):
+    url, *_ = lanes
+    assert fetch(f"{url}/api/models/their/model")[0] == 503
+
+
 def test_an_outage_concerns_one_lane(lanes):
     url, first, _ = lanes
     first.faults.add(Status(503), at="any")

@@ -63,7 +63,9 @@ def register(folder: Path, setting: str, lane: str, url: str) -> None:
 def _route(hubs: Path, default_url: str, request: Request) -> Response:
     alias = _ALIAS.search(request.path)
     if alias is None:
-        return _forward(default_url, request, request.target)
+        response = _forward(default_url, request, request.target)
+        # A refusal would revoke the artifacts that the cluster had before, and an outage does not.
+        return response if response.status < 400 else Response(503)
     url = (hubs / alias["lane"]).read_text("utf-8")
     response = _forward(url, request, request.target.replace(alias[0], alias["name"], 1))
     for index, (name, value) in enumerate(response.headers):

@@ -28,7 +28,7 @@ _RPC_ERROR: Final = re.compile(r"rpc error: code = (\w+) desc = (.*)", re.DOTALL
 _TIMEOUT_SECONDS: Final = 180
 _POLL_SECONDS: Final = 0.2
 NEEDS_EMULATOR: Final = str(EmulatorOnly("the test has to control Kubernetes itself"))
-_NO_NODE_ACCESS: Final = (
+NO_NODE_ACCESS: Final = (
     "the test needs the disk of an installed plugin, which the suite does not touch; "
     "with --privileged, most tests start their own plugin"
 )
@@ -57,10 +57,10 @@ class NodePath(PurePosixPath):
     def __getattr__(self, name: str) -> Any:
         if name.startswith("_"):
             raise AttributeError(name)
-        raise Unsupported(_NO_NODE_ACCESS)
+        raise Unsupported(NO_NODE_ACCESS)
 
     def __fspath__(self) -> str:
-        raise Unsupported(_NO_NODE_ACCESS)
+        raise Unsupported(NO_NODE_ACCESS)
 
 
 class ClusterNode(SpecNode):
@@ -71,7 +71,7 @@ class ClusterNode(SpecNode):
     def __init__(self, world: Any, name: str, **machine: Any) -> None:
         """`machine` has what the test may use of the node itself, such as its `disk`."""
         self._world = world
-        self._emulated: Any = Unavailable(_NO_NODE_ACCESS, **machine)
+        self._emulated: Any = Unavailable(NO_NODE_ACCESS, **machine)
         self.csi: Any = Unavailable(
             "the test has to call the installed plugin's CSI socket, which only kubelet can reach"
         )
@@ -164,7 +164,7 @@ class ClusterNode(SpecNode):
         table, _ = self._container_dump(pod)
         return [
             Unavailable(
-                _NO_NODE_ACCESS, target=call.target, read_only="ro" in line.split()[5].split(",")
+                NO_NODE_ACCESS, target=call.target, read_only="ro" in line.split()[5].split(",")
             )
             for line in table
         ]

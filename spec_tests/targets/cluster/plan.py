@@ -5,13 +5,12 @@ from __future__ import annotations
 import heapq
 import inspect
 import json
-import math
 import os
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import StrEnum
-from functools import cached_property
+from functools import cache, cached_property
 from itertools import takewhile
 from pathlib import Path
 from typing import Final
@@ -19,7 +18,7 @@ from typing import Final
 import pytest
 from xdist.scheduler import LoadScopeScheduling  # type: ignore[import-untyped]  # no stubs
 
-from spec_tests.targets.cluster.node import NEEDS_EMULATOR
+from spec_tests.targets.cluster.node import NEEDS_EMULATOR, NO_NODE_ACCESS
 from spec_tests.targets.real_time import refusal, steps
 
 SLOTS: Final = "CONFORMANCE_SLOTS"
@@ -36,7 +35,6 @@ REAL_SECONDS: Final = 901
 _WORK_SECONDS: Final = {PLUGIN: 20, WAITS: 20, WORKER: 5}
 """What a test takes beside its waits, on two cores."""
 _STARTS_AT_ONCE: Final = 4
-_SHORT_SECONDS: Final = 20
 
 
 class Lane(StrEnum):
@@ -61,18 +59,13 @@ PLANNED: Final = pytest.StashKey[Planned]()
 
 
 def plan(items: Sequence[pytest.Function], real_seconds: float) -> None:
-    """Give each test its `PLANNED`.
-
-    The tests of the part `worker` run one after the other. So one that waits is also left out if
-    none of its rules can pass in full, because each has a test whose waits are too long.
-    """
-    too_long = [item for item in items if refusal(list(steps(item.function)), real_seconds)]
-    out_of_reach = {rule for item in too_long for rule in _rules(item)}
+    """Give each test its `PLANNED`."""
+    source_of = cache(inspect.getsource)  # Every lane plans, and most tests share their fixtures.
     for item in items:
         definitions = item._fixtureinfo.name2fixturedefs.values()
         fixtures = [each.func for chain in definitions for each in chain]
         ours = [each for each in fixtures if "spec_tests" in inspect.getfile(each)]
-        source = "".join(map(inspect.getsource, (item.function, *ours)))
+        source = "".join(map(source_of, (item.function, *ours)))
         part = WORKER if "worker=True" in source or "registered(" in source else PLUGIN
         if item.get_closest_marker("overlaps"):
             part = WAITS
@@ -80,16 +73,12 @@ def plan(items: Sequence[pytest.Function], real_seconds: float) -> None:
         seconds = sum(takewhile(lambda wait: wait <= real_seconds, waits))
         # The first blocks of a test may judge rules that need no long wait.
         why = "" if "judging(" in source else refusal(waits, real_seconds)
-        if part == WORKER and seconds > _SHORT_SECONDS and _rules(item) <= out_of_reach:
-            why = refusal([math.inf], real_seconds)
+        if part == WORKER and "files_containing(" in source:
+            why = NO_NODE_ACCESS
         if "emulated_node(" in source:  # more time would not help
             why = NEEDS_EMULATOR
         lane = _lane(source) if part == PLUGIN else Lane.ANY
         item.stash[PLANNED] = Planned(part, lane, 0 if why else seconds, why)
-
-
-def _rules(item: pytest.Item) -> set[str]:
-    return {rule for mark in item.iter_markers("rule") for rule in mark.args}
 
 
 def _lane(source: str) -> Lane:

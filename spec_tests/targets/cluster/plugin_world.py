@@ -153,6 +153,12 @@ class PluginBackend:
                 container["args"] += [
                     f"--peer-sync-max-serving-streams={self._options.peer_streams}"
                 ]
+        for volume in pod["spec"]["volumes"]:
+            for source in volume.get("projected", {}).get("sources", ()):
+                token = source.get("serviceAccountToken", {})
+                if token.get("audience") == contract.PEER_AUDIENCE:
+                    seconds = token["expirationSeconds"], self._options.peer_token_seconds
+                    token["expirationSeconds"] = min(seconds)
         self._plugins.append(plugin := PluginPod(self._client, node, pod))
         plugin.wait_until_it_serves()
         if self._options.peer_port:

@@ -88,7 +88,7 @@ def run(manifest: Path, args: argparse.Namespace, others: Sequence[str]) -> int:
     except ValueError as error:
         _say(f"the parts in {args.report} do not add up: {error}")
         return _REFUSED
-    return failed if status in _ENDED else status
+    return (failed or int(parts.any_failed)) if status in _ENDED else status
 
 
 class _Parts:
@@ -102,6 +102,8 @@ class _Parts:
         shared: Mapping[str, str],
     ) -> None:
         self.to_merge: list[Path] = []
+        self.any_failed = False
+        """A part that broke may have no report, or one in which no rule fails."""
         self._args = args
         chosen = [part for part in PARTS if part.startswith(args.part or "")]
         self._names = chosen if args.privileged else [""]
@@ -128,6 +130,7 @@ class _Parts:
                     status = self._run_part(part, self._reach_nodes(stack) if part else [])
                 finally:
                     self.restore("putting the cluster back as it was")
+            self.any_failed |= status == 1
             if status not in _ENDED:
                 break
         return status
