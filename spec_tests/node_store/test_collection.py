@@ -109,11 +109,12 @@ def test_a_tree_is_kept_for_ten_minutes_after_its_last_use(small: World, plugin:
     unmount(small, long_used)
     expect_delivery(small, never_mounted, "a download onto an almost empty disk")
     unmount(small, never_mounted)
+    last_use = small.now()
     if plugin == "restarts":
         small.node.kill_plugin()
         small.node.start_plugin()
     small.node.disk.fill(90)
-    small.advance(480)
+    small.advance(max(0, last_use + 480 - small.now()))  # On a cluster, a restart takes time.
     demand_room(small, "newcomer")
     assert on_disk(small, *models) == names, "trees on a full disk 8 minutes after their last use"
     small.node.publish(small.node.call(long_used, namespace="stranger"))  # a refusal is no use

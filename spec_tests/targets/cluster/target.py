@@ -44,6 +44,7 @@ from spec_tests.waiting import eventually, pause
 from spec_tests.worlds import WorldOptions
 
 _TIMEOUT_SECONDS: Final = 180
+_LONGEST_SECONDS: Final = 1600
 _SETTLE_SECONDS: Final = 0.2
 
 
@@ -84,6 +85,7 @@ class RealCluster:
         self._hub = ClusterHub(self._hub_address, self.client.list(contract.API, "ModelArtifact"))
         self._hub_configured = False
         self._lane = Lane.ANY
+        self._starts_at_once = False
         self._usable_nodes = usable_nodes(self.client) if part == PLUGIN else []
         self._accesses: dict[str, NodeAccess] = {}
         self.reached: dict[str, bool] = {}
@@ -102,6 +104,8 @@ class RealCluster:
         if planned.refusal:
             raise Unsupported(planned.refusal)
         self._lane = planned.lane
+        # The longest tests, and those that run one after the other, decide when the part ends.
+        self._starts_at_once = planned.lane is Lane.PEERS or planned.wait_seconds > _LONGEST_SECONDS
 
     def access(self, node: str) -> NodeAccess | None:
         """Return the privileged Pod of a node, unless the user has allowed none."""
@@ -149,7 +153,7 @@ class RealCluster:
         workers = self._usable_nodes
         number = 0 if self._lane is Lane.KUBELET else int(lane[2:]) % len(workers)
         with ExitStack() as stack:
-            with _turn_to_start():
+            with nullcontext() if self._starts_at_once else _turn_to_start():
                 access = self.access(workers[number])
                 assert access is not None
                 site = Site(self.client, self.installed, access, self._hub_address, lane)
