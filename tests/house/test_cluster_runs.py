@@ -11,7 +11,7 @@ from spec_tests.registry import load as load_rules
 from spec_tests.report import verdicts
 from spec_tests.report.run_info import RunInfo
 from spec_tests.report.writer import as_junit
-from spec_tests.targets.cluster import run
+from spec_tests.targets.cluster import run, target
 from spec_tests.targets.cluster.installed import Installed
 from spec_tests.targets.manifest import load
 from tests.house.tree import ROOT
@@ -44,6 +44,18 @@ def test_stopping_a_plugin_keeps_the_daemon_sets_own_affinity():
     avoided = {"matchFields": [{"key": "metadata.name", "operator": "NotIn", "values": ["node-a"]}]}
     assert change["affinity"]["nodeAffinity"][REQUIRED]["nodeSelectorTerms"] == [term | avoided]
     assert undo == theirs
+
+
+def test_a_store_that_was_created_anew_follows_the_settings(monkeypatch):
+    """The old one had an empty list of pins, which a test of an earlier part had left."""
+    spec, followed = {"download": {"concurrency": 8}, "pinned": []}, []
+    store = {"metadata": {"name": "a", "generation": 1}, "status": {"observedGeneration": 1}}
+    monkeypatch.setattr(target, "within_minutes", lambda probe, _: followed.append(probe()))
+    backend = target.ClusterBackend(Mock(), Mock())
+    backend._stores = lambda: [store | {"spec": dict(spec)}]
+    with backend.settings():
+        del spec["pinned"]
+    assert followed == [True]
 
 
 @pytest.mark.parametrize(("statuses", "expected"), [((0, 1, 0), 1), ((0, 5, 0), 0)])

@@ -324,8 +324,14 @@ class ClusterBackend:
         within_minutes(followed, "nodes follow the Settings")
 
     def _configurations(self) -> Mapping[str, Json]:
-        """Return the spec of each node that runs a plugin."""
-        return {store["metadata"]["name"]: store["spec"] for store in self._stores()}
+        """Return the spec of each node that runs a plugin, without its pins.
+
+        Pins come from no Setting, and a store that is created anew lacks an empty list of them.
+        """
+        return {
+            store["metadata"]["name"]: {k: v for k, v in store["spec"].items() if k != "pinned"}
+            for store in self._stores()
+        }
 
     def _stores(self) -> list[Json]:
         names = self.node_names()
