@@ -26,8 +26,9 @@ _RENEW_SECONDS: Final = 10
 class ClusterFakeNodes:
     """The nodes of one world, whose Leases a thread renews until they are closed."""
 
-    def __init__(self, client: Any, names: Iterable[str] = ()) -> None:
+    def __init__(self, client: Any, names: Iterable[str] = (), plugin_address: str = "") -> None:
         self._client = client
+        self._plugin_address = plugin_address
         self._nodes: dict[str, NodeObjects] = {}
         self._closed = threading.Event()
         for name in names:
@@ -68,7 +69,7 @@ class ClusterFakeNodes:
     def _report_plugins_ready(self) -> None:
         """Keep the worker from taking a node for out of service while a test acts as its plugin.
 
-        The Pods stay Pending and get no address, so that nothing tries to reach them.
+        The Pods stay Pending, so that the suite does not take them for running plugins.
         """
         for pod in self._client.list("v1", "Pod", namespace=contract.OPERATOR_NAMESPACE):
             owners = {owner["kind"] for owner in pod["metadata"].get("ownerReferences", ())}
@@ -77,7 +78,7 @@ class ClusterFakeNodes:
             conditions = {each["type"]: each for each in pod["status"].get("conditions", ())}
             if conditions.get("Ready", {}).get("status") != "True":
                 conditions["Ready"] = {"type": "Ready", "status": "True"}
-                status = {"conditions": list(conditions.values())}
+                status = {"conditions": list(conditions.values()), "podIP": self._plugin_address}
                 try:
                     self._client.change(pod, {"status": status}, "status")
                 except ApiError as error:

@@ -27,6 +27,9 @@ SHARED_SETTINGS: Final = {"model-artifact-revalidate-interval": "5m"}
 class OverlappingWorld(ClusterWorld):
     """One lane's world. `folder` is shared by the processes of the run."""
 
+    _fake_plugin_address = ""
+    """The real plugins of other lanes would take a Pod with an address for their peer."""
+
     def __init__(self, backend: Any, options: WorldOptions, lane: str, folder: Path) -> None:
         self._lane, self._folder = lane, folder
         register(folder, contract.HUB_ENDPOINT_SETTING, lane, backend.hub.url)

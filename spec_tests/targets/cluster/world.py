@@ -51,6 +51,9 @@ class MarkedFile(ExpectedFile):
 class ClusterWorld(World):
     """A world on a real cluster, whose worker and plugins run already."""
 
+    _fake_plugin_address = "127.0.0.1"
+    """A worker may expect a ready Pod to have an address. This one leads to no other machine."""
+
     def __init__(self, backend: Any, options: WorldOptions) -> None:
         """Use the cluster's first nodes, or fake nodes if the test wants no plugins."""
         self.backend = backend
@@ -71,7 +74,8 @@ class ClusterWorld(World):
         # Tests of a single node's peer port expect the unmarked digest.
         self._marks = not (options.peer_port and len(options.nodes) == 1)
         self._mark = bytes(randbelow(255) + 1 for _ in range(_MARKED_BYTES))
-        self._fake_nodes = ClusterFakeNodes(self.api, () if options.plugins else options.nodes)
+        fake_names = () if options.plugins else options.nodes
+        self._fake_nodes = ClusterFakeNodes(self.api, fake_names, self._fake_plugin_address)
         self._hubs = ExitStack()
         backend.cluster.add_model_scope = self._add_model_scope
         self.nodes = dict(zip(options.nodes, map(self._node, names), strict=True))
