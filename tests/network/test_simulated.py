@@ -7,6 +7,7 @@ from math import inf
 
 import pytest
 
+from gpustack_delivery.decisions.node.ring import HOP_SECONDS
 from tests.network.faults import PROMISED_SECONDS, TABLE, Fault, Link, Scope, Way
 from tests.unit.decisions.node.fleet_simulation import LINK, TICK, Fleet
 
@@ -125,6 +126,17 @@ def test_a_broken_node_in_the_middle_of_a_line(way, sharded, count, place, secon
     fleet = Fleet(1, count, seconds, hub_rate=inf, sharded=sharded)
     fleet.nodes[place].faults[Link.PEER] = Fault(way, 20, crawl_rate=2e6)
     assert fleet.run(fleet.nodes) <= seconds + 0.75 + count * TICK + PROMISED_SECONDS
+
+
+@pytest.mark.parametrize("count", [pytest.param(200, id="200-nodes")])
+def test_a_long_line_does_not_hide_a_broken_helper_for_longer(count):
+    size, rate = 400e9, 3e9
+    fleet = Fleet(1, count, size / LINK, hub_rate=inf, sharded=True)
+    fleet.tick = HOP_SECONDS
+    for node in fleet.nodes:
+        node.from_hub = node.up = node.down = rate
+    fleet.nodes[-2].faults[Link.PEER] = Fault(Way.CRAWLING, 25, crawl_rate=2e6)
+    assert fleet.run(fleet.nodes) <= size / rate + count * HOP_SECONDS + PROMISED_SECONDS
 
 
 def test_a_fleet_returns_to_its_peers_when_they_recover():

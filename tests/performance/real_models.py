@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from math import inf
 from typing import Final
 
-from gpustack_delivery.decisions.node.ring import HOP_SECONDS
+from gpustack_delivery.decisions.node.ring import HOP_SECONDS, PERIOD_SECONDS
 from tests.performance.bench import Bench
 from tests.performance.rows import MeasuredRow, Row
 from tests.unit.decisions.node.fleet_simulation import LINK, Fleet
@@ -64,7 +64,8 @@ def main() -> None:
     for gigabytes in (16, 140, 700):
         for values, rates in (("defaults", DEFAULTS), ("large nodes", LARGE_NODES)):
             fleets = (slowest(simulate(count, gigabytes, rates)) for count in (8, 500))
-            cells = (f"{seconds:,.0f} s" for seconds in (gigabytes * 1e9 / rates.hub, *fleets))
+            one = PERIOD_SECONDS + gigabytes * 1e9 / rates.hub  # it first waits for other nodes
+            cells = (f"{seconds:,.0f} s" for seconds in (one, *fleets))
             sys.stdout.write(f"| {gigabytes} GB | {values} | {' | '.join(cells)} |\n")
 
 

@@ -27,7 +27,7 @@ from gpustack_delivery.decisions.node.line_state import (
     View,
     visible,
 )
-from gpustack_delivery.decisions.node.ring import PERIOD_SECONDS, SLOW_HOP_SECONDS
+from gpustack_delivery.decisions.node.ring import HOP_SECONDS, PERIOD_SECONDS, SLOW_HOP_SECONDS
 from gpustack_delivery.decisions.node.trials import CLEARLY_FASTER
 
 SHARES: Final = 4
@@ -135,8 +135,10 @@ def _lags(state: RouteState, view: View, node: str, seconds: float) -> bool:
     other = visible(state, view, node)
     if other is None or not other.can_help:
         return False
-    usual_seconds = seconds + len(view.ring) * SLOW_HOP_SECONDS
-    usual_bytes = max(_speed(view) * usual_seconds, SMALLEST_SHARE_BYTES)
+    # The margin for slow hops is limited, because a broken line goes unnoticed for as long.
+    hops = len(view.ring)
+    line_seconds = min(hops * SLOW_HOP_SECONDS, hops * HOP_SECONDS + _ARREARS_SECONDS)
+    usual_bytes = max(_speed(view) * (seconds + line_seconds), SMALLEST_SHARE_BYTES)
     return view.held_bytes - other.held_bytes - other.read_ahead_bytes > usual_bytes
 
 
