@@ -81,7 +81,7 @@ def _setup(config: Config) -> int:
 
 def _kind(config: Config) -> NoReturn:
     cluster = kind.KindCluster(config, ROOT)
-    sys.stdout.write("A few minutes of set-up, then two to three hours of tests with the defaults.\n")
+    sys.stdout.write("A few minutes of set-up, then two to three hours of tests by default.\n")
     cluster.create()
     cluster.restore()
     cluster.install()
