@@ -227,6 +227,25 @@ def test_the_cache_is_named_among_several_host_paths(tmp_path: Path) -> None:
             cache(key)
 
 
+@pytest.mark.parametrize(
+    ("args", "path"), [(["--root={}"], "/models/conformance"), (["/models-old"], "/models")]
+)
+def test_a_lent_disk_is_not_taken_for_the_cache_that_it_replaces(tmp_path, args, path):
+    """It gets a path of its own in the container, unless the plugin relies on a default path."""
+
+    def containers(root):
+        return [{"args": [a.format(root) for a in args], "volumeMounts": [{"mountPath": root}]}]
+
+    installed = Installed(MagicMock(), load(written(tmp_path, MINIMAL)))
+    volumes = [{"hostPath": {"path": folder}} for folder in ("/kubelet/plugins/a", "/models")]
+    installed.template = {"spec": {"volumes": volumes, "containers": containers("/models")}}
+    installed.patch = MagicMock()
+    installed._workload = installed._pods = installed._replace_plugins = MagicMock()
+    installed.move_caches("/lent")
+    _, patch = installed.patch.call_args.args
+    assert patch["spec"]["template"]["spec"]["containers"] == containers(path)
+
+
 def test_restoring_a_cluster_deletes_the_storage_class_of_a_killed_run() -> None:
     """No namespace takes it along, and the next run could not create it again."""
     left = [{"kind": "StorageClass", "metadata": {"name": "on-first-use"}}]

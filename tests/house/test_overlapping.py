@@ -12,6 +12,7 @@ from emulator.hubs.wrong_answers import Status
 from spec_tests.contract import HUB_ENDPOINT_SETTING
 from spec_tests.observe import fetch
 from spec_tests.targets.cluster.aliases import Aliases
+from spec_tests.targets.cluster.hub import ClusterHub
 from spec_tests.targets.cluster.hub_router import register, routers
 from tests.house.tree import sources
 
@@ -95,3 +96,11 @@ def test_no_test_that_overlaps_disturbs_the_worker():
     calls = ("restart_worker(", "worker_stopped(", "set_setting(")
     assert marked
     assert [name for name, code in marked.items() if any(call in code for call in calls)] == []
+
+
+def test_the_hub_of_the_serial_tests_revokes_no_artifact_of_the_cluster():
+    """A repository that the cluster already uses gets an outage, and an unknown one a refusal."""
+    hub = ClusterHub("127.0.0.1", [{"spec": {"source": {"huggingFace": {"repository": "a/old"}}}}])
+    with hub.empty():
+        found = [fetch(f"{hub.url}/api/models/a/{name}")[0] for name in ("old", "unknown")]
+    assert found == [503, 401]

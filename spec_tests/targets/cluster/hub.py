@@ -7,8 +7,10 @@ from contextlib import contextmanager
 
 from emulator.clock import SystemClock
 from emulator.contracts import Json
+from emulator.http_server import Request
 from emulator.hubs import HuggingFaceHub
 from emulator.hubs.faults import Faults
+from emulator.hubs.replies import HubReply, Subject, text_reply
 from emulator.hubs.request_log import LoggedRequest, RequestLog
 
 
@@ -33,6 +35,12 @@ class ClusterHub(HuggingFaceHub):
         with self:
             yield
 
+    def reply_to(self, request: Request) -> tuple[HubReply, Subject]:
+        """Report an outage for the cluster's own repositories, because a refusal would revoke."""
+        if _names_any(request.path, self._ignored.difference(self._repositories)):
+            return text_reply(503, "the conformance suite has taken this hub's place"), Subject()
+        return super().reply_to(request)
+
 
 class _FilteredLog(RequestLog):
     """A request log that leaves out some repositories."""
@@ -46,4 +54,8 @@ class _FilteredLog(RequestLog):
     ) -> list[LoggedRequest]:
         """Return the matching requests for other repositories."""
         found = super().entries(path, host=host, method=method)
-        return [e for e in found if not any(f"/{name}/" in f"{e.path}/" for name in self._ignored)]
+        return [entry for entry in found if not _names_any(entry.path, self._ignored)]
+
+
+def _names_any(path: str, repositories: Iterable[str]) -> bool:
+    return any(f"/{name}/" in f"{path}/" for name in repositories)

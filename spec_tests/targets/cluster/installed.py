@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import base64
 import json
+import re
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import cached_property
@@ -248,7 +249,11 @@ class Installed:
             for volume in self.template["spec"]["volumes"]
         ]
         old = self._pods(MODEL_MANAGER)
-        spec = {"template": {"spec": {"volumes": volumes}}}
+        containers = [
+            _with_other_root(container, self.cache_root)
+            for container in self.template["spec"]["containers"]
+        ]
+        spec = {"template": {"spec": {"volumes": volumes, "containers": containers}}}
         self.patch(self._workload("DaemonSet", MODEL_MANAGER), {"spec": spec})
         self._replace_plugins(old)
 
@@ -406,6 +411,17 @@ class Installed:
             self._client.put_back(journal)
         else:
             self._client.remove(journal)
+
+
+def _with_other_root(container: Json, root: str) -> Json:
+    """Give the cache another path in a container whose arguments name it.
+
+    A plugin that finds another disk at its usual path may report that its cache was lost.
+    """
+    path = re.compile(rf'(?<=["=]){re.escape(root)}(?=["/])')
+    if not path.search(json.dumps(container.get("args", []))):
+        return container
+    return dict(json.loads(path.sub(r"\g<0>/conformance", json.dumps(container))))
 
 
 def _inverse(before: Json, patch: Json) -> Json:
