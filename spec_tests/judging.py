@@ -24,7 +24,7 @@ from typing import Final
 
 import pytest
 
-from spec_tests.targets import Unsupported
+from spec_tests.targets import StepLeftOut, Unsupported
 
 ADDITION: Final = pytest.mark.feature("additions")
 """Marks a test or a parameter that asks for more than the contract, and so counts for no level."""
@@ -52,7 +52,7 @@ class BlockResults:
     """The reason for each rule whose level the implementation does not claim."""
 
     shortened: str = ""
-    """Why the test is no full pass: a wait that the target cut short."""
+    """Why the test is no full pass: a wait that the target cut short, or a step that it lacks."""
 
     def failures(self) -> Mapping[str, BaseException]:
         """Return the rules that are broken."""
@@ -72,6 +72,11 @@ def begin(unclaimed: Mapping[str, str]) -> BlockResults:
 def shortened(reason: str) -> None:
     """Note that the test watched for less time than it asked for."""
     _current.shortened = reason
+
+
+def left_out(step: str) -> None:
+    """Note that the test goes on without a step that only the emulator can take."""
+    _current.shortened = _current.shortened or str(StepLeftOut(step))
 
 
 @contextmanager

@@ -280,6 +280,8 @@ def pytest_runtest_makereport(
 ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
     """Classify a failure, and attach the rules' sentences and the world's state."""
     report = yield
+    if call.excinfo and _hides_interrupt(call.excinfo.value):
+        raise KeyboardInterrupt
     judged = item.stash.get(_BLOCK_RESULTS, None)
     if call.when == "call" and judged is not None and (judged.unclaimed or _block_rules(item)):
         found = _by_rule(item, judged, call.excinfo and call.excinfo.value)
@@ -310,6 +312,13 @@ def pytest_runtest_makereport(
         report.sections.extend(_evidence(item))
     report.user_properties = [*report.user_properties, ("kind", kind)]
     return report
+
+
+def _hides_interrupt(error: BaseException | None) -> bool:
+    """Return whether an error came from cleaning up after Ctrl-C or SIGTERM."""
+    while error is not None and type(error) is not KeyboardInterrupt:
+        error = error.__context__
+    return error is not None
 
 
 def _evidence(item: pytest.Item) -> list[tuple[str, str]]:

@@ -140,10 +140,12 @@ class World(AccessWorld):
         """Hide the block's changes from the watches of a resource, which then expire with 410.
 
         A program learns of those changes only by listing again, for which it may take a minute.
-        On a real cluster the suite cannot interrupt a watch, so the changes arrive as usual.
+        On a real cluster the suite cannot interrupt a watch, so the changes arrive as usual, and
+        the test passes in part.
         """
         cluster = self.backend.cluster
         if not isinstance(cluster, Cluster):
+            judging.left_out("interrupting a watch")
             yield
             return
         self.advance(0)

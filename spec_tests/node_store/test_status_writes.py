@@ -13,7 +13,7 @@ from emulator.contracts import Json
 from emulator.faults import Delay
 from emulator.hubs.broken_bodies import Stall
 from emulator.hubs.wrong_answers import Status
-from spec_tests import contract
+from spec_tests import contract, judging
 from spec_tests.node_steps import MEGABYTE, ask, expect_failure, model, unmount, use_once
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World
@@ -41,6 +41,8 @@ def test_an_idle_plugin_writes_no_status(world: World) -> None:
     assert plain(world.node.store()) == before, "the NodeModelStore after 15 idle minutes"
     if writes:
         assert writes.hits == 0, "requests that wrote the status during 15 idle minutes"
+    else:
+        judging.left_out("counting the writes that change nothing")
 
 
 def progress(status: Json) -> dict[str, float]:

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from spec_tests.assertions import observation
 from spec_tests.levels import LEVELS, level_of, not_claimed
-from spec_tests.targets import EmulatorOnly, Inapplicable
+from spec_tests.targets import EmulatorOnly, Inapplicable, StepLeftOut
 
 NOT_TRIED: Final = {"unsupported", "untested"}
 RESULTS: Final = ("met", "incomplete", "not met", "not claimed")
@@ -86,7 +86,8 @@ def _is_kept(rule: ReportedRule) -> bool:
 
 
 def _is_obstacle(test: Mapping[str, Any]) -> bool:
-    optional = test.get("addition") or test.get("reason", "").startswith(Inapplicable.PREFIX)
+    excused = Inapplicable.PREFIX, StepLeftOut.PREFIX
+    optional = test.get("addition") or test.get("reason", "").startswith(excused)
     return test["outcome"] != "passed" and not optional
 
 

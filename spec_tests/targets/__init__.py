@@ -42,6 +42,18 @@ class EmulatorOnly(Unsupported):
         super().__init__(reason + self.SUFFIX)
 
 
+class StepLeftOut(EmulatorOnly):
+    """A test ran to its end on a real cluster, but without one step.
+
+    Its rules pass in part. Their level can still be met, because no run there could show more.
+    """
+
+    PREFIX: Final = "the test ran without "
+
+    def __init__(self, step: str) -> None:
+        super().__init__(self.PREFIX + step)
+
+
 class Missing(Unsupported):
     """The implementation lacks a program or a feature.
 

@@ -222,6 +222,33 @@ def test_a_wait_that_was_cut_short_is_no_full_pass(suite):
     assert verdicts(suite) == ["passed-in-part"] * 3
 
 
+@pytest.mark.parametrize(
+    ("before", "omission", "level"),
+    [("pass", "emulator-only", "met"), ("shortened('10 s')", "this-run", "incomplete")],
+)
+def test_a_step_that_was_left_out_is_no_full_pass(suite, monkeypatch, before, omission, level):
+    """The level can be met all the same, unless the test was also cut short."""
+    suite.makepyfile(
+        f"from spec_tests.judging import *\n{ALL}def test_all(): {before}; left_out('a step')\n"
+    )
+    run(suite, "--spec-report=out")
+    assert verdicts(suite) == ["passed-in-part"] * 3
+    rules = json.loads((suite.path / "out/report.json").read_text())["rules"][:3]
+    monkeypatch.setattr(summary, "level_of", lambda _: "core")
+    assert summary.omission(rules[0]["tests"][0]["reason"]) == omission
+    assert by_level(rules)["core"].word == level
+
+
+def test_a_signal_stops_the_run_although_cleaning_up_fails(suite):
+    """The later error neither hides the signal nor fails a rule."""
+    suite.makepyfile(
+        f"{ALL}def test_first(): pass\n{ALL}def test_stopped():\n"
+        "    try: raise KeyboardInterrupt\n    finally: raise OSError('Directory not empty')\n"
+    )
+    assert run(suite, "--spec-report=out").ret == STOPPED
+    assert verdicts(suite) == ["passed-in-part"] * 3
+
+
 def test_nothing_stalls_a_run():
     """A test that hangs fails at its limit, and one whose program never rests says so."""
     with pytest.raises(pytest.fail.Exception, match="did not end within"), limited(0.01):
