@@ -40,6 +40,9 @@ _ON_A_CLUSTER: Final = figures.TABLES["pods"]
 _UNPUBLISHED: Final = figures.DOCS.parent / "build" / time.strftime("figures-%Y%m%d-%H%M%S.json")
 _PROGRAMS: Final = frozenset(
     (
+        "ip",
+        "iptables",
+        "tc",
         registry.PROGRAM,
         gil.COMPILER,
         *buckets.PROGRAMS,

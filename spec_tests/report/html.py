@@ -24,7 +24,7 @@ from spec_tests.report.verdicts import BAD, RuleResult, SuiteRun
 
 _MARKS: Final = {
     "passed": "Every test of the rule passed.",
-    "passed-in-part": "No test failed, but one was left out or cut short.",
+    "passed-in-part": "No test failed, but one was left out, in whole or in part.",
     "failed": "The observed behaviour violates the rule.",
     "expected-failure": "The rule failed, and was on the run's list of expected failures.",
     "suite-error": "The suite broke, so nothing is known about the rule.",

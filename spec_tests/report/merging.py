@@ -26,6 +26,7 @@ from spec_tests.report.verdicts import (
     judge,
 )
 from spec_tests.report.writer import reported_rules, write
+from spec_tests.targets import StepLeftOut
 
 Document = Mapping[str, Any]
 
@@ -116,10 +117,11 @@ def _is_open(test: TestResult) -> bool:
     return test.reason == OTHER_PART or test.outcome is TestOutcome.NOT_RUN
 
 
-def _weight(test: TestResult) -> tuple[bool, int]:
+def _weight(test: TestResult) -> tuple[bool, int, bool]:
     """Sort the result first that decides; a pass in full beats one whose wait was cut short."""
     order: list[TestOutcome] = [
         outcome for outcome in TestOutcome if outcome is not TestOutcome.PASSED_IN_PART
     ]
     order.insert(order.index(TestOutcome.PASSED) + 1, TestOutcome.PASSED_IN_PART)
-    return test.reason == OTHER_PART, order.index(test.outcome)
+    waited_in_full = test.reason.startswith(StepLeftOut.PREFIX)
+    return test.reason == OTHER_PART, order.index(test.outcome), not waited_in_full

@@ -339,6 +339,16 @@ def test_parts_add_up_to_one_report(suite):
     assert verdicts(suite) == ["passed", "passed", "failed"]
 
 
+def test_a_later_part_makes_up_for_a_short_wait(suite):
+    """That holds even if the test then passes only in part, because it lacks a step."""
+    parts = [suite.path / name for name in ("shortened", "left_out")]
+    for part in parts:
+        suite.makepyfile(f"from spec_tests.judging import *\n{ALL}def test_all(): {part.name}('x')")
+        run(suite, f"--spec-report={part}")
+    merged = merge(parts, suite.path / "out", load(suite.path))
+    assert merged.rules[0].reason.startswith("the test ran without x")
+
+
 def test_a_merged_report_loses_nothing_of_its_parts(suite):
     """Neither the strict list, nor why a rule was not reached, nor a test's rules in JUnit."""
     suite.maketxtfile(expected='XX-NONE-01 = "why"')
