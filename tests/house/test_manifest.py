@@ -228,7 +228,12 @@ def test_the_cache_is_named_among_several_host_paths(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("args", "path"), [(["--root={}"], "/models/conformance"), (["/models-old"], "/models")]
+    ("args", "path"),
+    [
+        (["--root={}"], "/models/conformance"),
+        (["/models-old"], "/models"),
+        (["{}", "/models/kubelet"], "/models"),
+    ],
 )
 def test_a_lent_disk_is_not_taken_for_the_cache_that_it_replaces(tmp_path, args, path):
     """It gets a path of its own in the container, unless the plugin relies on a default path."""

@@ -22,8 +22,9 @@ from spec_tests.targets.cluster.node import IMAGE
 
 _START_SECONDS: Final = 300
 _CALL_SECONDS: Final = 120
+_PIECE_BYTES: Final = 4 * 2**20
 _METHODS: Final = {
-    *("chmod", "exists", "is_dir", "is_file", "mkdir", "read_bytes", "read_text", "rmdir"),
+    *("chmod", "exists", "is_dir", "is_file", "mkdir", "read_text", "rmdir"),
     *("touch", "unlink", "write_bytes", "write_text"),
 }
 
@@ -153,6 +154,15 @@ class RemotePath(PurePosixPath):
         if name not in _METHODS:
             raise AttributeError(name)
         return partial(self._call, name)
+
+    def read_bytes(self) -> bytes:
+        """Read a file in pieces, so that no call to a busy node comes near its timeout."""
+        content = bytearray()
+        while True:
+            piece = self.on_node("read_at", len(content), _PIECE_BYTES)
+            content += piece
+            if len(piece) < _PIECE_BYTES:
+                return bytes(content)
 
     def stat(self) -> os.stat_result:
         """Follow symbolic links."""

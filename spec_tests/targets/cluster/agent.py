@@ -79,6 +79,12 @@ class Operations:
         found = getattr(Path(path), method)(*args, **named)
         return [each.name for each in found] if method == "iterdir" else found
 
+    def read_at(self, path: str, offset: int, length: int) -> bytes:
+        """Read a part of a file, which is shorter only at the file's end."""
+        with Path(path).open("rb") as file:
+            file.seek(offset)
+            return file.read(length)
+
     def write_at(self, path: str, offset: int, data: bytes) -> None:
         """Overwrite a part of a file."""
         with Path(path).open("r+b") as file:

@@ -418,10 +418,12 @@ def _with_other_root(container: Json, root: str) -> Json:
 
     A plugin that finds another disk at its usual path may report that its cache was lost.
     """
-    path = re.compile(rf'(?<=["=]){re.escape(root)}(?=["/])')
-    if not path.search(json.dumps(container.get("args", []))):
+    path = re.compile(rf'(?<=["=]){re.escape(root)}(?=")')
+    text = json.dumps(container)
+    # A path below the root may belong to the cache, or to another volume.
+    if f"{root}/" in text or not path.search(json.dumps(container.get("args", []))):
         return container
-    return dict(json.loads(path.sub(r"\g<0>/conformance", json.dumps(container))))
+    return dict(json.loads(path.sub(r"\g<0>/conformance", text)))
 
 
 def _inverse(before: Json, patch: Json) -> Json:
