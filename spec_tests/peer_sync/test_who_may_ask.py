@@ -32,7 +32,7 @@ def test_a_plugins_token_for_this_audience_is_needed(world: World, *, addition: 
     """
     client = PeerClient(world, "node-a")
     account = {"apiVersion": "v1", "kind": "ServiceAccount"}
-    metadata = {"name": "stranger", "namespace": contract.OPERATOR_NAMESPACE}
+    metadata = {"name": world.own("stranger"), "namespace": contract.OPERATOR_NAMESPACE}
     world.api.create({**account, "metadata": metadata})
     namesake, tenant = world.backend.plugin_user.rpartition(":")[2], world.namespace("team-a")
     world.api.create({**account, "metadata": {"name": namesake, "namespace": tenant}})
@@ -44,7 +44,7 @@ def test_a_plugins_token_for_this_audience_is_needed(world: World, *, addition: 
         "made up": "not.a.token",
         "for the API server": client.token(audience="https://kubernetes.default.svc"),
         "for something else": client.token(audience="vault"),
-        "a stranger's": client.token("stranger"),
+        "a stranger's": client.token(world.own("stranger")),
     }
     for name, token in refused.items():
         for path in (LISTING, file_path(TINY.digest, "config.json"), *(["/"] if addition else [])):
@@ -77,7 +77,7 @@ def test_a_token_review_is_cached_briefly(world: World) -> None:
         {
             "apiVersion": "v1",
             "kind": "Pod",
-            "metadata": {"name": "bound", "namespace": contract.OPERATOR_NAMESPACE},
+            "metadata": {"name": world.own("bound"), "namespace": contract.OPERATOR_NAMESPACE},
             "spec": {
                 "nodeName": world.node.name,
                 "serviceAccountName": world.backend.plugin_user.rpartition(":")[2],
@@ -85,9 +85,9 @@ def test_a_token_review_is_cached_briefly(world: World) -> None:
             },
         }
     )
-    token = client.token(pod="bound")
+    token = client.token(pod=world.own("bound"))
     assert client.status(LISTING, token) == 200, "the HTTP status for a valid token"
-    world.remove_pod(contract.OPERATOR_NAMESPACE, "bound")
+    world.remove_pod(contract.OPERATOR_NAMESPACE, world.own("bound"))
     assert client.status(LISTING, token) == 200, "the HTTP status just after the token's Pod went"
     for _ in range(5):
         client.status(LISTING, token)
