@@ -230,7 +230,7 @@ def test_the_cache_is_named_among_several_host_paths(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("args", "path"),
     [
-        (["--root={}"], "/models/conformance"),
+        (["--root={}", "/etc/models/x"], "/models/conformance"),
         (["/models-old"], "/models"),
         (["{}", "/models/kubelet"], "/models"),
     ],

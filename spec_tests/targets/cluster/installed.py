@@ -421,7 +421,8 @@ def _with_other_root(container: Json, root: str) -> Json:
     path = re.compile(rf'(?<=["=]){re.escape(root)}(?=")')
     text = json.dumps(container)
     # A path below the root may belong to the cache, or to another volume.
-    if f"{root}/" in text or not path.search(json.dumps(container.get("args", []))):
+    below = re.search(rf'["=]{re.escape(root)}/', text)
+    if below or not path.search(json.dumps(container.get("args", []))):
         return container
     return dict(json.loads(path.sub(r"\g<0>/conformance", text)))
 
