@@ -12,7 +12,7 @@ from emulator.hubs.wrong_answers import Status
 from spec_tests.contract import HUB_ENDPOINT_SETTING
 from spec_tests.observe import fetch
 from spec_tests.targets.cluster.aliases import Aliases
-from spec_tests.targets.cluster.hub import ClusterHub
+from spec_tests.targets.cluster.hub import ClusterHub, ClusterModelScope
 from spec_tests.targets.cluster.hub_router import register, routers
 from tests.house.tree import sources
 
@@ -104,3 +104,12 @@ def test_the_hub_of_the_serial_tests_revokes_no_artifact_of_the_cluster():
     with hub.empty():
         found = [fetch(f"{hub.url}/api/models/a/{name}")[0] for name in ("old", "unknown")]
     assert found == [503, 401]
+
+
+def test_the_model_scope_of_the_serial_tests_revokes_no_artifact_of_the_cluster():
+    """The same holds for ModelScope's API and its git endpoint, and no test sees those requests."""
+    artifact = {"spec": {"source": {"modelScope": {"repository": "a/old"}}}}
+    paths = "/api/v1/models/a/old/commits", "/a/old.git/info/refs", "/api/v1/models/a/new/commits"
+    with ClusterModelScope("127.0.0.1", [artifact]) as hub:
+        assert [fetch(hub.url + path)[0] for path in paths] == [503, 503, 404]
+    assert [entry.path for entry in hub.requests.entries()] == [paths[-1]]

@@ -1,61 +1,79 @@
-"""The emulated hub beside a real cluster."""
+"""The emulated hubs beside a real cluster."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
+from typing import Any, ClassVar
 
 from emulator.clock import SystemClock
 from emulator.contracts import Json
 from emulator.http_server import Request
-from emulator.hubs import HuggingFaceHub
+from emulator.hubs import HuggingFaceHub, ModelScopeHub
 from emulator.hubs.faults import Faults
+from emulator.hubs.hub import Hub
 from emulator.hubs.replies import HubReply, Subject, text_reply
 from emulator.hubs.request_log import LoggedRequest, RequestLog
 
 
-class ClusterHub(HuggingFaceHub):
-    """One hub for all worlds, so that its address is configured only once.
+class _StandInHub(Hub):
+    """A hub that takes the place of the one that the cluster normally uses.
 
     Args:
         artifacts: those that the cluster had before the tests. Its worker revalidates them at this
-            hub too, and no test may count those requests.
+            hub too, so the hub must not refuse them, and no test may count those requests.
     """
 
-    def __init__(self, address: str, artifacts: Iterable[Json]) -> None:
-        super().__init__(host=address, content_host=address)
-        sources = (artifact["spec"]["source"].get("huggingFace") for artifact in artifacts)
-        self._ignored = {source["repository"] for source in sources if source}
+    source_field: ClassVar[str]
+
+    def __init__(self, address: str, artifacts: Collection[Json], **options: Any) -> None:
+        super().__init__(host=address, content_host=address, **options)
+        self.artifacts = artifacts
+        sources = (artifact["spec"]["source"].get(self.source_field) for artifact in artifacts)
+        self._used_before = {source["repository"] for source in sources if source}
+        self.requests = _FilteredLog(self._belongs_to_cluster)
+
+    def reply_to(self, request: Request) -> tuple[HubReply, Subject]:
+        """Report an outage for the cluster's own repositories, because a refusal would revoke."""
+        if self._belongs_to_cluster(request.path):
+            return text_reply(503, "the conformance suite has taken this hub's place"), Subject()
+        return super().reply_to(request)  # type: ignore[safe-super]  # a subclass adds a real hub
+
+    def _belongs_to_cluster(self, path: str) -> bool:
+        names = self._used_before.difference(self._repositories)
+        return any(f"/{name}{end}" in f"{path}/" for name in names for end in ("/", ".git/"))
+
+
+class ClusterHub(_StandInHub, HuggingFaceHub):
+    """One hub for all worlds, so that its address is configured only once."""
+
+    source_field = "huggingFace"
 
     @contextmanager
     def empty(self) -> Iterator[None]:
         """Serve without the previous world's repositories, faults and requests."""
         self._repositories.clear()
-        self.faults, self.requests = Faults(SystemClock()), _FilteredLog(self._ignored)
+        self.faults, self.requests = Faults(SystemClock()), _FilteredLog(self._belongs_to_cluster)
         with self:
             yield
 
-    def reply_to(self, request: Request) -> tuple[HubReply, Subject]:
-        """Report an outage for the cluster's own repositories, because a refusal would revoke."""
-        if _names_any(request.path, self._ignored.difference(self._repositories)):
-            return text_reply(503, "the conformance suite has taken this hub's place"), Subject()
-        return super().reply_to(request)
+
+class ClusterModelScope(_StandInHub, ModelScopeHub):
+    """The ModelScope of one world."""
+
+    source_field = "modelScope"
 
 
 class _FilteredLog(RequestLog):
     """A request log that leaves out some repositories."""
 
-    def __init__(self, ignored: Collection[str]) -> None:
+    def __init__(self, is_ignored: Callable[[str], bool]) -> None:
         super().__init__(SystemClock())
-        self._ignored = ignored
+        self._is_ignored = is_ignored
 
     def entries(
         self, path: str = "*", *, host: str = "*", method: str = "*"
     ) -> list[LoggedRequest]:
         """Return the matching requests for other repositories."""
         found = super().entries(path, host=host, method=method)
-        return [entry for entry in found if not _names_any(entry.path, self._ignored)]
-
-
-def _names_any(path: str, repositories: Iterable[str]) -> bool:
-    return any(f"/{name}/" in f"{path}/" for name in repositories)
+        return [entry for entry in found if not self._is_ignored(entry.path)]

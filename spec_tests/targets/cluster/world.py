@@ -21,6 +21,7 @@ from spec_tests.pods import Artifact, Pod
 from spec_tests.scenario import World
 from spec_tests.targets import Unsupported
 from spec_tests.targets.cluster.fake_nodes import ClusterFakeNodes
+from spec_tests.targets.cluster.hub import ClusterModelScope
 from spec_tests.targets.cluster.installed import within_minutes
 from spec_tests.targets.cluster.node import ClusterNode, Unavailable, container
 from spec_tests.targets.cluster.settings_stand_in import reconfigure
@@ -150,7 +151,7 @@ class ClusterWorld(World):
 
     def _add_model_scope(self, quirks: ModelScopeQuirks | None = None) -> ModelScopeHub:
         """Serve a ModelScope beside the hub, and return when the worker knows it."""
-        hub = ModelScopeHub(host=self.address, content_host=self.address, quirks=quirks)
+        hub = ClusterModelScope(self.address, self.backend.hub.artifacts, quirks=quirks)
         self._hubs.enter_context(hub)
         node = self.backend.node_names()[0]
         reconfigure(self, node, lambda spec: spec["hub"].update(modelScopeEndpoint=hub.url))
