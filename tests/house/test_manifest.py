@@ -232,14 +232,16 @@ def test_the_cache_is_named_among_several_host_paths(tmp_path: Path) -> None:
     [
         (["--root={}", "/etc/models/x"], "/models/conformance"),
         (["/models-old"], "/models"),
+        (["{}", "--index=sqlite:///models/index"], "/models"),
         (["{}", "/models/kubelet"], "/models"),
     ],
 )
-def test_a_lent_disk_is_not_taken_for_the_cache_that_it_replaces(tmp_path, args, path):
+@pytest.mark.parametrize("key", ["args", "command"])
+def test_a_lent_disk_is_not_taken_for_the_cache_that_it_replaces(tmp_path, key, args, path):
     """It gets a path of its own in the container, unless the plugin relies on a default path."""
 
     def containers(root):
-        return [{"args": [a.format(root) for a in args], "volumeMounts": [{"mountPath": root}]}]
+        return [{key: [a.format(root) for a in args], "volumeMounts": [{"mountPath": root}]}]
 
     installed = Installed(MagicMock(), load(written(tmp_path, MINIMAL)))
     volumes = [{"hostPath": {"path": folder}} for folder in ("/kubelet/plugins/a", "/models")]

@@ -11,6 +11,7 @@ import json
 import re
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager
+from copy import deepcopy
 from functools import cached_property
 from typing import Any, Final
 
@@ -414,17 +415,25 @@ class Installed:
 
 
 def _with_other_root(container: Json, root: str) -> Json:
-    """Give the cache another path in a container whose arguments name it.
+    """Give the cache another path in a container whose command line names it.
 
     A plugin that finds another disk at its usual path may report that its cache was lost.
     """
-    path = re.compile(rf'(?<=["=]){re.escape(root)}(?=")')
-    text = json.dumps(container)
-    # A path below the root may belong to the cache, or to another volume.
-    below = re.search(rf'["=]{re.escape(root)}/', text)
-    if below or not path.search(json.dumps(container.get("args", []))):
+
+    def move(word: str) -> str:
+        return f"{word}/conformance" if word.rpartition("=")[2] == root else word
+
+    moved = deepcopy(container)
+    for key in moved.keys() & {"command", "args"}:
+        moved[key] = list(map(move, moved[key]))
+    if moved == container:
         return container
-    return dict(json.loads(path.sub(r"\g<0>/conformance", text)))
+    for entry in (*moved.get("volumeMounts", ()), *moved.get("env", ())):
+        for key in entry.keys() & {"mountPath", "value"}:
+            entry[key] = move(entry[key])
+    # Any other mention, such as a probe's file or a volume below the root, needs the usual path.
+    mention = rf'(?<![\w.-]){re.escape(root)}(?![\w.-]|/conformance")'
+    return container if re.search(mention, json.dumps(moved)) else moved
 
 
 def _inverse(before: Json, patch: Json) -> Json:
