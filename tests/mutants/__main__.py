@@ -53,6 +53,9 @@ def main(argv: Sequence[str] | None = None) -> int:
     # Forks would share the files in which pytest captures output by default.
     options = ["--capture=sys", "-qq", "--tb=native", "-p", "no:cacheprovider"]
     status = pytest.main([str(_SUITE), *options], [run])
+    if status == pytest.ExitCode.INTERRUPTED:
+        _say("the run ended early, so it does not show that every mutant is caught")
+        return 1
     pairs = sum(len(mutant.rules) for mutant in chosen)
     _say(f"{run.caught} of {pairs} were caught by the rule they break")
     return int(status != pytest.ExitCode.OK or run.caught < pairs)
