@@ -24,7 +24,7 @@ from typing import Final
 
 import pytest
 
-from spec_tests.targets import StepLeftOut, Unsupported
+from spec_tests.targets import WITHOUT_A_STEP, EmulatorOnly, Unsupported
 
 ADDITION: Final = pytest.mark.feature("additions")
 """Marks a test or a parameter that asks for more than the contract, and so counts for no level."""
@@ -74,9 +74,9 @@ def shortened(reason: str) -> None:
     _current.shortened = reason
 
 
-def left_out(step: str) -> None:
+def go_on_without(step: str) -> None:
     """Note that the test goes on without a step that only the emulator can take."""
-    _current.shortened = _current.shortened or str(StepLeftOut(step))
+    _current.shortened = _current.shortened or WITHOUT_A_STEP + step + EmulatorOnly.SUFFIX
 
 
 @contextmanager

@@ -145,7 +145,7 @@ class World(AccessWorld):
         """
         cluster = self.backend.cluster
         if not isinstance(cluster, Cluster):
-            judging.left_out("interrupting a watch")
+            judging.go_on_without("interrupting a watch")
             yield
             return
         self.advance(0)

@@ -42,7 +42,7 @@ def test_an_idle_plugin_writes_no_status(world: World) -> None:
     if writes:
         assert writes.hits == 0, "requests that wrote the status during 15 idle minutes"
     else:
-        judging.left_out("counting the writes that change nothing")
+        judging.go_on_without("counting the writes that change nothing")
 
 
 def progress(status: Json) -> dict[str, float]:

@@ -26,7 +26,7 @@ from spec_tests.report.verdicts import (
     judge,
 )
 from spec_tests.report.writer import reported_rules, write
-from spec_tests.targets import StepLeftOut
+from spec_tests.targets import WITHOUT_A_STEP
 
 Document = Mapping[str, Any]
 
@@ -123,5 +123,5 @@ def _weight(test: TestResult) -> tuple[bool, int, bool]:
         outcome for outcome in TestOutcome if outcome is not TestOutcome.PASSED_IN_PART
     ]
     order.insert(order.index(TestOutcome.PASSED) + 1, TestOutcome.PASSED_IN_PART)
-    waited_in_full = test.reason.startswith(StepLeftOut.PREFIX)
+    waited_in_full = test.reason.startswith(WITHOUT_A_STEP)
     return test.reason == OTHER_PART, order.index(test.outcome), not waited_in_full

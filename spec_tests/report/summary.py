@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from spec_tests.assertions import observation
 from spec_tests.levels import LEVELS, level_of, not_claimed
-from spec_tests.targets import EmulatorOnly, Inapplicable, StepLeftOut
+from spec_tests.targets import WITHOUT_A_STEP, EmulatorOnly, Inapplicable
 
 NOT_TRIED: Final = {"unsupported", "untested"}
 RESULTS: Final = ("met", "incomplete", "not met", "not claimed")
@@ -86,7 +86,7 @@ def _is_kept(rule: ReportedRule) -> bool:
 
 
 def _is_obstacle(test: Mapping[str, Any]) -> bool:
-    excused = Inapplicable.PREFIX, StepLeftOut.PREFIX
+    excused = Inapplicable.PREFIX, WITHOUT_A_STEP
     optional = test.get("addition") or test.get("reason", "").startswith(excused)
     return test["outcome"] != "passed" and not optional
 

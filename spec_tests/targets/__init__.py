@@ -42,16 +42,11 @@ class EmulatorOnly(Unsupported):
         super().__init__(reason + self.SUFFIX)
 
 
-class StepLeftOut(EmulatorOnly):
-    """A test ran to its end on a real cluster, but without one step.
+WITHOUT_A_STEP: Final = "the test ran without "
+"""How the reason begins when a test ran to its end on a real cluster, but without one step.
 
-    Its rules pass in part. Their level can still be met, because no run there could show more.
-    """
-
-    PREFIX: Final = "the test ran without "
-
-    def __init__(self, step: str) -> None:
-        super().__init__(self.PREFIX + step)
+Its rules pass in part. Their level can still be met, because no run there could show more.
+"""
 
 
 class Missing(Unsupported):

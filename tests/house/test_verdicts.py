@@ -229,7 +229,7 @@ def test_a_wait_that_was_cut_short_is_no_full_pass(suite):
 def test_a_step_that_was_left_out_is_no_full_pass(suite, monkeypatch, before, omission, level):
     """The level can be met all the same, unless the test was also cut short."""
     suite.makepyfile(
-        f"from spec_tests.judging import *\n{ALL}def test_all(): {before}; left_out('a step')\n"
+        f"from spec_tests.judging import *\n{ALL}def test_all(): {before}; go_on_without('it')\n"
     )
     run(suite, "--spec-report=out")
     assert verdicts(suite) == ["passed-in-part"] * 3
@@ -341,7 +341,7 @@ def test_parts_add_up_to_one_report(suite):
 
 def test_a_later_part_makes_up_for_a_short_wait(suite):
     """That holds even if the test then passes only in part, because it lacks a step."""
-    parts = [suite.path / name for name in ("shortened", "left_out")]
+    parts = [suite.path / name for name in ("shortened", "go_on_without")]
     for part in parts:
         suite.makepyfile(f"from spec_tests.judging import *\n{ALL}def test_all(): {part.name}('x')")
         run(suite, f"--spec-report={part}")
