@@ -99,6 +99,7 @@ class ControlPlane:
         self.aggregation.stop()
         self.api.close()
         self._server.stop(drain_seconds=1.0)
+        self.webhooks.close()
 
     def start_server(self) -> None:
         """Serve again after `stop_server`, at the same address."""
@@ -110,6 +111,7 @@ class ControlPlane:
         """Close all connections and refuse new ones; controllers and the store keep running."""
         self.request_faults.set_blocking(blocking=False)
         self._server.stop(drain_seconds=0.0)
+        self.webhooks.close()
 
     @property
     def url(self) -> str:

@@ -7,12 +7,14 @@ import gzip
 import http.client
 import json
 import ssl
+from functools import partial
 from typing import Any
 from urllib.parse import urlsplit
 
 import msgspec
 
 from emulator import services
+from emulator.admission.connections import KeptConnection
 from emulator.admission.review import WebhookError
 from emulator.contracts import Clock, Json
 from emulator.objects import ObjectStore
@@ -28,14 +30,21 @@ class WebhookClient:
     def __init__(self, reader: ObjectStore, routes: Routes, clock: Clock) -> None:
         """`routes` is read at each call; its owner may change it."""
         self._reader, self._routes, self._clock = reader, routes, clock
+        self._kept = KeptConnection(clock)
 
     def post(self, client: Json, review: Json, timeout_seconds: int) -> Any:
         """Return the webhook's JSON response. Raises WebhookError."""
         url = f"{_url(client)}?timeout={timeout_seconds}s"
         address = self._address(client, url)
-        try:
+
+        def connect() -> http.client.HTTPConnection:
             trust = for_clock(_tls_context(client), self._clock)
-            status, headers, body = _exchange(address, url, trust, review, timeout_seconds)
+            return services.connect(address, trust, timeout_seconds)
+
+        destination = address, client.get("caBundle")
+        exchange = partial(_exchange, url, review, timeout_seconds)
+        try:
+            status, headers, body = self._kept.call(destination, connect, exchange)
         except services.FAILURES as error:
             text = services.reason(error, address)
             raise WebhookError(f'failed to call webhook: Post "{url}": {text}') from None
@@ -45,6 +54,10 @@ class WebhookClient:
             return json.loads(body)
         except ValueError as error:
             raise WebhookError(f"failed to call webhook: {error}") from None
+
+    def close(self) -> None:
+        """Close the connection that was kept for the next call."""
+        self._kept.close()
 
     def _address(self, client: Json, url: str) -> Address:
         parts = urlsplit(url)
@@ -70,27 +83,24 @@ def _url(client: Json) -> str:
 
 
 def _exchange(
-    address: Address, url: str, trust: ssl.SSLContext, review: Json, timeout_seconds: int
+    url: str, review: Json, timeout_seconds: int, connection: http.client.HTTPConnection
 ) -> tuple[int, http.client.HTTPMessage, bytes]:
     parts = urlsplit(url)
     body = msgspec.json.encode(review)
-    connection = services.connect(address, trust, timeout_seconds)
-    try:
-        headers = {
-            "Host": parts.netloc,
-            "User-Agent": "kube-apiserver-admission",
-            "Accept": "application/json, */*",
-            "Content-Type": "application/json",
-            "Accept-Encoding": "gzip",
-        }
-        connection.request("POST", f"{parts.path or '/'}?{parts.query}", body, headers)
-        response = connection.getresponse()
-        content = response.read()
-        if response.headers.get("Content-Encoding") == "gzip":
-            content = gzip.decompress(content)
-        return response.status, response.headers, content
-    finally:
-        connection.close()
+    connection.sock.settimeout(timeout_seconds)
+    headers = {
+        "Host": parts.netloc,
+        "User-Agent": "kube-apiserver-admission",
+        "Accept": "application/json, */*",
+        "Content-Type": "application/json",
+        "Accept-Encoding": "gzip",
+    }
+    connection.request("POST", f"{parts.path or '/'}?{parts.query}", body, headers)
+    response = connection.getresponse()
+    content = response.read()
+    if response.headers.get("Content-Encoding") == "gzip":
+        content = gzip.decompress(content)
+    return response.status, response.headers, content
 
 
 def _tls_context(client: Json) -> ssl.SSLContext:

@@ -34,6 +34,10 @@ class Webhooks:
         self._state = state
         self._client = WebhookClient(state.store, self.routes, state.clock)
 
+    def close(self) -> None:
+        """Close the open connection to a webhook."""
+        self._client.close()
+
     def mutate(self, attributes: Attributes, warn: Callable[[str], None]) -> Json | None:
         """Return the object as the webhooks patched it, None when none did. Raises ApiError."""
         before = attributes.object

@@ -173,6 +173,7 @@ def secured(
         create_recorded_objects(opened)
         yield opened
     finally:
+        webhooks.close()
         api.close()
 
 
