@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import copy
 import os
+import time
 from collections.abc import Mapping
 from importlib import resources
 from pathlib import Path
@@ -42,6 +43,7 @@ RELEASE: Final = "gpustack-delivery"
 WORKER_ACCOUNT: Final = f"{RELEASE}-worker"
 PLUGIN_ACCOUNT: Final = f"{RELEASE}-model-manager"
 PUBLIC_API: Final = f"{RELEASE}-public-api"
+_POD_START_SECONDS: Final = 30
 _YEAR_SECONDS: Final = 365 * 24 * 3600
 
 
@@ -265,21 +267,29 @@ class Embedded:
     def _account(self, name: str) -> str:
         return f"system:serviceaccount:{self.namespace}:{name}"
 
+    def _wait_for_address(self, name: str) -> str:
+        """Return a Pod's address. That the cluster looks idle does not prove that it has one."""
+        deadline = time.monotonic() + _POD_START_SECONDS
+        while True:
+            self._cluster.settle()
+            status = self._cluster.client.get("v1", "Pod", name, namespace=self.namespace)["status"]
+            if address := status.get("podIP"):
+                return str(address)
+            if time.monotonic() > deadline:
+                raise TimeoutError(f"the emulated kubelet gave Pod {name} no address: {status}")
+
     def _peer_sync(self, node: Node, pod: Json) -> PeerOptions:
         """Return the rendered DaemonSet's peer options, with the Pod's address."""
         chosen = self._values["modelManager"]
         if not chosen["port"]:
             return OFF
-        self._cluster.settle()  # the Pod has its address when it runs
-        pod = self._cluster.client.get(
-            "v1", "Pod", pod["metadata"]["name"], namespace=self.namespace
-        )
+        address = self._wait_for_address(pod["metadata"]["name"])
         limits = chosen.get("peerSync", {})
         return PeerOptions(
             port=chosen["port"],
             service_account=PLUGIN_ACCOUNT,
             token_file=self.project_peer_token(node.name),
-            host=pod["status"]["podIP"],
+            host=address,
             max_serving_streams=limits.get("maxServingStreams", OFF.max_serving_streams),
             streams_per_source=limits.get("streamsPerSource", OFF.streams_per_source),
         )
