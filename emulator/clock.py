@@ -56,13 +56,22 @@ class SystemClock:
             condition.wait(None if seconds is None else min(seconds, threading.TIMEOUT_MAX))
 
 
-@dataclass(eq=False, frozen=True, slots=True)
+@dataclass(eq=False, slots=True)
 class _Waiter:
     """One thread inside `ManualClock.wait`."""
 
     condition: threading.Condition
     deadline: float | None
     thread: int = field(default_factory=threading.get_native_id)
+    _released: bool = False
+
+    def has_released_condition(self) -> bool:
+        """Return whether the condition's lock has been seen free since the wait began."""
+        # This must not block: the caller holds the clock's lock, which a waiter takes second.
+        if not self._released and self.condition.acquire(blocking=False):
+            self.condition.release()
+            self._released = True
+        return self._released
 
 
 class ClockFollower(Protocol):
@@ -189,9 +198,13 @@ class ManualClock:
         )
 
     def asleep(self) -> frozenset[int]:
-        """Return the native identifiers of the threads that wait on this clock."""
+        """Return the native identifiers of the threads that wait on this clock.
+
+        A thread counts only after it has released its condition. If it loses the CPU before that,
+        it blocks others that have work to do, and only its own state shows this.
+        """
         with self._lock:
-            return frozenset(waiter.thread for waiter in self._waiters)
+            return frozenset(one.thread for one in self._waiters if one.has_released_condition())
 
     def _any_active(self) -> bool:
         # No short circuit: each call also resets that process's CPU time baseline.
@@ -215,7 +228,8 @@ class ManualClock:
         """Return whether a thread has been notified but has not run, or is about to wait.
 
         This reads the private queue of `threading.Condition`, which a thread leaves when it is
-        notified. No public API shows that, and a timed guess would be flaky.
+        notified. No public API shows that, and a timed guess would be flaky. The count is only
+        right if every thread that waits on such a condition does so through this clock.
         """
         with self._lock:
             return any(

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from emulator import idle
+from emulator.clock import ManualClock
 from emulator.idle import wait_until_idle
 
 _TIMEOUT_SECONDS = 30.0
@@ -35,6 +37,40 @@ def test_work_between_two_checks_is_detected(monkeypatch: pytest.MonkeyPatch) ->
             lambda: False, timeout_seconds=_TIMEOUT_SECONDS, quiet_seconds=_QUIET_SECONDS
         )
     assert bursts_left == [0]
+
+
+def test_a_thread_that_loses_the_cpu_before_it_releases_its_condition_is_not_idle(monkeypatch):
+    """It is runnable but gets no CPU time, and whoever needs its lock is blocked meanwhile."""
+    clock, condition = ManualClock(idle_timeout_seconds=0.2), threading.Condition()
+    preempted, scheduled = threading.Event(), threading.Event()
+    release, state = condition._release_save, idle._state
+
+    def release_late():
+        preempted.set()
+        scheduled.wait(_TIMEOUT_SECONDS)
+        return release()
+
+    def wait():
+        with condition:
+            clock.wait(condition, None)
+
+    def state_on_a_busy_machine(task):
+        return b"R" if task.endswith(f"/{thread.native_id}") else state(task)
+
+    condition._release_save = release_late
+    thread = threading.Thread(target=wait)
+    thread.start()
+    monkeypatch.setattr(idle, "_state", state_on_a_busy_machine)
+    try:
+        assert preempted.wait(_TIMEOUT_SECONDS)
+        assert not clock.wait_idle()
+    finally:
+        scheduled.set()
+        with condition:
+            asleep = clock.asleep()
+            condition.notify_all()
+        thread.join()
+    assert asleep == {thread.native_id}
 
 
 def test_busy_callback() -> None:
