@@ -17,6 +17,7 @@ from typing import Any, Final, cast
 import yaml
 
 from emulator.chart import render
+from emulator.clock import ManualClock
 from emulator.cluster import Cluster
 from emulator.contracts import DeleteOptions
 from emulator.node import Node
@@ -285,7 +286,7 @@ class Embedded:
             return OFF
         address = self._wait_for_address(pod["metadata"]["name"])
         limits = chosen.get("peerSync", {})
-        return PeerOptions(
+        options = PeerOptions(
             port=chosen["port"],
             service_account=PLUGIN_ACCOUNT,
             token_file=self.project_peer_token(node.name),
@@ -293,6 +294,8 @@ class Embedded:
             max_serving_streams=limits.get("maxServingStreams", OFF.max_serving_streams),
             streams_per_source=limits.get("streamsPerSource", OFF.streams_per_source),
         )
+        simulated = isinstance(self._cluster.clock, ManualClock)
+        return options.in_simulated_time() if simulated else options
 
     def project_peer_token(self, node: str) -> Path:
         """Write a new peer token for a node's plugin, and return its file. Nothing renews it."""

@@ -7,6 +7,7 @@ import logging
 import os
 import signal
 import sys
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -43,6 +44,8 @@ def run(args: argparse.Namespace, clock: Clock | None = None) -> int:
         os.kill(os.getpid(), signal.SIGTERM)
 
     options = options_of(args)
+    if clock is not None and not isinstance(clock, SystemClock):
+        options = replace(options, peer_sync=options.peer_sync.in_simulated_time())
     start_log(args.log_level)
     logging.getLogger(__name__).info("version %s", build_version())
     sys.setswitchinterval(_SWITCH_INTERVAL_SECONDS)

@@ -42,7 +42,7 @@ from gpustack_delivery.vocabulary.node_store import ByteSource
 AT_ONCE: Final = 8
 """How many requests `ask_all` sends in parallel."""
 _BODY_BYTES: Final = 64 << 20
-_PROGRESS_SECONDS: Final = 5.0  # in real time; it includes a long poll's wait for new bytes
+_CONNECT_SECONDS: Final = 5.0
 _DOCUMENT_SECONDS: Final = 15.0
 _UNREADABLE: Final = (
     msgspec.DecodeError,
@@ -96,9 +96,14 @@ class PeerClient:
             verify=False,
             environment={},
             timeout_seconds=_DOCUMENT_SECONDS,
-            connect_seconds=_PROGRESS_SECONDS,
+            connect_seconds=_CONNECT_SECONDS,
         )
-        self._progress = Http(verify=False, environment={}, timeout_seconds=_PROGRESS_SECONDS)
+        self._progress = Http(
+            verify=False,
+            environment={},
+            timeout_seconds=options.progress_seconds,
+            connect_seconds=_CONNECT_SECONDS,
+        )
 
     def listing(self, url: str, digest: str) -> tuple[Manifest, Audience]:
         """Return a peer's manifest of a tree, and the audience that the peer has recorded for it.

@@ -6,7 +6,7 @@ downloads from peers on and off is separate: it arrives in the node's NodeModelS
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final
 
@@ -16,6 +16,7 @@ from gpustack_delivery.httpd import wildcard_address
 
 AUTHENTICATIONS: Final = ("token", "none")
 TOKEN_FILE: Final = Path("/var/run/secrets/gpustack-model-peer/token")
+_SIMULATED_PROGRESS_SECONDS: Final = 120.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,6 +31,8 @@ class PeerOptions:
         streams_per_source: the limit of concurrent requests to one peer.
         token_file: the projected token that this plugin sends to peers, read for every request.
         host: the address that trees are served on.
+        progress_seconds: the timeout of a request for a peer's progress, in real time. It includes
+            a long poll's wait for new bytes, and has no flag.
 
     Raises:
         ConfigurationFault: a value cannot be used; the message names its flag.
@@ -42,6 +45,7 @@ class PeerOptions:
     streams_per_source: int = 4
     token_file: Path = TOKEN_FILE
     host: str = field(default_factory=wildcard_address)
+    progress_seconds: float = 5.0
 
     def __post_init__(self) -> None:
         if self.authentication not in AUTHENTICATIONS:
@@ -68,6 +72,14 @@ class PeerOptions:
                 "--peer-sync-service-account is required with --peer-sync-auth=token: "
                 "the name of the plugins' ServiceAccount"
             )
+
+    def in_simulated_time(self) -> PeerOptions:
+        """Return these options for plugins whose clock a test advances.
+
+        A peer ends a long poll by that clock, which can stand still for many seconds on a busy
+        machine. The request must not time out meanwhile.
+        """
+        return replace(self, progress_seconds=_SIMULATED_PROGRESS_SECONDS)
 
 
 OFF: Final = PeerOptions()

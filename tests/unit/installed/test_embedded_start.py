@@ -8,6 +8,27 @@ from conformance.embedded import Embedded, host_fault
 from emulator.clock import ManualClock
 from emulator.cluster import Cluster
 from emulator.kubelet.pods import PodWorker
+from gpustack_delivery.peers.client import PeerClient
+from gpustack_delivery.peers.messages import ProgressRequest
+from gpustack_delivery.peers.options import OFF
+from tests.unit.origin import Origin
+
+
+def test_a_long_poll_outlasts_a_manual_clock_that_stands_still():
+    """The peer answers later than a plugin on the machine's clock would wait."""
+
+    def answer_late(_, wire):
+        threading.Event().wait(OFF.progress_seconds + 0.5)
+        wire.respond(200, b'{"readable_bytes": 7}')
+
+    with Cluster(clock=ManualClock(), translate=host_fault) as cluster:
+        node = cluster.add_node("node-a")
+        with closing(Embedded(cluster, values={"modelManager": {"port": 9000}})) as embedded:
+            embedded.install()
+            options = embedded._peer_sync(node, embedded._plugin_pod(node))
+            with closing(PeerClient(options)) as client, Origin(answer_late) as peer:
+                poll = ProgressRequest(wait_seconds=2)
+                assert client.progress(peer.url, "sha256:" + "a" * 64, poll).readable_bytes == 7
 
 
 def test_the_peer_address_is_awaited_although_the_cluster_looks_idle(monkeypatch):
