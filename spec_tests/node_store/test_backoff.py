@@ -27,7 +27,6 @@ from spec_tests.nodes import remove_files
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World, Worlds
 from spec_tests.targets import Inapplicable, Unsupported
-from spec_tests.worlds import TINY
 
 MODEL: Final = "model.safetensors"
 TOLERANCE_SECONDS: Final = 10
@@ -295,7 +294,10 @@ def test_a_stalled_range_is_retried_from_its_last_byte(world: World) -> None:
     def requests() -> list[Any]:
         return [entry for entry in world.hub_requests(host="cdn") if entry.method == "GET"]
 
-    artifact = world.artifact()
+    # The model has no other file. If the hub answered other requests of the download, a plugin
+    # could tell that the stalled one has a bad connection, and rightly repeat it sooner.
+    tree = one_file(MODEL, pseudo_random(300_000, seed=1))
+    artifact = world.artifact(repository=world.repository("acme/single", tree))
     for fault in (HubDelay(), Stall(offset=200_000), Stall(offset=250_000)):
         world.hub.faults.add(fault, path=MODEL, method="GET", times=1)
     ask(world, artifact)
@@ -312,7 +314,7 @@ def test_a_stalled_range_is_retried_from_its_last_byte(world: World) -> None:
         start = (retry.range or "bytes=0-").partition("-")[0]
         assert start == f"bytes={offset}", "the start of the retried range"
     expect_delivery(world, artifact, "a download whose third retry was answered")
-    expect_files(world.node, world.node.mount(artifact), TINY)
+    expect_files(world.node, world.node.mount(artifact), artifact.tree)
 
 
 @pytest.mark.rule("NS-DL-15")
