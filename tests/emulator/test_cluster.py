@@ -32,7 +32,7 @@ def test_stop_removes_threads_and_folder() -> None:
     cluster.stop()
     cluster.stop()
     assert not folder.exists()
-    assert set(threading.enumerate()) == before
+    assert set(threading.enumerate()) <= before
 
 
 def test_two_clusters_are_isolated() -> None:

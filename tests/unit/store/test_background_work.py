@@ -9,6 +9,7 @@ import pytest
 from gpustack_delivery.store import listings, sharing
 from gpustack_delivery.store.checks import comparing, inspection, tree_check
 from spec_tests.waiting import eventually
+from tests.unit.node.csi.test_waiting_calls import waiting_calls
 
 
 @pytest.fixture
@@ -60,7 +61,7 @@ def test_a_long_check_holds_no_thread_of_the_server(node, monkeypatch):
     """More Pods than threads wait for it, each with a second call, as kubelet repeats them."""
     digest, pods = node.start_with_mount(), [f"p{number}" for number in range(17)] * 2
     node.wait_for_attempts()
-    done, threads = threading.Event(), threading.active_count()
+    done = threading.Event()
 
     def compare(*arguments, **more):
         done.wait(60)
@@ -72,7 +73,7 @@ def test_a_long_check_holds_no_thread_of_the_server(node, monkeypatch):
     with ThreadPoolExecutor(len(pods)) as pool:
         calls = [pool.submit(node.publish, digest, pod) for pod in pods]
         try:
-            eventually(lambda: threading.active_count() >= threads + 2 * len(pods), "the waits")
+            eventually(lambda: waiting_calls() >= len(pods), "the waits")
             assert node.unpublish() == ("OK", "")
             assert not any(call.done() for call in calls)
         finally:

@@ -38,7 +38,8 @@ _SHORT_LIVED = re.compile(r":\d{4,}$|\.sock_\d+$|^pod:")
 class RunningCluster:
     """A cluster with one node, its plugin and its worker, seen from outside."""
 
-    def __init__(self, installation: Installation) -> None:
+    def __init__(self, installation: Installation, other_threads: set[threading.Thread]) -> None:
+        self._other_threads = other_threads
         self._installation = installation
         self.cluster, self.hub = installation.cluster, installation.hub
         self._value = 3
@@ -68,11 +69,10 @@ class RunningCluster:
         self._installation.set_settings({DOWNLOAD_CONCURRENCY.name: str(value)})
         return lambda: bool(self.store()["spec"]["download"]["concurrency"] == value)
 
-
-def threads() -> Counter[str]:
-    """Count the long-lived threads by name."""
-    names = (thread.name for thread in threading.enumerate())
-    return Counter(name for name in names if not _SHORT_LIVED.search(name))
+    def threads(self) -> Counter[str]:
+        """Count the long-lived threads by name, but not those of earlier tests, which may end."""
+        names = (thread.name for thread in set(threading.enumerate()) - self._other_threads)
+        return Counter(name for name in names if not _SHORT_LIVED.search(name))
 
 
 def sockets() -> int:
@@ -87,8 +87,9 @@ def sockets() -> int:
 @pytest.fixture(scope="module")
 def env() -> Iterator[RunningCluster]:
     """An installation with one node and a resolved artifact."""
+    other_threads = set(threading.enumerate())
     with installed() as installation:
-        env = RunningCluster(installation)
+        env = RunningCluster(installation, other_threads)
         installation.embedded.start_plugin(env.cluster.add_node("node-a"))
         installation.artifact("model", "team-a")
         installation.resolved("model", "team-a")
@@ -100,7 +101,7 @@ def env() -> Iterator[RunningCluster]:
 def test_restarts_lose_no_change_and_leak_nothing(env: RunningCluster) -> None:
     """Each change during an outage is applied exactly once."""
     faults = env.cluster.faults
-    open_before, threads_before, sockets_before = faults.open_watches(), threads(), sockets()
+    open_before, threads_before, sockets_before = faults.open_watches(), env.threads(), sockets()
     requests, generation = len(env.hub.requests.entries()), env.store()["metadata"]["generation"]
     for number in range(RESTARTS):
         faults.stop_api_server()
@@ -110,7 +111,7 @@ def test_restarts_lose_no_change_and_leak_nothing(env: RunningCluster) -> None:
         if arrived is not None:
             env.until(arrived, "the change during the outage")
     env.until(lambda: faults.open_watches() == open_before, "the original watches")
-    env.until(lambda: threads() == threads_before, "the original threads")
+    env.until(lambda: env.threads() == threads_before, "the original threads")
     env.until(lambda: sockets() < sockets_before + RESTARTS, "no socket for each restart")
     assert len(env.hub.requests.entries()) == requests
     assert env.store()["metadata"]["generation"] == generation + RESTARTS // EVERY
@@ -120,7 +121,7 @@ def test_restarts_lose_no_change_and_leak_nothing(env: RunningCluster) -> None:
 def test_compacted_versions_cause_a_relist(env: RunningCluster, effect: Effect) -> None:
     """After a 410, as an event or a response, the missed change is applied."""
     faults = env.cluster.faults
-    open_before, threads_before = faults.open_watches(), threads()
+    open_before, threads_before = faults.open_watches(), env.threads()
     faults.stop_api_server()
     arrived = env.configure()
     faults.forget_history()
@@ -130,7 +131,7 @@ def test_compacted_versions_cause_a_relist(env: RunningCluster, effect: Effect) 
     env.until(lambda: faults.open_watches() == open_before, "the original watches")
     assert rule.hits == 30
     faults.remove(rule)
-    env.until(lambda: threads() == threads_before, "the original threads")
+    env.until(lambda: env.threads() == threads_before, "the original threads")
 
 
 def test_idle_watches_are_restarted(
@@ -160,7 +161,7 @@ def test_idle_watches_are_restarted(
 def test_dead_watches_are_replaced(env: RunningCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     """An open connection that delivers nothing times out, and no change is missed."""
     faults = env.cluster.faults
-    open_before, threads_before = faults.open_watches(), threads()
+    open_before, threads_before = faults.open_watches(), env.threads()
     with monkeypatch.context() as patch:
         patch.setattr(adapter, "WATCH_SILENCE_SECONDS", 5.0)
         faults.drop_watches()  # the next ones have the short timeout
@@ -169,7 +170,7 @@ def test_dead_watches_are_replaced(env: RunningCluster, monkeypatch: pytest.Monk
         env.until(env.configure(), "the missed change")
     faults.drop_watches()
     env.until(lambda: faults.open_watches() == open_before, "the original watches")
-    env.until(lambda: threads() == threads_before, "the original threads")
+    env.until(lambda: env.threads() == threads_before, "the original threads")
 
 
 @pytest.fixture(scope="module")

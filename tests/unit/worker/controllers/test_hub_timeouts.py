@@ -65,12 +65,12 @@ def test_a_short_call_leaves_nothing_behind() -> None:
     """Its watcher ends with it, and later calls have their own five minutes."""
     clock = ManualClock()
     timeouts = HubTimeouts(clock)
-    before = threading.active_count()
+    before = set(threading.enumerate())
     for _ in range(2):
         with timeouts.hub_call() as call:
             clock.advance(HUB_CALL_SECONDS - 1)
             assert not call.aborted
-    assert threading.active_count() == before
+    assert set(threading.enumerate()) <= before
 
 
 @pytest.mark.parametrize(("periods", "minutes"), [(1, 10), (6, 30)])
