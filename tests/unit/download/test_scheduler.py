@@ -233,6 +233,7 @@ def test_streams_stay_within_the_limit_of_open_files(monkeypatch, caplog):
 
 def test_downloads_share_the_streams_and_their_threads(engine: EngineHarness) -> None:
     """A later download gets the next free streams, and brings no thread."""
+    others = set(threading.enumerate())
     hub = hub_of(engine, {"a": CONTENT, "b": CONTENT}, speed=SEGMENT / 4)
     runs = [engine.start(entry("a", CONTENT))]
     engine.clock.advance(1)
@@ -241,7 +242,7 @@ def test_downloads_share_the_streams_and_their_threads(engine: EngineHarness) ->
     assert sorted(wanted.entry.path for wanted in hub.open_now) == list("aaaabbbb")
 
     def threads() -> int:
-        return sum(thread.name.startswith("streams/") for thread in threading.enumerate())
+        return sum(each.name.startswith("streams/") for each in set(threading.enumerate()) - others)
 
     assert threads() == 8 + 1
     for running in runs:

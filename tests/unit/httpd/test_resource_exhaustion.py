@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import resource
 import socket
 import struct
@@ -27,19 +26,11 @@ from tests.unit.httpd.conftest import (
 def no_descriptors() -> Iterator[None]:
     """Leave the process without a free file descriptor."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    highest = max(int(name) for name in os.listdir("/proc/self/fd"))  # noqa: PTH208 - one more would be open
-    resource.setrlimit(resource.RLIMIT_NOFILE, (highest + 1, hard))
-    taken: list[int] = []
+    # Only the standard streams are below this limit, so no other thread can free a descriptor.
+    resource.setrlimit(resource.RLIMIT_NOFILE, (3, hard))
     try:
-        while True:
-            try:
-                taken.append(os.dup(0))
-            except OSError:
-                break
         yield
     finally:
-        for descriptor in taken:
-            os.close(descriptor)
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
 
 

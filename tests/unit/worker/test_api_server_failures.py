@@ -32,7 +32,7 @@ from tests.unit.worker.replica import ACCOUNT, NAMESPACE, Replica
 
 RESTARTS = 20
 EVERY = 5
-_SHORT_LIVED = re.compile(r":\d{4,}$|\.sock_\d+$|^pod:")
+_SHORT_LIVED = re.compile(r":\d{4,}$|\.sock_\d+$|^(pod:|watchdog:probe|hub-timeout|look-up)")
 
 
 class RunningCluster:
