@@ -48,7 +48,8 @@ class Operator:
         """Return each finding that is not ok, as it is printed."""
         text = self.shell("gpustack-delivery doctor").stdout
         assert "ok      API server" in text
-        prose = [line for line in text.splitlines() if not line.startswith(" " * 10)]  # no commands
+        commands = (" " * 10, " " * 8 + "kubectl ")  # the remedy's, and an alternative to them
+        prose = [line for line in text.splitlines() if not line.startswith(commands)]
         assert all(len(line) <= 100 or len(line.split()) <= 2 for line in prose), text
         return re.findall(r"(?m)^(?:PROBLEM|WARNING) .*\n(?: .*\n)*", text)
 

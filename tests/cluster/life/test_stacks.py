@@ -114,7 +114,10 @@ def test_pods_fill_the_warm_node_first(cluster):
     resolved(cluster, namespace, "model", "demo/large", allowPatterns=["*.json"])
     cluster.apply(named_pod("first", namespace, "model", "node-2"))
     pod = named_pod("engine", namespace, "model")
-    pod["spec"]["containers"][0]["resources"] = {"limits": {SLOT: "1"}}
+    # The scheduler counts a tenth of a core for a Pod without requests. On a small node, that load
+    # and the default spreading of replicas would together outweigh any preference.
+    requests = {"cpu": "1m", "memory": "1Mi"}
+    pod["spec"]["containers"][0]["resources"] = {"limits": {SLOT: "1"}, "requests": requests}
     eventually(lambda: all("node-2" in dry_run(cluster, pod) for _ in range(4)), "node-2 is warm")
 
     def placed(replicas):
