@@ -408,11 +408,10 @@ class Trees:
         with self._changing(), as_host_fault("a damaged tree cannot be moved to the trash"):
             if not is_same_tree(self._markers.get(digest), marker):
                 return
-            with suppress(HostFault):  # a marker that stays unreadable is the damage
-                if foreign_kind(directory):
-                    with self._lock:
-                        self._markers.pop(digest, None)
-                    return
+            if self.foreign.kind(digest):
+                with self._lock:
+                    self._markers.pop(digest, None)
+                return
             present = exists(directory)
             if present or self._is_mounted(digest) or self.damaged_copy(digest):
                 _log.error(

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from gpustack_delivery.errors import HostFault
 from gpustack_delivery.store.files import log_host_fault, read_record, subdirectories
-from gpustack_delivery.store.layout import digest_of
+from gpustack_delivery.store.layout import digest_of, hex_of
 from gpustack_delivery.store.markers import Marker, unknown_kind
 
 _log = logging.getLogger(__name__)
@@ -73,9 +73,23 @@ class ForeignTrees:
     def refresh(self, skipped: Container[str]) -> None:
         """Read the markers of all trees except `skipped`, or raise a HostFault."""
         found = find_foreign(self._published, skipped)
+        for digest in self.kinds.keys() - found.keys():
+            if kind := self.kind(digest):
+                found[digest] = kind
         for digest in sorted(found.keys() - self.kinds.keys()):
             _log.warning("%s", foreign_message(digest, found[digest]))
         self.kinds = found
+
+    def kind(self, digest: str) -> str:
+        """Return what makes a tree foreign, or "" if nothing does.
+
+        While the marker cannot be read, the last known kind holds: an I/O error is no reason to
+        delete a tree that no hub has.
+        """
+        try:
+            return foreign_kind(self._published / hex_of(digest))
+        except HostFault:
+            return self.kinds.get(digest, "")
 
     def forget(self, digest: str) -> None:
         """Note that a tree has been removed."""

@@ -1,5 +1,6 @@
 """A tree of an unknown kind is neither served nor deleted, until an administrator removes it."""
 
+import errno
 import json
 import shlex
 import shutil
@@ -12,6 +13,8 @@ from gpustack_delivery.cli.doctor.finding import check
 from gpustack_delivery.cli.doctor.node import _cache
 from gpustack_delivery.decisions.node.reporting import reported_foreign_trees
 from gpustack_delivery.errors import HostFault
+from gpustack_delivery.store import files
+from gpustack_delivery.store.checks.judging import LASTING_SECONDS
 from gpustack_delivery.store.markers import read_marker, unknown_kind
 from gpustack_delivery.vocabulary.node_store import NodeStoreStatus
 from spec_tests.waiting import eventually
@@ -105,6 +108,26 @@ def test_a_check_does_not_take_it_for_damage(node):
     node.advance_until(lambda: node.clock.advance(300) or not node.model(digest))
     assert read_files(node.tree(digest)) == FILES
     assert node.metric("gpustack_model_manager_damaged_trees_total") == 0
+
+
+def test_it_is_kept_while_its_marker_cannot_be_read(node, monkeypatch):
+    digest = unused_model(node)
+    content = start_on_foreign_tree(node, digest)
+    directory = node.tree(digest).parent
+    content_of = files.content_of
+
+    def read(path):
+        if path == directory / "marker":
+            raise OSError(errno.EIO, "Input/output error")
+        return content_of(path)
+
+    monkeypatch.setattr(files, "content_of", read)
+    trees = node.plugin._cache.trees
+    for _ in range(12):
+        node.clock.advance(LASTING_SECONDS / 5)
+        trees.load()
+    assert read_files(directory) == content
+    assert trees.foreign.kinds == {digest: "source: Forge"}
 
 
 def test_a_pod_that_still_mounts_it_is_left_alone(node, capsys):
