@@ -97,7 +97,7 @@ groups:
         annotations:
           summary: No worker is the leader, so ModelArtifacts are not being resolved
           runbook_url: docs/alerts.md#gpustacknoworker
-      # The leader counts a node after three minutes in its state, so a rollout or a new node is not counted.
+      # The leader allows for a rollout, a reboot or a new node, so those are not counted.
       - alert: GpustackPluginGone
         expr: max(gpustack_worker_nodes{state="PluginGone"}) > 0
         for: 5m

@@ -17,7 +17,7 @@ from typing import Final
 from gpustack_delivery.cli.cluster_flags import add_cluster_arguments, open_cluster
 from gpustack_delivery.cli.doctor.objects import ClusterObjects
 from gpustack_delivery.cli.other_volumes import OtherVolumes
-from gpustack_delivery.decisions.health import unready_plugins
+from gpustack_delivery.decisions.health import judge_nodes
 from gpustack_delivery.decisions.inventory import (
     ListedCopy,
     ListedModel,
@@ -31,6 +31,7 @@ from gpustack_delivery.decisions.messages import abbreviate
 from gpustack_delivery.decisions.node.reporting import format_size
 from gpustack_delivery.decisions.pods.volumes import ATTRIBUTE_NAME, volumes_are_mounted
 from gpustack_delivery.errors import ApiFault, ConfigurationFault, Forbidden, NotFound
+from gpustack_delivery.host.linux import SystemClock
 from gpustack_delivery.kube.objects import list_all
 from gpustack_delivery.ports import Kube
 from gpustack_delivery.terminal import say, table_lines, write_data, write_table
@@ -83,12 +84,12 @@ def run(args: argparse.Namespace) -> int:
     with closing(kube):
         artifacts = _artifacts(kube, namespace)
         stores, prefetches, pods = (_visible(kube, kind, namespace) for kind in _CONSEQUENCES)
-        silent = _silent_nodes(kube) if stores else set()
+        nodes = None if stores is None else [NodeModelStore.from_wire(one) for one in stores]
+        out = _out_of_service(kube, nodes) if nodes else set()
         others = OtherVolumes(kube)
         pods = pods and [_with_misfits(pod, others) for pod in pods]
-    nodes = None if stores is None else [NodeModelStore.from_wire(one) for one in stores]
     pins = None if prefetches is None else [ModelPrefetch.from_wire(one) for one in prefetches]
-    models = by_model(artifacts, nodes, pins, pods, whole_cluster=not namespace, silent=silent)
+    models = by_model(artifacts, nodes, pins, pods, whole_cluster=not namespace, out_of_service=out)
     tables = _Tables(whole_cluster=not namespace, wide=args.output == "wide")
     if args.output in {"json", "yaml"}:
         data = _nodes_data(models, nodes) if args.by == "node" else list(map(_model_data, models))
@@ -108,14 +109,19 @@ def run(args: argparse.Namespace) -> int:
     return 0
 
 
-def _silent_nodes(kube: Kube) -> set[str]:
-    """Return the nodes that are not ready or whose plugin is not, as far as the caller may see."""
-    objects, silent = ClusterObjects(kube), set[str]()
+def _out_of_service(kube: Kube, stores: Iterable[NodeModelStore]) -> set[str]:
+    """Return the nodes that do not count, judged from what the caller may see."""
+    objects = ClusterObjects(kube)
+    registered = down = plugins = None
     with suppress(Forbidden):
-        silent |= objects.down
+        registered = objects.registered
     with suppress(Forbidden):
-        silent |= unready_plugins(objects.plugins)
-    return silent
+        down = objects.down
+    with suppress(Forbidden):
+        plugins = objects.plugins
+    by_name = {store.metadata.name: store for store in stores}
+    judged = judge_nodes(by_name, registered, down, plugins, SystemClock().now())
+    return {name for name, health in judged.items() if not health.counts}
 
 
 def _is_unused(row: ListedCopy) -> bool:

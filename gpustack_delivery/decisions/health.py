@@ -1,25 +1,42 @@
 """Decides whether nodes and artifacts are healthy.
 
-The `doctor` command and the worker's metrics both use these functions, so they always agree.
+`judge_node` alone says whether a node counts. Artifacts' statuses, progress, prefetches, `models`,
+`doctor` and the metrics all ask it, so they agree.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
+from math import inf
 from typing import Final
 
 from gpustack_delivery.decisions.artifacts.fallback import is_fallback
 from gpustack_delivery.vocabulary.artifact import DEGRADED, ArtifactStatus
 from gpustack_delivery.vocabulary.conditions import TRUE, find, holds
-from gpustack_delivery.vocabulary.node_store import CAPACITY_LOW, READY, NodeModelStore
+from gpustack_delivery.vocabulary.node_store import (
+    CAPACITY_LOW,
+    NOTHING_MOUNTS,
+    READY,
+    NodeModelStore,
+    OutageRecord,
+)
 from gpustack_delivery.vocabulary.plugin_pods import PluginPod
 
 UNREPORTED: Final = "its plugin has not reported yet"
 NODE_DOWN: Final = "the node is not ready"
 PLUGIN_UNREADY: Final = "the plugin's Pod is not ready"
 NO_PLUGIN: Final = "no plugin is registered with kubelet"
+CACHE_FAILED: Final = "its cache cannot be used"
+_NO_STORE: Final = "it has a plugin but no NodeModelStore"
+_RESTARTING: Final = "the plugin may be restarting"
+_STORE_UNREADY: Final = "its NodeModelStore is not ready"
+
+RESTART_SECONDS: Final = 180.0
+"""How long a node may take to get a working plugin, which includes pulling the image."""
+UNREADY_SECONDS: Final = 60.0
+"""How long a plugin that was working, or its cache, may fail before the node stops counting."""
 
 
 class NodeState(StrEnum):
@@ -34,10 +51,62 @@ class NodeState(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class NodeHealth:
-    """A node's state, and why it is not ready."""
+    """A node's state, and whether it counts.
+
+    Attributes:
+        why: why the state is not Ready. It may quote the plugin, so it is not for tenants.
+        outage: why the node mounts nothing or its report is stale, also during the grace period.
+        counts: whether the node's models count.
+        counts_until: the end of the grace period, if there is an outage.
+        since: when the state began, as far as an object says.
+    """
 
     state: NodeState
     why: str = ""
+    outage: str = ""
+    counts: bool = True
+    counts_until: float = field(default=inf, compare=False)
+    since: float | None = field(default=None, compare=False)
+
+    @property
+    def trouble(self) -> str:
+        """Return why the node gets no new model, in words for tenants, or "".
+
+        A node with an invalid configuration downloads nothing, but counts: its copies still mount.
+        """
+        if not self.counts:
+            return self.outage
+        if self.state is NodeState.NOT_READY and not self.outage:
+            return _STORE_UNREADY
+        return ""
+
+    @property
+    def record(self) -> OutageRecord:
+        """Return what the leader notes on the node's NodeModelStore."""
+        if not self.outage:
+            return OutageRecord()
+        return OutageRecord(int(self.counts_until), "" if self.counts else self.outage)
+
+
+@dataclass(frozen=True, slots=True)
+class NodeEvidence:
+    """What the cluster's objects say about one node.
+
+    The attributes `node_ready`, `registered` and `plugins` are None if the caller does not read
+    that kind. The leader's record on the NodeModelStore then stands in for it.
+
+    Attributes:
+        store: None if the node has none.
+        registered: whether the CSINode lists the driver.
+        plugins: the plugin's Pods on this node.
+        joined_at: when the Node was created.
+    """
+
+    store: NodeModelStore | None
+    node_ready: bool | None = None
+    registered: bool | None = None
+    plugins: Collection[PluginPod] | None = None
+    joined_at: float | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,9 +130,9 @@ def judge_store(store: NodeModelStore) -> NodeHealth:
         why = "its plugin has not reported on its latest configuration"
         return NodeHealth(NodeState.NOT_REPORTING, why)
     if ready.status != TRUE:
-        return NodeHealth(NodeState.NOT_READY, ready.message)
+        return NodeHealth(NodeState.NOT_READY, ready.message, since=ready.transition_time)
     if full is not None and full.status == TRUE:
-        return NodeHealth(NodeState.FULL, full.message or full.reason)
+        return NodeHealth(NodeState.FULL, full.message or full.reason, since=full.transition_time)
     return NodeHealth(NodeState.READY)
 
 
@@ -76,52 +145,107 @@ def unready_plugins(pods: Collection[PluginPod]) -> set[str]:
     return {pod.node for pod in pods} - {pod.node for pod in pods if pod.ready}
 
 
+def judge_node(evidence: NodeEvidence, now: float) -> NodeHealth:
+    """Return a node's health, and whether its models count.
+
+    A NodeModelStore outlives its plugin and keeps the last report. So the report counts only while
+    the node is up, the driver is registered, and the plugin's Pod and its cache work. A grace
+    period keeps a rollout from changing any status.
+    """
+    store = evidence.store
+    health = judge_store(store) if store else NodeHealth(NodeState.NOT_REPORTING, _NO_STORE)
+    if health.since is None:
+        health = replace(health, since=evidence.joined_at)
+    outage = _outage(evidence)
+    if not outage:
+        return health
+    until = _end_of_grace(evidence, outage, now)
+    if outage == NO_PLUGIN:
+        health = NodeHealth(NodeState.PLUGIN_GONE, outage)
+    elif outage == NODE_DOWN:
+        health = NodeHealth(NodeState.NOT_REPORTING, outage, since=until)
+    elif health.state is not NodeState.NOT_READY:  # otherwise the plugin has said more
+        health = NodeHealth(NodeState.NOT_REPORTING, outage)
+    ended = now >= until or bool(store and store.outage.out_of_service)
+    return replace(health, outage=outage, counts=not ended, counts_until=until)
+
+
 def judge_nodes(
     stores: Mapping[str, NodeModelStore],
-    registered: Collection[str],
-    down: Collection[str],
-    unready: Collection[str],
+    registered: Collection[str] | None,
+    down: Collection[str] | None,
+    plugins: Collection[PluginPod] | None,
+    now: float,
 ) -> dict[str, NodeHealth]:
-    """Return the health of every node that runs the plugin or once did.
-
-    A NodeModelStore outlives its plugin and keeps the plugin's last report, so the report counts
-    only while the node is up, the driver is registered and the plugin's Pod is ready.
+    """Judge every node that runs the plugin or once did; None is a list that may not be read.
 
     Args:
         registered: the nodes whose CSINode lists the driver.
         down: the Nodes that are not ready.
-        unready: the result of `unready_plugins`.
     """
-    gone = NodeHealth(NodeState.PLUGIN_GONE, NO_PLUGIN)
-    missing = NodeHealth(NodeState.NOT_REPORTING, "it has a plugin but no NodeModelStore")
-    judged = dict.fromkeys(registered, missing) | {
-        name: judge_store(store) if name in registered else gone for name, store in stores.items()
-    }
-    for name in unready:
-        # A plugin that has reported why it is not ready gives the better explanation.
-        if name in registered and judged[name].state is not NodeState.NOT_READY:
-            judged[name] = NodeHealth(NodeState.NOT_REPORTING, PLUGIN_UNREADY)
-    silent = NodeHealth(NodeState.NOT_REPORTING, NODE_DOWN)
-    return judged | {name: silent for name in down if name in registered}
+    pods: dict[str, list[PluginPod]] = {}
+    for pod in plugins or ():
+        pods.setdefault(pod.node, []).append(pod)
+    judged = {}
+    for name in {*stores, *(registered or ())}:
+        evidence = NodeEvidence(
+            stores.get(name),
+            node_ready=None if down is None else name not in down,
+            registered=None if registered is None else name in registered,
+            plugins=None if plugins is None else pods.get(name, ()),
+        )
+        judged[name] = judge_node(evidence, now)
+    return judged
 
 
-def node_outage(
-    store: NodeModelStore | None, *, node_ready: bool, registered: bool, plugin_ready: bool
-) -> str:
-    """Return why a node cannot give new Pods their models, or "". Tenants may read the result."""
-    if not node_ready:
+def _outage(evidence: NodeEvidence) -> str:
+    """Return why a node mounts nothing or cannot correct its report, or ""."""
+    if evidence.node_ready is False:
         return NODE_DOWN
-    if not registered:
+    if evidence.registered is False:
         return NO_PLUGIN
-    if not plugin_ready:
+    if unready_plugins(evidence.plugins or ()):
         return PLUGIN_UNREADY
-    return "its NodeModelStore is not ready" if reports_unready(store) else ""
+    sees_all = None not in (evidence.node_ready, evidence.registered, evidence.plugins)
+    return _stored_outage(evidence.store, sees_all=sees_all) if evidence.store else ""
 
 
-def reports_unready(store: NodeModelStore | None) -> bool:
-    """Return whether a plugin has reported that its cache or its configuration cannot be used."""
-    ready = find(store.status.conditions, READY) if store else None
-    return ready is not None and ready.status != TRUE
+def _stored_outage(store: NodeModelStore, *, sees_all: bool) -> str:
+    """Return the outage that the plugin has reported, or that only the leader could see."""
+    ready = find(store.status.conditions, READY)
+    if ready is not None and ready.message.startswith(NOTHING_MOUNTS):
+        return CACHE_FAILED
+    if sees_all or store.outage.counts_until is None:
+        return ""
+    return store.outage.out_of_service or _RESTARTING
+
+
+def _end_of_grace(evidence: NodeEvidence, outage: str, now: float) -> float:
+    """Return the earliest end that an object gives, or `now` if none gives one.
+
+    The leader's record is among them, so a Pod that is replaced again and again gains no time.
+    """
+    store = evidence.store
+    joining_until = (evidence.joined_at or -inf) + RESTART_SECONDS
+    if store is None and now < joining_until:
+        return joining_until  # a new node is not even ready at first
+    ends = []
+    if store is not None and store.outage.counts_until is not None:
+        ends.append(store.outage.counts_until)
+    if outage == NODE_DOWN:
+        ends.append(now)  # Kubernetes has already waited
+    if store is not None and outage == CACHE_FAILED:
+        ends.append((judge_store(store).since or now) + UNREADY_SECONDS)
+    starting = [pod for pod in evidence.plugins or () if not (pod.ready or pod.terminating)]
+    if starting:
+        ends.append(max(_ready_by(pod, now) for pod in starting))
+    return min(ends, default=now)
+
+
+def _ready_by(pod: PluginPod, now: float) -> float:
+    """Return when an unready Pod has to be ready. A new one has longer than one that has failed."""
+    failed = (pod.readiness_changed_at or now) + UNREADY_SECONDS
+    return max(failed, (pod.created_at or 0.0) + RESTART_SECONDS)
 
 
 def is_stranded(status: ArtifactStatus) -> bool:

@@ -42,7 +42,7 @@ class PodUse:
 
 @dataclass(frozen=True, slots=True)
 class NodeCopy:
-    """A model on one node, in any state. It is `stale` if the node or its plugin is not ready."""
+    """A model on one node, in any state. It is `stale` if the node does not count."""
 
     node: str
     entry: ModelEntry
@@ -129,19 +129,19 @@ def by_model(
     pods: Iterable[Mapping[str, Any]] | None,
     *,
     whole_cluster: bool,
-    silent: Collection[str] = (),
+    out_of_service: Collection[str] = (),
 ) -> list[ListedModel]:
     """Return every artifact, then the digests without one that a Pod uses or a node holds.
 
     Args:
-        silent: the nodes that are not ready, or whose plugin is not.
+        out_of_service: the nodes that do not count.
     """
     copies: dict[str, list[NodeCopy]] = defaultdict(list)
     for store in stores or ():
         node = store.metadata.name
         for entry in store.status.models:
             pinned = entry.digest in store.spec.pinned
-            copies[entry.digest].append(NodeCopy(node, entry, pinned, stale=node in silent))
+            copies[entry.digest].append(NodeCopy(node, entry, pinned, node in out_of_service))
 
     def listed(artifact: ModelArtifact | None, digest: str) -> ListedModel:
         held = None if stores is None else copies.get(digest, ())

@@ -7,6 +7,7 @@ the node writes the status. Nothing in either names a tenant.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any, Final, Self
@@ -21,6 +22,10 @@ READY: Final = "Ready"
 CAPACITY_LOW: Final = "CapacityLow"
 CACHE_MOVED: Final = "CacheMoved"
 MODELS_DAMAGED: Final = "ModelsDamaged"
+NOTHING_MOUNTS: Final = "nothing new is mounted or downloaded"
+"""How the message of `Ready=False` begins if the cache has failed, and not the configuration."""
+COUNTS_UNTIL_ANNOTATION: Final = "worker.gpustack.ai/counts-until"
+OUT_OF_SERVICE_ANNOTATION: Final = "worker.gpustack.ai/out-of-service"
 CA_BUNDLE_KEY: Final = "ca.crt"
 # The most entries that `status.models` may have (NS-RES-20).
 MAX_MODELS: Final = 256
@@ -343,12 +348,43 @@ class NodeStoreStatus:
 
 
 @dataclass(frozen=True, slots=True)
+class OutageRecord:
+    """What the leading worker notes in annotations while a node or its plugin does not work.
+
+    Attributes:
+        counts_until: the end of the grace period.
+        out_of_service: the cause, once the leader has seen that period end. A reader whose clock
+            is behind then still agrees with it.
+    """
+
+    counts_until: float | None = None
+    out_of_service: str = ""
+
+    @classmethod
+    def from_wire(cls, body: Mapping[str, Any]) -> Self:
+        """Read a whole object's annotations. A malformed record counts as none."""
+        annotations = (body.get("metadata") or {}).get("annotations") or {}
+        with suppress(ValueError):
+            until = optional_time(annotations.get(COUNTS_UNTIL_ANNOTATION))
+            return cls(until, annotations.get(OUT_OF_SERVICE_ANNOTATION, ""))
+        return cls()
+
+    def to_annotations(self) -> Json:
+        """Return the annotations for a merge patch, which removes those that are None."""
+        return {
+            COUNTS_UNTIL_ANNOTATION: write_optional_time(self.counts_until),
+            OUT_OF_SERVICE_ANNOTATION: self.out_of_service or None,
+        }
+
+
+@dataclass(frozen=True, slots=True)
 class NodeModelStore:
     """A NodeModelStore as the API server holds it."""
 
     metadata: Metadata
     spec: NodeStoreSpec
     status: NodeStoreStatus = field(default_factory=NodeStoreStatus)
+    outage: OutageRecord = field(default_factory=OutageRecord)
 
     @classmethod
     def from_wire(cls, body: Mapping[str, Any]) -> Self:
@@ -357,4 +393,5 @@ class NodeModelStore:
             Metadata.from_wire(body),
             NodeStoreSpec.from_wire(body.get("spec") or {}),
             NodeStoreStatus.from_wire(body.get("status") or {}),
+            OutageRecord.from_wire(body),
         )

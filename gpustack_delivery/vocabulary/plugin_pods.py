@@ -6,6 +6,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final, Self
 
+from gpustack_delivery.vocabulary.wire import optional_time
+
 COMPONENT_SELECTOR: Final = "app.kubernetes.io/component=model-manager"
 PEER_PORT_NAME: Final = "peer-sync"
 # The default port of the metrics and probes (NS-MET-01), and its path for progress (NS-MET-09).
@@ -18,13 +20,16 @@ class PluginPod:
     """One plugin's Pod.
 
     `address` is empty before it has one, `peer_port` 0 when it declares none. `ready` is false as
-    soon as the Pod is being deleted.
+    soon as the Pod is being deleted. `readiness_changed_at` is the time of its Ready condition.
     """
 
     node: str
     address: str
     peer_port: int
     ready: bool
+    terminating: bool = False
+    created_at: float | None = None
+    readiness_changed_at: float | None = None
 
     @property
     def peer_address(self) -> str:
@@ -42,13 +47,15 @@ class PluginPod:
             for port in container.get("ports") or ()
             if port.get("name") == PEER_PORT_NAME
         ]
-        ready = any(
-            condition["type"] == "Ready" and condition["status"] == "True"
-            for condition in status.get("conditions") or ()
-        )
+        conditions = {one["type"]: one for one in status.get("conditions") or ()}
+        readiness = conditions.get("Ready", {})
+        terminating = bool(body["metadata"].get("deletionTimestamp"))
         return cls(
             node=spec.get("nodeName", ""),
             address=status.get("podIP", ""),
             peer_port=ports[0] if ports else 0,
-            ready=ready and not body["metadata"].get("deletionTimestamp"),
+            ready=readiness.get("status") == "True" and not terminating,
+            terminating=terminating,
+            created_at=optional_time(body["metadata"].get("creationTimestamp")),
+            readiness_changed_at=optional_time(readiness.get("lastTransitionTime")),
         )

@@ -60,6 +60,7 @@ from gpustack_delivery.vocabulary.sources import HubKind
 from gpustack_delivery.vocabulary.sources.credentials import secret_data
 from gpustack_delivery.vocabulary.sources.roles import RoleSecret
 from gpustack_delivery.vocabulary.stores import ModelStore, ModelStoreBinding
+from gpustack_delivery.vocabulary.wire import optional_time
 
 # These types never hold a hub token, and Helm's Secrets are large.
 _CREDENTIAL_TYPES: Final = "type!=helm.sh/release.v1,type!=kubernetes.io/service-account-token"
@@ -79,6 +80,7 @@ class NodeFacts:
     kubelet: str = ""
     """The kubelet's URL, "" if it does not support `nodes/configz`."""
     ready: bool = True
+    created_at: float | None = None
 
     @classmethod
     def from_wire(cls, body: Mapping[str, Any]) -> NodeFacts:
@@ -92,6 +94,7 @@ class NodeFacts:
             tuple(Taint.from_wire(taint) for taint in taints),
             _kubelet(body.get("status") or {}),
             is_node_ready(body),
+            optional_time(body["metadata"].get("creationTimestamp")),
         )
 
 

@@ -31,6 +31,7 @@ from gpustack_delivery.worker.controllers.suspect_pods import SuspectPods
 from gpustack_delivery.worker.health import Health, TermObserver
 from gpustack_delivery.worker.hubs import Hubs, OpenHub
 from gpustack_delivery.worker.informers import Informers
+from gpustack_delivery.worker.node_health import NodeJudge
 from gpustack_delivery.worker.options import WorkerOptions
 from gpustack_delivery.worker.settings import Settings
 
@@ -79,15 +80,17 @@ class LeaderTerm:
         keys = RoleKeys(context, hubs, username=username)
         sources = ArtifactSources(kube, self._informers, hubs, events, clock, keys)
         digest_index = DigestIndex(self._informers)
+        nodes = NodeJudge(context)
         self._controllers: list[LeaderComponent] = [
+            nodes,
             NodeStores(context),
             keys,
-            Artifacts(context, digest_index, sources),
+            Artifacts(context, digest_index, nodes, sources),
             Stores(context),
             Bindings(context, digest_index),
-            Prefetches(context, digest_index, options.warm_ups),
+            Prefetches(context, digest_index, nodes, options.warm_ups),
             PodsWithoutPlugin(context),
-            Health(clock, observer, self._informers, self._settings),
+            Health(clock, observer, self._informers, self._settings, nodes),
             PullPods(context),
             SuspectPods(context),
         ]

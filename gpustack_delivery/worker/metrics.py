@@ -27,8 +27,8 @@ _HELP: Final = {
     ),
     "hub_questions": "Hub queries for artifacts: `Answered`, or a failure's reason.",
     "nodes": (
-        "Nodes that are `Ready`, or for three minutes `Full`, `NotReady`, `NotReporting` or "
-        "`PluginGone`."
+        "Nodes that are `Ready`, which includes a plugin's restart, or else `Full`, `NotReady`, "
+        "`NotReporting` or `PluginGone`."
     ),
     "stranded_artifacts": "Artifacts that neither a hub nor a node can deliver.",
     "invalid_settings": "Settings whose stored value is invalid, or stored under a misspelled key.",

@@ -84,7 +84,7 @@ def shows_the_stored_version(patch: Patch) -> None:
 
 @breaks("VW-RES-02")
 def prints_the_crds_columns(patch: Patch) -> None:
-    patch.setattr(models, "layouts", lambda _plugin_runs: {})
+    patch.setattr(models, "layouts", lambda _node_counts: {})
 
 
 @breaks("NS-MET-09")

@@ -20,7 +20,6 @@ from gpustack_delivery.decisions.health import (
     NodeState,
     is_stranded,
     judge_nodes,
-    unready_plugins,
 )
 from gpustack_delivery.decisions.messages import abbreviate
 from gpustack_delivery.decisions.node.reporting import (
@@ -73,8 +72,7 @@ def check_nodes(objects: ClusterObjects, now: float) -> Iterator[Problem | str]:
             command("kubectl get csinodes"),
         )
     unready: dict[NodeHealth, list[str]] = {}
-    failing = unready_plugins(objects.plugins)
-    judged = judge_nodes(objects.stores, objects.registered, objects.down, failing)
+    judged = judge_nodes(objects.stores, objects.registered, objects.down, objects.plugins, now)
     for name, health in sorted(judged.items()):
         if health.state is not NodeState.READY:
             unready.setdefault(health, []).append(name)
@@ -92,6 +90,9 @@ def check_nodes(objects: ClusterObjects, now: float) -> Iterator[Problem | str]:
 
 def _unready(objects: ClusterObjects, health: NodeHealth, names: list[str]) -> Problem:
     message = f"{named(names)}: {health.why}"
+    if health.outage and health.counts and health.state is not NodeState.NOT_READY:
+        remedy = "the plugin may be restarting, so its models still count; look again in 3 minutes"
+        return Notice(message, remedy)
     if health.state is NodeState.PLUGIN_GONE:
         return Problem(
             message,
@@ -100,7 +101,7 @@ def _unready(objects: ClusterObjects, health: NodeHealth, names: list[str]) -> P
             command("kubectl delete {} {}", stored(NODE_MODEL_STORES), names),
         )
     if health.why == NODE_DOWN:
-        remedy = "bring it back or delete its Node; until then its models count for no prefetch"
+        remedy = "bring it back or delete its Node; until then its models are not counted"
         return Problem(message, remedy, command("kubectl describe node {}", names[0]))
     if health.why == PLUGIN_UNREADY:
         remedy = "if the plugin is running, it may be cut off from the API server; check the node"

@@ -27,6 +27,7 @@ from gpustack_delivery.vocabulary.node_store import (
     CAPACITY_LOW,
     MAX_MODELS,
     MODELS_DAMAGED,
+    NOTHING_MOUNTS,
     READY,
     Capacity,
     ModelEntry,
@@ -242,7 +243,7 @@ def _ready(facts: ReportFacts, omitted: int) -> Condition:
     if facts.cache_error or facts.invalid:
         # The contract has one reason for a node on which no download starts and nothing is
         # collected; the message distinguishes a cache failure from an invalid configuration.
-        out = f"nothing new is mounted or downloaded: {facts.cache_error}"
+        out = f"{NOTHING_MOUNTS}: {facts.cache_error}"
         wrong = f"no download starts until the configuration is corrected: {facts.invalid}"
         parts = [out if facts.cache_error else "", wrong if facts.invalid else "", skipped]
         return Condition(READY, FALSE, "InvalidConfiguration", _joined(parts))

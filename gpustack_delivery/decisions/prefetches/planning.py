@@ -18,23 +18,20 @@ from dataclasses import dataclass, field
 from math import inf
 from typing import Final, TypeAlias
 
-from gpustack_delivery.decisions.health import NODE_DOWN
+from gpustack_delivery.decisions.health import NodeHealth
 from gpustack_delivery.decisions.node.backoff import FIRST_SECONDS, LONGEST_SECONDS
 from gpustack_delivery.decisions.node.reporting import LAST_USED_RESOLUTION_SECONDS
 from gpustack_delivery.decisions.pods.rendering import WarmUpPod
 from gpustack_delivery.decisions.prefetches.availability import TargetState, TargetSummary, describe
 from gpustack_delivery.vocabulary.artifact import ModelArtifact
-from gpustack_delivery.vocabulary.conditions import holds
 from gpustack_delivery.vocabulary.node_store import ModelEntry, ModelState
-from gpustack_delivery.vocabulary.prefetch import AVAILABLE, DEGRADED, ModelPrefetch, PrefetchStatus
+from gpustack_delivery.vocabulary.prefetch import ModelPrefetch, PrefetchStatus
 
 PODS_PER_RECONCILE: Final = 8
 NEXT_BATCH_SECONDS: Final = 5.0
 INITIAL_BACKOFF_SECONDS: Final = 10.0
 MAX_BACKOFF_SECONDS: Final = 1800.0
 STALL_SECONDS: Final = 7200.0
-RESTART_SECONDS: Final = 60.0
-"""How long a plugin may be down, as in a rollout, before its node counts as unavailable."""
 
 ProgressSnapshot: TypeAlias = tuple[str, str, int, str]
 
@@ -71,8 +68,7 @@ class PrefetchFacts:
         has_binding: whether the prefetch's binding exists.
         may_pin: whether the binding exists and allows pinning.
         pod_progress: carried over from the last plan, by the Pods' UIDs.
-        outages: why targets are out of service, by node.
-        out_since: carried over from the last plan; None if this worker has not made one.
+        health: the health of the targets, by node.
         refusals: the API server's last rejection of each node's Pod.
     """
 
@@ -86,8 +82,7 @@ class PrefetchFacts:
     has_binding: bool = True
     may_pin: bool = False
     pod_progress: Mapping[str, PodProgress] = field(default_factory=dict)
-    outages: Mapping[str, str] = field(default_factory=dict)
-    out_since: Mapping[str, float] | None = None
+    health: Mapping[str, NodeHealth] = field(default_factory=dict)
     refusals: Mapping[str, PodRefusal] = field(default_factory=dict)
 
     @property
@@ -114,31 +109,23 @@ class PrefetchPlan:
     pinned: frozenset[str] = frozenset()
     pod_progress: Mapping[str, PodProgress] = field(default_factory=dict)
     requeue_seconds: float | None = None
-    out_since: Mapping[str, float] = field(default_factory=dict)
-    """When the outage of each out-of-service target was first seen."""
     refusals: Mapping[str, PodRefusal] = field(default_factory=dict)
     """The refusals of the nodes that still need a Pod."""
 
 
 def plan(facts: PrefetchFacts, now: float) -> PrefetchPlan:
     """Plan one reconcile of a prefetch; `now` is seconds since the epoch."""
-    out_since = _out_since(facts, now)
-    grace = {name: since + RESTART_SECONDS - now for name, since in out_since.items()}
-    unavailable = {name: facts.outages[name] for name, left in grace.items() if left <= 0}
     states = _target_states(facts, now)
+    unavailable = _unavailable(facts, states)
     pods = _Pods(facts, states, now)
     pods.decide()
     refused = pods.refused()
     states |= dict.fromkeys(refused, TargetState.REFUSED)
-    states |= {
-        name: TargetState.UNAVAILABLE
-        for name in unavailable
-        if states[name] is not TargetState.LAPSED
-    }
+    states |= dict.fromkeys(unavailable, TargetState.UNAVAILABLE)
     summary = TargetSummary(
         facts.artifact, states, facts.entries, facts.fault, facts.has_binding, refused | unavailable
     )
-    waits = [*pods.waits, *_lapse_waits(facts, summary, now), *grace.values()]
+    waits = [*pods.waits, *_lapse_waits(facts, summary, now)]
     return PrefetchPlan(
         describe(facts.prefetch, summary, now),
         tuple(pods.create),
@@ -146,27 +133,18 @@ def plan(facts: PrefetchFacts, now: float) -> PrefetchPlan:
         pinned_nodes(facts, states),
         pods.pod_progress,
         min((wait for wait in waits if wait > 0), default=None),
-        out_since,
         pods.refusals,
     )
 
 
-def _out_since(facts: PrefetchFacts, now: float) -> dict[str, float]:
-    """Return when each target's outage began; minus infinity means that it gets no grace period.
-
-    An outage normally counts only after `RESTART_SECONDS`, so that a restarting plugin or a joining
-    node does not make a healthy prefetch flap. There is no grace period in this worker's first plan
-    of a prefetch that is not healthy. Nor is there one for a node that has an entry and is down,
-    since Kubernetes has already waited before marking the node as not ready.
-    """
-    conditions = facts.prefetch.status.conditions
-    healthy = holds(conditions, AVAILABLE) and not holds(conditions, DEGRADED)
-    known = facts.out_since or {}
-    new = now if healthy or facts.out_since is not None else -inf
-    return {
-        name: -inf if why == NODE_DOWN and name in facts.entries else known.get(name, new)
-        for name, why in facts.outages.items()
-    }
+def _unavailable(facts: PrefetchFacts, states: Mapping[str, TargetState]) -> dict[str, str]:
+    """Return why targets do not count, or cannot download the copy that they lack, by node."""
+    found = {}
+    for name, health in facts.health.items():
+        has_usable_copy = health.counts and states[name] is TargetState.READY
+        if health.trouble and not has_usable_copy and states[name] is not TargetState.LAPSED:
+            found[name] = health.trouble
+    return found
 
 
 def pins(facts: PrefetchFacts, now: float) -> frozenset[str]:
@@ -291,7 +269,8 @@ class _Pods:
         queued = [attempt.node for attempt in self._wanted]
         causes = dict.fromkeys(queued if self.refusals else (), "") | self._not_run
         causes |= {node: refusal.message for node, refusal in self.refusals.items()}
-        explained = self._facts.entries.keys() | self._facts.outages.keys()
+        out = {node for node, one in self._facts.health.items() if one.outage or one.trouble}
+        explained = self._facts.entries.keys() | out
         return {node: why for node, why in causes.items() if node not in explained}
 
     def _settled(self, state: TargetState, pods: Sequence[WarmUpPod]) -> None:

@@ -41,8 +41,8 @@ from gpustack_delivery.worker.admission.deletions import consumers_of
 from gpustack_delivery.worker.controllers import ControllerContext, Reconciler
 from gpustack_delivery.worker.controllers.artifact_sources import ArtifactSources
 from gpustack_delivery.worker.controllers.digest_index import DigestIndex
+from gpustack_delivery.worker.node_health import NodeJudge
 from gpustack_delivery.worker.signatures import SignatureCheck
-from gpustack_delivery.worker.silent_nodes import SilentNodes
 
 COUNTS_SECONDS: Final = 30.0
 FINALIZER_RETRY_SECONDS: Final = 10.0
@@ -76,7 +76,11 @@ class Artifacts(Reconciler):
     """The controller of ModelArtifacts; keys are namespace and name."""
 
     def __init__(
-        self, context: ControllerContext, digest_index: DigestIndex, sources: ArtifactSources
+        self,
+        context: ControllerContext,
+        digest_index: DigestIndex,
+        nodes: NodeJudge,
+        sources: ArtifactSources,
     ) -> None:
         super().__init__(context, "artifacts", threads=_THREADS, spare_threads=_SPARE_THREADS)
         informers = context.informers
@@ -87,8 +91,8 @@ class Artifacts(Reconciler):
         self._doubted_at: dict[str, float] = {}  # the last `casts_doubt` failure, by digest
         informers.artifacts.subscribe(self._artifact_changed)
         digest_index.subscribe(self._entry_changed)
-        self._silent = SilentNodes(context)
-        self._silent.subscribe(self._recount)
+        self._nodes = nodes
+        nodes.subscribe(self._recount)
         informers.secrets.subscribe(self._secret_changed)
         informers.claims.subscribe(self._claim_changed)
         self._deployments = KeyIndex(_referenced_artifacts)
@@ -102,15 +106,9 @@ class Artifacts(Reconciler):
     def _initial_keys(self) -> Iterable[Key]:
         return self._informers.artifacts.items()
 
-    def start(self) -> None:
-        """Start reconciling; the informers must be synced."""
-        self._silent.start()
-        super().start()
-
     def stop(self) -> None:
         """Cancel hub requests and wait for running reconciles."""
         self._sources.end()
-        self._silent.stop()
         super().stop()
 
     def _artifact_changed(
@@ -131,11 +129,11 @@ class Artifacts(Reconciler):
         if doubts or old is None or new is None or progress_step(old) != progress_step(new):
             self._controller.enqueue_all(self._by_digest.keys(digest))
 
-    def _recount(self, nodes: Iterable[str]) -> None:
-        """Requeue the artifacts whose digest one of these nodes has reported."""
-        stores = filter(None, map(self._informers.node_stores.get, nodes))
-        for digest in {entry.digest for store in stores for entry in store.status.models}:
-            self._controller.enqueue_all(self._by_digest.keys(digest))
+    def _recount(self, node: str) -> None:
+        """Requeue the artifacts whose digest a node has reported."""
+        if store := self._informers.node_stores.get(node):
+            for entry in store.status.models:
+                self._controller.enqueue_all(self._by_digest.keys(entry.digest))
 
     def _settings_changed(self) -> None:
         """Requeue all artifacts; if the hub Settings changed, repeat failed and running queries."""
@@ -288,14 +286,14 @@ class Artifacts(Reconciler):
         return self._with_counts(artifact, ReconcileResult(status, requeue, schedule))
 
     def _with_counts(self, artifact: ModelArtifact, result: ReconcileResult) -> ReconcileResult:
-        """Add the node counts to a result, leaving out the nodes that have fallen silent.
+        """Add the node counts to a result, leaving out the nodes that are out of service.
 
         If nothing else in the status has changed, the write is delayed so that it happens at most
         once in `COUNTS_SECONDS`.
         """
         result = self._with_expiry(artifact, result)
-        entries, silent = self._digest_index.entries(result.status.digest), self._silent.names
-        counts = count(entry for node, entry in entries.items() if node not in silent)
+        entries = self._digest_index.entries(result.status.digest)
+        counts = count(entry for node, entry in entries.items() if self._nodes.health(node).counts)
         counted = replace(result.status, nodes=counts)
         counted = fallback.with_availability(counted, self._clock.now())
         if result.status != artifact.status or counted == artifact.status:

@@ -46,6 +46,7 @@ from gpustack_delivery.worker.controllers.digest_index import DigestIndex
 from gpustack_delivery.worker.controllers.pins import FIELD_MANAGER, Pins
 from gpustack_delivery.worker.controllers.targets import Targets
 from gpustack_delivery.worker.informers import NodeFacts
+from gpustack_delivery.worker.node_health import NodeJudge
 
 REPORT_SECONDS: Final = 1.0
 _REFUSED_SECONDS: Final = 30.0
@@ -62,11 +63,13 @@ class Prefetches(Reconciler):
         self,
         context: ControllerContext,
         digest_index: DigestIndex,
+        nodes: NodeJudge,
         additions: PodAdditions = NO_ADDITIONS,
     ) -> None:
         super().__init__(context, "prefetches", threads=_THREADS)
         informers = context.informers
         self._digest_index = digest_index
+        self._nodes = nodes
         self._additions = additions
         self._targets = Targets(informers)
         self._pins = Pins(context)
@@ -77,7 +80,7 @@ class Prefetches(Reconciler):
         informers.warm_ups.subscribe(self._pod_changed)
         informers.nodes.subscribe(self._node_changed)
         self._targets.subscribe(self._controller.enqueue)
-        self._targets.subscribe_outages(lambda key: self._controller.enqueue(key, REPORT_SECONDS))
+        nodes.subscribe(self._health_changed)
         self._digest_index.subscribe(self._entry_changed)
         self._settings.subscribe(self._enqueue_all)
 
@@ -137,6 +140,10 @@ class Prefetches(Reconciler):
                 if pod.node == key[1]:
                     self._pod_changed(pod_key, None, pod)
 
+    def _health_changed(self, node: str) -> None:
+        for key in self._targets.targeting(node):
+            self._controller.enqueue(key, REPORT_SECONDS)
+
     def _entry_changed(self, digest: str, old: ModelEntry | None, new: ModelEntry | None) -> None:
         if old and new and replace(old, downloaded_bytes=0) == replace(new, downloaded_bytes=0):
             return  # download progress matters only when a Pod may have stalled
@@ -193,15 +200,10 @@ class Prefetches(Reconciler):
             ],
             has_binding=binding is not None,
             may_pin=binding is not None and binding.spec.allow_pinned,
-            outages=self._targets.outages(targets),
+            health={name: self._nodes.health(name) for name in targets},
         )
         if last := self._last_plans.get(prefetch.metadata.key):
-            facts = replace(
-                facts,
-                pod_progress=last.pod_progress,
-                out_since=last.out_since,
-                refusals=last.refusals,
-            )
+            facts = replace(facts, pod_progress=last.pod_progress, refusals=last.refusals)
         entries = self._digest_index.entries(facts.digest) if facts.digest else {}
         # There may be thousands of targets, so build templates only for those that lack the model.
         lacking = tuple(name for name in targets if not _is_ready(entries.get(name)))

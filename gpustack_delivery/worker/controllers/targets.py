@@ -1,4 +1,4 @@
-"""A cache of each prefetch's target nodes, and which of them are out of service.
+"""A cache of each prefetch's target nodes.
 
 A change of a node's labels invalidates only the prefetches that start or stop matching it.
 """
@@ -6,10 +6,9 @@ A change of a node's labels invalidates only the prefetches that start or stop m
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 
-from gpustack_delivery.decisions.health import node_outage, reports_unready, unready_plugins
 from gpustack_delivery.decisions.prefetches.placement import (
     Labels,
     Nodes,
@@ -19,8 +18,6 @@ from gpustack_delivery.decisions.prefetches.placement import (
     matcher,
 )
 from gpustack_delivery.kube.informer import Key
-from gpustack_delivery.vocabulary.node_store import NodeModelStore
-from gpustack_delivery.vocabulary.plugin_pods import PluginPod
 from gpustack_delivery.vocabulary.prefetch import ModelPrefetch, Placement
 from gpustack_delivery.worker.informers import Informers, NodeFacts
 
@@ -46,11 +43,7 @@ class Targets:
         self._lock = threading.Lock()
         self._expansions: dict[Key, _Expansion] = {}
         self._listeners: list[Callable[[Key], None]] = []
-        self._outage_listeners: list[Callable[[Key], None]] = []
         informers.nodes.subscribe(self._node_changed)
-        informers.csi_nodes.subscribe(lambda key, _old, _new: self._service_changed(key[1]))
-        informers.plugins.subscribe(self._plugin_changed)
-        informers.node_stores.subscribe(self._store_changed)
         informers.instance_types.subscribe(lambda _key, _old, _new: self._invalidate())
         informers.deployments.subscribe(lambda key, _old, _new: self._invalidate(key[0]))
 
@@ -58,24 +51,11 @@ class Targets:
         """Call a listener for each prefetch whose targets may have changed."""
         self._listeners.append(listener)
 
-    def subscribe_outages(self, listener: Callable[[Key], None]) -> None:
-        """Call a listener for each prefetch whose `outages` may have changed."""
-        self._outage_listeners.append(listener)
-
-    def outages(self, names: Iterable[str]) -> dict[str, str]:
-        """Return why each of these nodes is out of service, for those that are."""
-        informers = self._informers
-        failing = unready_plugins(informers.plugins.items().values())
-        found = {
-            name: node_outage(
-                informers.node_stores.get(name),
-                node_ready=(node := informers.nodes.get(name)) is not None and node.ready,
-                registered=bool(informers.csi_nodes.get(name)),
-                plugin_ready=name not in failing,
-            )
-            for name in names
-        }
-        return {name: why for name, why in found.items() if why}
+    def targeting(self, node: str) -> list[Key]:
+        """Return the prefetches that target a node."""
+        labels = _labels(self._informers.nodes.get(node))
+        with self._lock:
+            return [key for key, one in self._expansions.items() if _matches(one, labels)]
 
     def of(self, prefetch: ModelPrefetch) -> tuple[tuple[str, ...], str]:
         """Return a prefetch's sorted target nodes, and why its placement is invalid or "".
@@ -114,28 +94,7 @@ class Targets:
             prefetch.spec.placement, kinds, derive(in_namespace, prefetch.spec.artifact_name)
         )
 
-    def _plugin_changed(self, _key: Key, old: PluginPod | None, new: PluginPod | None) -> None:
-        for node in {pod.node for pod in (old, new) if pod is not None}:
-            self._service_changed(node)
-
-    def _store_changed(
-        self, key: Key, old: NodeModelStore | None, new: NodeModelStore | None
-    ) -> None:
-        if reports_unready(old) != reports_unready(new):
-            self._service_changed(key[1])
-
-    def _service_changed(self, node: str) -> None:
-        """Notify the prefetches that target a node which may have gone in or out of service."""
-        labels = _labels(self._informers.nodes.get(node))
-        with self._lock:
-            targeting = [key for key, one in self._expansions.items() if _matches(one, labels)]
-        for key in targeting:
-            for listener in self._outage_listeners:
-                listener(key)
-
-    def _node_changed(self, key: Key, old: NodeFacts | None, new: NodeFacts | None) -> None:
-        if old is not None and new is not None and old.ready != new.ready:
-            self._service_changed(key[1])
+    def _node_changed(self, _key: Key, old: NodeFacts | None, new: NodeFacts | None) -> None:
         was, now = _labels(old), _labels(new)
         if was == now:
             return

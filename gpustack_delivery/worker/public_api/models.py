@@ -53,9 +53,9 @@ class ModelsApi:
         self,
         forwarder: ApiForwarder,
         clock: Clock,
-        plugin_runs: Callable[[str], bool] = lambda _node: True,
+        node_counts: Callable[[str], bool] = lambda _node: True,
     ) -> None:
-        self._layouts = layouts(plugin_runs)
+        self._layouts = layouts(node_counts)
         self._forwarder = forwarder
         self._clock = clock
 

@@ -15,10 +15,10 @@ from typing import Any, Final
 import msgspec
 
 from gpustack_delivery.decisions.artifacts.progress import measure, no_progress_reason
+from gpustack_delivery.decisions.health import NodeEvidence, judge_node
 from gpustack_delivery.errors import ApiFault, HostFault
 from gpustack_delivery.host.threads import in_parallel
-from gpustack_delivery.kube.informer import Informer, Key
-from gpustack_delivery.kube.key_index import KeyIndex
+from gpustack_delivery.kube.informer import Informer
 from gpustack_delivery.ports import (
     ApiForwarder,
     Clock,
@@ -107,8 +107,6 @@ class ProgressApi:
         )
         pods = ListSelection(PODS, namespace, label_selector=COMPONENT_SELECTOR)
         self._pods = Informer(kube, clock, pods, PluginEndpoint.from_wire)
-        self._ready_pods = KeyIndex(_node_if_ready)
-        self._pods.subscribe(self._pod_changed)
 
     def start(self) -> None:
         """Start the informers."""
@@ -125,14 +123,10 @@ class ProgressApi:
         """Return whether both informers have synced."""
         return self._stores.synced and self._pods.synced
 
-    def plugin_runs(self, node: str) -> bool:
-        """Return False if a node is known to have no ready plugin."""
-        return not self._pods.synced or bool(self._ready_pods.keys(node))
-
-    def _pod_changed(
-        self, key: Key, old: PluginEndpoint | None, new: PluginEndpoint | None
-    ) -> None:
-        self._ready_pods.changed(key, old, new)
+    def counts(self, node: str) -> bool:
+        """Return False if a node is known to be out of service."""
+        # The leader's record is enough, so that a replica need not watch all Nodes and CSINodes.
+        return judge_node(NodeEvidence(self._stores.get(node)), self._clock.now()).counts
 
     def progress(self, namespace: str, name: str) -> Json:
         """Compute an artifact's progress for one request, without storing anything.
@@ -168,18 +162,12 @@ class ProgressApi:
         return ModelArtifact.from_wire(msgspec.json.decode(raw))
 
     def _entries(self, digest: str) -> dict[str, ModelEntry]:
-        """Return a digest's entries by node, except the copies of plugins that are not ready.
-
-        Such a node's download is kept, with the bytes that it last reported.
-        """
-        unready = {
-            pod.node for pod in self._pods.items().values() if not self.plugin_runs(pod.node)
-        }
+        """Return a digest's entries by node, on the nodes that count."""
         return {
             node: entry
             for (_, node), store in self._stores.items().items()
             for entry in store.status.models
-            if entry.digest == digest and not (entry.state is ModelState.READY and node in unready)
+            if entry.digest == digest and self.counts(node)
         }
 
     def _live(self, digest: str, entries: Mapping[str, ModelEntry]) -> dict[str, int]:
@@ -215,10 +203,6 @@ class ProgressApi:
             _log.info("no live reading of a download: %s", fault)
             return None
         return next((each.downloadedBytes for each in downloads if each.digest == digest), None)
-
-
-def _node_if_ready(_key: Key, plugin: PluginEndpoint) -> set[str]:
-    return {plugin.node} if plugin.address else set()
 
 
 class _Download(msgspec.Struct):

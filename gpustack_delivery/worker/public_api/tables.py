@@ -157,7 +157,7 @@ def _source(source: Mapping[str, Any]) -> str:
 
 
 def _node_store(
-    body: Mapping[str, Any], plugin_runs: Callable[[str], bool] = lambda _node: True
+    body: Mapping[str, Any], node_counts: Callable[[str], bool] = lambda _node: True
 ) -> list[Any]:
     """Return a NodeModelStore's cells, in the order of its columns in `LAYOUTS`.
 
@@ -166,9 +166,12 @@ def _node_store(
     status = body.get("status") or {}
     used = (status.get("capacity") or {}).get("usedPercent")
     states = [entry.get("state") for entry in status.get("models") or ()]
+    ready = _condition(status, "Ready")
+    if ready == "True" and not node_counts(_object_name(body)):
+        ready = "Unknown"
     return [
         _object_name(body),
-        _condition(status, "Ready") if plugin_runs(_object_name(body)) else "Unknown",
+        ready,
         _UNKNOWN if used is None else f"{used}%",
         states.count("Ready"),
         states.count("Downloading"),
@@ -225,10 +228,10 @@ LAYOUTS: Final[Mapping[str, TableLayout]] = {
 }
 
 
-def layouts(plugin_runs: Callable[[str], bool]) -> Mapping[str, TableLayout]:
-    """Return the layouts by plural, with a Ready column that asks whether a node's plugin runs.
+def layouts(node_counts: Callable[[str], bool]) -> Mapping[str, TableLayout]:
+    """Return the layouts by plural, with a Ready column that asks whether a node counts.
 
     A NodeModelStore keeps its last report when its node or its plugin is gone.
     """
-    cells = partial(_node_store, plugin_runs=plugin_runs)
+    cells = partial(_node_store, node_counts=node_counts)
     return {**LAYOUTS, "nodemodelstores": replace(LAYOUTS["nodemodelstores"], cells=cells)}

@@ -170,7 +170,7 @@ def test_a_node_without_its_plugin(cluster: Cluster, team: str) -> None:
     try:
         found = until_reason(cluster, team, "warm", "Degraded", "NodeUnavailable")
         assert condition(found, "Available")["status"] == "False"
-        assert ready_column(cluster) == "Unknown"
+        eventually(lambda: ready_column(cluster) == "Unknown", "the node is not shown as ready")
     finally:
         select_nodes(None)
     until_reason(cluster, team, "warm", "Available", "MinReadyReached")

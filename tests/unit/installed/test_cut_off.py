@@ -15,6 +15,7 @@ import pytest
 import yaml
 
 from conformance.embedded import PLUGIN_ACCOUNT
+from emulator.contracts import DeleteOptions
 from emulator.faults import Delay, Hangup, Refuse
 from emulator.faults.effects import Effect
 from emulator.node import Node
@@ -126,6 +127,13 @@ class WarmNode:
         add_prefetch(env, "warm", "tiny", "node-a")
         env.clock.advance(60)
 
+    def delete_plugin(self) -> None:
+        self._plugin.stop()
+        at_once = DeleteOptions(grace_period_seconds=0)
+        name = f"{PLUGIN_ACCOUNT}-node-a"
+        self.env.cluster.client.delete("v1", "Pod", name, namespace=NAMESPACE, options=at_once)
+        self.env.cluster.settle()
+
     def answers(self, path: str) -> bool:
         port, context = self._plugin.secure_port, unverified_tls_context()
         with closing(HTTPSConnection("127.0.0.1", port, context=context, timeout=20)) as client:
@@ -150,19 +158,22 @@ class WarmNode:
         cluster, worker = self.env.cluster, self.env.embedded._worker
         assert worker is not None
         cluster.settle()
-        assert main(["models", "-A", "-ojson", f"--kubeconfig={cluster.kubeconfig()}"]) == 0
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr("gpustack_delivery.cli.models.SystemClock", lambda: self.env.clock)
+            assert main(["models", "-A", "-ojson", f"--kubeconfig={cluster.kubeconfig()}"]) == 0
         (listed,) = json.loads(capsys.readouterr().out)
         (artifact,) = cluster.client.list(API, "ModelArtifact")
         (prefetch,) = cluster.client.list(API, "ModelPrefetch")
         path = "/apis/worker.gpustack.ai/v1/namespaces/team-a/modelartifacts/tiny/progress"
         with closing(connect(str(cluster.kubeconfig()))) as kube:
             progress = json.loads(kube.get_raw(path, timeout_seconds=20))
+        nodes = run_doctor(cluster, capsys)["nodes"]
         counts = {
             "artifact": artifact["status"].get("nodes", {}).get("ready"),
             "progress": progress.get("ready"),
             "prefetch": prefetch["status"].get("readyNodes"),
             "models": listed["nodeCounts"]["ready"] or listed["nodes"][0]["state"] != "Unknown",
-            "doctor": "node-a" not in run_doctor(cluster, capsys)["nodes"],
+            "doctor": "node-a" not in nodes or "still count" in nodes,
             "metric": b'gpustack_worker_nodes{state="Ready"} 1.0' in worker._metrics.render(),
         }
         return {name for name, count in counts.items() if count}
@@ -216,6 +227,45 @@ def test_a_plugin_loses_the_api_server(
     assert warm.counted_by(capsys) == EVERYTHING
 
 
+def change_leader(env: Installation) -> None:
+    env.embedded.stop_worker()
+    env.embedded.start_worker()
+    env.clock.advance(10)
+
+
+def test_an_upgrade_changes_no_status(warm: WarmNode, capsys: Capture) -> None:
+    """The node has no Pod for a while, then an unready one, and the leader changes meanwhile."""
+    env, client = warm.env, warm.env.cluster.client
+    before = client.list(API, "ModelArtifact"), client.list(API, "ModelPrefetch")
+    warm.delete_plugin()
+    env.clock.advance(45)
+    change_leader(env)
+    env.clock.advance(45)
+    assert warm.counted_by(capsys) == EVERYTHING
+    env.embedded.start_plugin(warm.node)
+    set_plugin_ready(env, "node-a", ready=False)
+    env.clock.advance(60)
+    assert warm.counted_by(capsys) == EVERYTHING
+    set_plugin_ready(env, "node-a", ready=True)
+    env.clock.advance(300)
+    assert (client.list(API, "ModelArtifact"), client.list(API, "ModelPrefetch")) == before
+    assert not client.get(API, "NodeModelStore", "node-a")["metadata"].get("annotations")
+
+
+def test_a_plugin_is_gone_for_good(warm: WarmNode, capsys: Capture) -> None:
+    """Neither a new leader nor a new Pod that never gets ready renews the grace period."""
+    env = warm.env
+    warm.delete_plugin()
+    env.clock.advance(150)
+    change_leader(env)
+    env.clock.advance(30)
+    assert warm.counted_by(capsys) == set()
+    env.embedded._plugin_pod(warm.node)
+    set_plugin_ready(env, "node-a", ready=False)
+    env.clock.advance(30)
+    assert warm.counted_by(capsys) == set()
+
+
 def test_a_node_is_down(warm: WarmNode, capsys: Capture) -> None:
     """Nothing counts it until it is back, not even a new leader."""
     env = warm.env
@@ -224,9 +274,7 @@ def test_a_node_is_down(warm: WarmNode, capsys: Capture) -> None:
     set_plugin_ready(env, "node-a", ready=False)  # as the node controller does
     assert warm.counted_by(capsys) == set()
     before = env.cluster.client.list(API, "ModelArtifact")
-    env.embedded.stop_worker()
-    env.embedded.start_worker()
-    env.clock.advance(10)
+    change_leader(env)
     assert env.cluster.client.list(API, "ModelArtifact") == before
     warm.node.start_kubelet()
     set_plugin_ready(env, "node-a", ready=True)

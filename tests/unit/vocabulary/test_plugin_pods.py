@@ -18,5 +18,7 @@ def test_a_pod_is_read_from_what_kubelet_writes() -> None:
     }
     assert PluginPod.from_wire(body) == PluginPod("n", "10.0.0.1", 7, ready=True)
     leaving = {**body, "metadata": {"name": "plugin", "deletionTimestamp": "2026-01-01T00:00:00Z"}}
-    assert not PluginPod.from_wire(leaving).ready
+    assert PluginPod.from_wire(leaving) == PluginPod(
+        "n", "10.0.0.1", 7, ready=False, terminating=True
+    )
     assert PluginPod.from_wire({"metadata": {}}) == PluginPod("", "", 0, ready=False)

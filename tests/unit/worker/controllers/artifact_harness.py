@@ -13,6 +13,7 @@ from gpustack_delivery.worker.controllers.digest_index import DigestIndex
 from gpustack_delivery.worker.controllers.role_keys import RoleKeys
 from gpustack_delivery.worker.hubs import Hubs
 from gpustack_delivery.worker.metrics import WorkerMetrics
+from gpustack_delivery.worker.node_health import NodeJudge
 from tests.unit.emulated_kube import EmulatedKube
 from tests.unit.worker.fake_hub import FakeHub
 from tests.unit.worker.harness import NAMESPACE, ControllerHarness
@@ -41,7 +42,12 @@ class ArtifactHarness(ControllerHarness):
         keys = RoleKeys(self.context, hubs, username=WORKER)
         sources = ArtifactSources(kube, self.informers, hubs, self.events, self.clock, keys)
         context = replace(self.context, observer=self.metrics)
-        self.controllers += [keys, Artifacts(context, DigestIndex(self.informers), sources)]
+        nodes = NodeJudge(self.context)
+        self.controllers += [
+            nodes,
+            keys,
+            Artifacts(context, DigestIndex(self.informers), nodes, sources),
+        ]
 
     def create(self, source: Json = HUB_SOURCE, **spec: Any) -> None:
         """Create the artifact and let it settle."""

@@ -18,6 +18,7 @@ from gpustack_delivery.worker.controllers.bindings import Bindings
 from gpustack_delivery.worker.controllers.digest_index import DigestIndex
 from gpustack_delivery.worker.controllers.prefetches import Prefetches
 from gpustack_delivery.worker.controllers.stores import Stores
+from gpustack_delivery.worker.node_health import NodeJudge
 from tests.unit.decisions.builders import DIGEST, SIZE
 from tests.unit.emulated_kube import EmulatedKube
 from tests.unit.worker.harness import ControllerHarness, add_driver, add_node
@@ -34,10 +35,12 @@ def running(kube: EmulatedKube) -> ControllerHarness:
     """Return the controllers on a cluster."""
     run = ControllerHarness(kube)
     digest_index = DigestIndex(run.informers)
+    nodes = NodeJudge(run.context)
     run.controllers += [
+        nodes,
         Stores(run.context),
         Bindings(run.context, digest_index),
-        Prefetches(run.context, digest_index),
+        Prefetches(run.context, digest_index, nodes),
     ]
     return run
 

@@ -31,7 +31,7 @@ from tests.unit.worker.controllers.artifact_harness import (
     ArtifactHarness,
 )
 from tests.unit.worker.fake_hub import FakeHub
-from tests.unit.worker.harness import NAMESPACE, set_setting
+from tests.unit.worker.harness import NAMESPACE, add_node, set_setting
 
 
 @pytest.fixture
@@ -198,6 +198,7 @@ def test_a_failed_status_write_repeats_the_query(run: ArtifactHarness) -> None:
 
 def put_report(run: ArtifactHarness, node: str, *entries: Json) -> None:
     """Store a node's report."""
+    add_node(run.kube, node)
     spec: Json = {"watermarks": {}, "download": {}, "hub": {}}
     status = {"models": list(entries)}
     run.kube.put(NODE_MODEL_STORES, {"metadata": {"name": node}, "spec": spec, "status": status})

@@ -7,7 +7,9 @@ import itertools
 import pytest
 
 from gpustack_delivery.errors import Forbidden, Invalid, Unreachable
+from gpustack_delivery.vocabulary.node_store import NOTHING_MOUNTS
 from gpustack_delivery.vocabulary.resources import MODEL_PREFETCHES, NODE_MODEL_STORES, NODES, PODS
+from gpustack_delivery.vocabulary.wire import format_time
 from tests.unit.decisions.builders import DIGEST
 from tests.unit.worker.controllers.prefetch_harness import (
     add_prefetch,
@@ -33,13 +35,13 @@ def counts(kube):
     return found.get("readyNodes", 0), found.get("downloadingNodes", 0)
 
 
-def ready(*, up):
-    since = {"reason": "Any", "message": "", "lastTransitionTime": "2026-01-01T00:00:00Z"}
-    return [{"type": "Ready", "status": "True" if up else "False", **since}]
+def ready(kube, *, up, message=""):
+    since = {"reason": "Any", "lastTransitionTime": format_time(kube.clock.now())}
+    return [{"type": "Ready", "status": str(up), "message": "" if up else message, **since}]
 
 
 def set_node(kube, *, up):
-    kube.put(NODES, kube.stored(NODES, "node-a") | {"status": {"conditions": ready(up=up)}})
+    kube.put(NODES, kube.stored(NODES, "node-a") | {"status": {"conditions": ready(kube, up=up)}})
 
 
 def set_registration(kube, *, up):
@@ -49,16 +51,21 @@ def set_registration(kube, *, up):
 def set_plugin(kube, *, up):
     labels = {"app.kubernetes.io/component": "model-manager"}
     metadata = {"name": "plugin", "namespace": NAMESPACE, "labels": labels}
-    body = {"spec": {"nodeName": "node-a"}, "status": {"conditions": ready(up=up)}}
+    metadata["creationTimestamp"] = "2020-01-01T00:00:00Z"
+    body = {"spec": {"nodeName": "node-a"}, "status": {"conditions": ready(kube, up=up)}}
     kube.put(PODS, {"metadata": metadata, **body})
 
 
-def set_store(kube, *, up):
-    store = kube.stored(NODE_MODEL_STORES, "node-a")
-    kube.put(NODE_MODEL_STORES, store | {"status": store["status"] | {"conditions": ready(up=up)}})
+def set_store(kube, *, up, message=NOTHING_MOUNTS):
+    store, conditions = (
+        kube.stored(NODE_MODEL_STORES, "node-a"),
+        ready(kube, up=up, message=message),
+    )
+    kube.put(NODE_MODEL_STORES, store | {"status": store["status"] | {"conditions": conditions}})
 
 
-OUTAGES = [set_node, set_registration, set_plugin, set_store]
+GRACE_SECONDS = {set_node: 0, set_registration: 180, set_plugin: 60, set_store: 60}
+OUTAGES = list(GRACE_SECONDS)
 
 
 @pytest.mark.parametrize("has_copy", [True, False])
@@ -69,6 +76,7 @@ def test_a_new_prefetch_does_not_count_a_node_that_is_out(switch, has_copy):
     add_report(kube, "node-a", *[model_entry()] * has_copy)
     switch(kube, up=False)
     with running(kube) as run:
+        run.advance(GRACE_SECONDS[switch])
         add_prefetch(kube, minReady=1, retention={"pinned": True})
         run.until(lambda: pinned(kube, "node-a") == [DIGEST] and condition(kube, "Degraded"))
         assert condition(kube, "Degraded")["reason"] == "NodeUnavailable"
@@ -80,22 +88,38 @@ def test_a_new_prefetch_does_not_count_a_node_that_is_out(switch, has_copy):
 
 
 @pytest.mark.parametrize("switch", OUTAGES)
-def test_a_plugin_has_a_minute_to_come_back(switch):
-    """So a rollout changes no condition. A node that Kubernetes calls down counts at once."""
-    kube = cluster("node-a")
+def test_an_outage_has_a_grace_period(switch):
+    """So a rollout changes no condition. A node that Kubernetes calls down has no such period."""
+    kube, grace = cluster("node-a"), GRACE_SECONDS[switch]
     add_report(kube, "node-a", model_entry())
     with running(kube) as run:
         add_prefetch(kube)
         run.until(lambda: counts(kube) == (1, 0))
         switch(kube, up=False)
         run.advance(2)
-        run.advance(30)
-        assert counts(kube) == (0 if switch is set_node else 1, 0)
-        run.advance(40)
+        if grace:
+            run.advance(grace - 10)
+            assert counts(kube) == (1, 0)
+        run.advance(10)
+        run.advance(2)
         assert condition(kube, "Available")["status"] == "False"
     with running(kube) as run:
         run.advance(5)
-        assert counts(kube) == (0, 0), "a new leader gives it no second minute"
+        assert counts(kube) == (0, 0), "a new leader gives it no second grace period"
+
+
+@pytest.mark.parametrize("has_copy", [True, False])
+def test_an_invalid_configuration_stops_only_downloads(has_copy):
+    """The node's copies still mount, so they count."""
+    kube = cluster("node-a")
+    add_report(kube, "node-a", *[model_entry()] * has_copy)
+    set_store(kube, up=False, message="no download starts")
+    with running(kube) as run:
+        add_prefetch(kube)
+        run.advance(600)
+        assert counts(kube) == (int(has_copy), 0)
+        reason = "NoFailures" if has_copy else "NodeUnavailable"
+        assert condition(kube, "Degraded")["reason"] == reason
 
 
 @pytest.mark.parametrize(
