@@ -330,9 +330,14 @@ def _of_the_hub(response: HttpResponse, url: str) -> HttpResponse:
     elif not headers.get("Location"):
         raise no_proof(response, f"HTTP {response.status}, which leads nowhere")
     # A content host may repeat the file's path, whatever words are in it.
-    elif _LOGIN_PAGE.match(headers["Location"]) and not _LOGIN_PAGE.match(unquote(url)):
+    elif is_login_page(headers["Location"]) and not is_login_page(unquote(url)):
         raise no_proof(response, "a redirect to a login page")
     return response
+
+
+def is_login_page(url: str) -> bool:
+    """Return whether a URL's path looks like that of a login page."""
+    return _LOGIN_PAGE.match(url) is not None
 
 
 def no_proof(response: HttpResponse, answer: str) -> HubFault:

@@ -255,7 +255,7 @@ def _own_checksum_file(bucket: BucketFolder) -> tuple[str, bytes]:
         # With a narrow policy, a missing object is answered with AccessDenied too.
         code = s3_error_code(response)
         if not (code == "NoSuchKey" or (code == "AccessDenied" and not bucket.lists(name))):
-            raise bucket.refusal(response)
+            raise bucket.refusal(response, f"the object {name}")
     raise invalid(
         bucket.object_hint()
         or f"there is no {' or '.join(CHECKSUM_FILES)} at the prefix{_nearby(bucket)}"

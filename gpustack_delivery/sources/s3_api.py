@@ -36,6 +36,7 @@ from gpustack_delivery.redaction import Token
 from gpustack_delivery.sources.hub_api import (
     call,
     invalid,
+    is_login_page,
     no_proof,
     read_first_byte,
     refusal_of,
@@ -43,7 +44,13 @@ from gpustack_delivery.sources.hub_api import (
     with_reason,
 )
 from gpustack_delivery.vocabulary.manifest import ManifestEntry
-from gpustack_delivery.vocabulary.patterns import EVERYTHING, Omission, Patterns, check_walked
+from gpustack_delivery.vocabulary.patterns import (
+    EVERYTHING,
+    Omission,
+    Patterns,
+    check_walked,
+    pattern_for,
+)
 from gpustack_delivery.vocabulary.settings import S3_ENDPOINTS
 from gpustack_delivery.vocabulary.sources.buckets import HOST_LABELS, REGION, Folder
 
@@ -229,7 +236,8 @@ class BucketFolder:
                     folder, _, name = prefix.rpartition("/")
                     return (
                         "the prefix names an object, not a folder: use the prefix "
-                        f"{folder!a:.200}, and select {name!a:.200} with allowPatterns or --allow"
+                        f"{folder!a:.200}, and select {pattern_for(name)!r:.200} with "
+                        "allowPatterns or --allow"
                     )
         return ""
 
@@ -248,7 +256,7 @@ class BucketFolder:
             url = f"{self._url}/?{urlencode(sorted(query.items()), quote_via=quote)}"
             response = call(self._http, "GET", url, self.signer, follow=False)
             if response.status != 200:
-                raise self.refusal(response)
+                raise self.refusal(response, "the bucket", "s3:ListBucket")
             page = read_xml(response)
             yield from _contents(page)
             if page.findtext("{*}IsTruncated") != "true":
@@ -258,11 +266,16 @@ class BucketFolder:
                 raise unavailable("the bucket's listing does not come to an end")
             query["continuation-token"] = following
 
-    def refusal(self, response: HttpResponse, what: str = "the bucket") -> HubFault:
-        """Return the fault for an unsuccessful response about `what`."""
-        return with_reason(self._meaning(response, what), read_xml(response).findtext("{*}Message"))
+    def refusal(self, response: HttpResponse, what: str, action: str = "s3:GetObject") -> HubFault:
+        """Return the fault for an unsuccessful response about `what`.
 
-    def _meaning(self, response: HttpResponse, what: str) -> HubFault:
+        Args:
+            action: the request's name in a bucket's policy.
+        """
+        fault = self._meaning(response, what, action)
+        return with_reason(fault, read_xml(response).findtext("{*}Message"))
+
+    def _meaning(self, response: HttpResponse, what: str, action: str) -> HubFault:
         code = s3_error_code(response)
         status_text = f"HTTP {response.status} {code}".rstrip()
         if code == S3_WRONG_CLOCK:
@@ -270,7 +283,13 @@ class BucketFolder:
                 f"this machine's clock and the server's differ too much; set them, {status_text}"
             ).in_public()
         if response.status in {302, 303} and not code:  # S3 itself says 301 or 307
-            return no_proof(response, f"a redirect, {status_text}")
+            if is_login_page(response.headers.get("Location", "")):
+                return no_proof(response, f"a redirect to a login page, {status_text}")
+            return unavailable(
+                f"{action} was answered with a redirect, {status_text}, and a bucket's redirects "
+                "are never followed; use an endpoint that sends the objects itself, which Hugging "
+                "Face's S3 gateway does not, or copy them to another bucket"
+            ).in_public()
         if code in S3_WRONG_REGION or 300 <= response.status < 400:
             stated = response.headers.get("X-Amz-Bucket-Region") or read_xml(response).findtext(
                 "Region"
@@ -281,9 +300,12 @@ class BucketFolder:
                 f"redirect is followed; use an endpoint whose URL and region= in the Setting "
                 f"{S3_ENDPOINTS.name} are the bucket's, {status_text}"
             )
-        shown = code and f" {code}"
         if code in _WRONG_KEYS:
-            return refusal_of(response, ServerKind.BUCKET, shown, why=_WRONG_KEYS[code], cause=None)
+            why = _WRONG_KEYS[code]
+            return refusal_of(response, ServerKind.BUCKET, f" {code}", why=why, cause=None)
+        if code == "NoSuchBucket":
+            what = "the bucket"
+        shown = f" {code} for {action}" if code else ""
         why = f"{Cause.UNREADABLE} {'with this key' if self.signer.key else 'without a key'}"
         return refusal_of(
             response, ServerKind.BUCKET, shown, why=why, cause=Cause.UNREADABLE, what=what

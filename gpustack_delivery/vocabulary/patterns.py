@@ -6,6 +6,7 @@ ends in `/` means everything below. An empty allow list keeps every file; ignore
 
 from __future__ import annotations
 
+import glob
 import re
 from collections import Counter
 from collections.abc import Container, Iterable
@@ -70,6 +71,11 @@ def matches(pattern: str, path: str) -> bool:
     Rule: AR-RES-05.
     """
     return fnmatchcase(path, pattern + "*" if pattern.endswith("/") else pattern)
+
+
+def pattern_for(path: str) -> str:
+    """Return a pattern for this path that is safe to print: `?` replaces what is unprintable."""
+    return "".join(one if one.isprintable() else "?" for one in glob.escape(path))
 
 
 def _may_match(pattern: str, below: str) -> bool:

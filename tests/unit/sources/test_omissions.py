@@ -99,3 +99,34 @@ def test_what_a_registry_cannot_deliver(web, capsys, extra, flags, said):
     warnings = capsys.readouterr().err
     assert said in warnings
     assert warnings.count("will lack") == bool(said)
+
+
+DENIED = {"status": 403, "body": "<Error><Code>AccessDenied</Code></Error>"}
+
+
+@pytest.mark.parametrize(
+    ("path", "answer", "said"),
+    [
+        ("", DENIED, "the bucket does not .* AccessDenied for s3:ListBucket"),
+        ("m/SHA256SUMS", DENIED, "the object SHA256SUMS does not .* AccessDenied for s3:GetObject"),
+        (
+            "m/SHA256SUMS",
+            {"status": 404, "body": "<Error><Code>NoSuchBucket</Code></Error>"},
+            "the bucket does not exist",
+        ),
+        (
+            "m/SHA256SUMS",
+            {"status": 302, "headers": {"Location": "https://cdn.example/a?signature=canary"}},
+            "s3:GetObject was answered with a redirect, HTTP 302, and a bucket's redirects are",
+        ),
+    ],
+)
+def test_a_refusal_names_the_operation(web, capsys, path, answer, said):
+    """The server itself has answered, so no proxy is blamed."""
+    serve_bucket(web, {"m/w.gguf": 9, "m/SHA256SUMS": 9})
+    web.remove("GET", f"https://hub.example/models/{path}")
+    web.get(f"https://hub.example/models/{path}", **answer)
+    assert main(["manifest", "s3://models/m", *SERVER]) == 1
+    error = capsys.readouterr().err
+    assert re.search(said, error)
+    assert not re.search("proxy|canary", error)
