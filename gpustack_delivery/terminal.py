@@ -94,11 +94,12 @@ def say(line: str) -> None:
 
 
 def write_data(data: object, form: str) -> None:
-    """Print data as JSON or YAML."""
+    """Print data as JSON or YAML; it is escaped to ASCII if any character is unprintable."""
+    is_printable = json.dumps(data, ensure_ascii=False, default=str).isprintable()
     if form == "json":
-        say(json.dumps(data, indent=2, ensure_ascii=False))
+        say(json.dumps(data, indent=2, ensure_ascii=not is_printable))
     else:
-        sys.stdout.write(yaml.safe_dump(data, sort_keys=False, allow_unicode=True))
+        sys.stdout.write(yaml.safe_dump(data, sort_keys=False, allow_unicode=is_printable))
 
 
 def write_table(rows: Sequence[Mapping[str, str]]) -> None:

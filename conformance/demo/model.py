@@ -11,9 +11,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Self
 
-from gpustack_delivery.decisions.addresses import guess_repository, is_repository, unserved_problem
+from gpustack_delivery.decisions.addresses import is_repository, unserved_problem
 from gpustack_delivery.decisions.admission import validate_artifact
 from gpustack_delivery.decisions.artifacts.needed_files import describe_patterns
+from gpustack_delivery.decisions.pasted_addresses import read_pasted
 from gpustack_delivery.errors import ConfigurationFault, HubFault, ResolutionReason
 from gpustack_delivery.net.slow_servers import SlowServers
 from gpustack_delivery.redaction import Token
@@ -166,9 +167,11 @@ def open_folder(path: Path, patterns: Patterns) -> Model:
 def _advice(text: str) -> str:
     if problem := unserved_problem(text):
         return f"it {problem.partition(': ')[0]}"
-    name, revision = guess_repository(text)
-    if name and not text.startswith(("/", ".", "~")):
-        return f"write {name}@{revision}" if revision else f"write {name}"
+    pasted = read_pasted(text)
+    if pasted and (pasted.server or pasted.hub not in {None, _KIND}):
+        return "name one at Hugging Face, or at the mirror that HF_ENDPOINT names"
+    if pasted and not text.startswith(("/", ".", "~")):
+        return f"perhaps {pasted.for_command(_KIND)}"
     return "name one, or a folder with --model-dir"
 
 

@@ -24,6 +24,7 @@ from gpustack_delivery.decisions.artifacts.contents import (
     describe_omitted,
     name_some,
 )
+from gpustack_delivery.decisions.artifacts.missing_shards import describe_missing_shards
 from gpustack_delivery.decisions.artifacts.needed_files import describe_patterns
 from gpustack_delivery.errors import ConfigurationFault, HostFault, as_host_fault
 from gpustack_delivery.host.paths import is_dir, is_file, is_symlink, lexists
@@ -122,7 +123,7 @@ def _of_folder(folder: Path, patterns: Patterns) -> dict[str, str]:
             while chunk := file.read(_CHUNK_BYTES):
                 yield chunk
 
-    return _hash_all(sizes, read)
+    return _hash_all(sizes, read, patterns)
 
 
 def _empty_folders(folder: Path) -> Iterator[str]:
@@ -144,7 +145,7 @@ def _of_bucket(found: UrlSource, ca_pem: str, patterns: Patterns) -> dict[str, s
         skipped = {path for path in objects if is_client_file(path, HubKind.S3)}
         paths = _select([path for path in objects if path not in skipped], skipped, patterns)
         sizes = {path: objects[path].size_bytes for path in paths}
-        digests = _hash_all(sizes, lambda path: bucket.read(path, objects[path]))
+        digests = _hash_all(sizes, lambda path: bucket.read(path, objects[path]), patterns)
         # Compare only the selected files, because a training job may still be writing the others.
         if bucket.objects(patterns.keeps) != {
             p: o for p, o in objects.items() if patterns.keeps(p)
@@ -161,11 +162,17 @@ def _select(paths: Sequence[str], skipped: Iterable[str], patterns: Patterns) ->
 
 
 def _hash_all(
-    sizes: Mapping[str, int], read: Callable[[str], Iterable[bytes | memoryview]]
+    sizes: Mapping[str, int],
+    read: Callable[[str], Iterable[bytes | memoryview]],
+    patterns: Patterns,
 ) -> dict[str, str]:
     entries = [ManifestEntry(path, size, f"sha256:{0:064}") for path, size in sizes.items()]
     total_bytes = Manifest.of(entries).size_bytes  # checks the names too
     warn(describe_contents(entries, ()))
+    # Each piece is copied at once, because the next one may reuse its buffer.
+    warn(
+        describe_missing_shards(entries, patterns, lambda one: b"".join(map(bytes, read(one.path))))
+    )
     lock, ended, done_bytes = threading.Lock(), threading.Event(), 0
 
     def hash_one(path: str) -> str:

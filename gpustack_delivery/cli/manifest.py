@@ -19,6 +19,7 @@ from gpustack_delivery.cli.revisions import (
     print_manifest,
     select,
     warn,
+    warn_of_weights,
 )
 from gpustack_delivery.host.paths import exists
 from gpustack_delivery.sources.checksums import SUMS
@@ -61,6 +62,7 @@ def run(args: argparse.Namespace) -> int:
         with Progress("hashing") as progress:
             entries = tuple(read_folder(folder, patterns, kind, on_progress=progress.show))
         manifest = select(args, entries, list_folder(folder, kind, patterns))
+        warn_of_weights(args, entries, lambda entry: (folder / entry.path).read_bytes())
         for doubt in doubts(folder, [entry.path for entry in entries], kind):
             warn(doubt)
         if exists(folder / SUMS):

@@ -5,8 +5,9 @@ from __future__ import annotations
 import argparse
 import os
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -17,14 +18,14 @@ from gpustack_delivery.cli.source_urls import (
 )
 from gpustack_delivery.decisions.addresses import (
     endpoint_problem,
-    guess_repository,
     is_repository,
     unserved_problem,
 )
 from gpustack_delivery.decisions.admission import validate_artifact
 from gpustack_delivery.decisions.artifacts.contents import describe_contents, describe_omitted
-from gpustack_delivery.decisions.artifacts.duplicate_weights import describe_duplicates
+from gpustack_delivery.decisions.artifacts.duplicate_weights import describe_weights
 from gpustack_delivery.decisions.artifacts.needed_files import describe_patterns
+from gpustack_delivery.decisions.pasted_addresses import read_pasted
 from gpustack_delivery.errors import ConfigurationFault, HubFault, ResolutionReason
 from gpustack_delivery.host.paths import exists
 from gpustack_delivery.redaction import Token, redacted_url
@@ -178,13 +179,21 @@ def warn(text: str) -> None:
 def select(
     args: argparse.Namespace, entries: Sequence[ManifestEntry], paths: Sequence[str]
 ) -> Manifest:
-    """Return the manifest of the selected files, and warn if they look wrong or wasteful."""
+    """Return the manifest of the selected files, and warn if the patterns look wrong."""
     if unused := describe_patterns(patterns_of(args), paths):
         sys.stderr.write(f"{one_line(unused)}\n")
     if not entries:
         raise ConfigurationFault(f"{args.source!r} holds no file that the patterns keep")
-    warn(describe_duplicates(entries, as_flags=True))
     return Manifest.of(entries)
+
+
+def warn_of_weights(
+    args: argparse.Namespace,
+    entries: Sequence[ManifestEntry],
+    read: Callable[[ManifestEntry], bytes],
+) -> None:
+    """Warn if the selected weights lack shards or hold copies; `read` returns a file's content."""
+    warn(describe_weights(entries, patterns_of(args), read, as_flags=True))
 
 
 def print_manifest(
@@ -227,7 +236,8 @@ def _list(
     with open_hub(kind, access, read_ca_file(args.ca_file)) as hub:
         commit = hub.resolve(repository, revision, token)
         entries = hub.list_tree(repository, commit, token, selection)
-    check_complete(selection.unlisted)
+        check_complete(selection.unlisted)
+        warn_of_weights(args, entries, partial(hub.read_file, repository, commit, token=token))
     warn(describe_omitted(selection.omitted))
     if not kind.record.is_model_hub:
         warn(describe_contents(entries, selection.unlisted))
@@ -252,15 +262,18 @@ def _list_repository(args: argparse.Namespace, *, folders: bool) -> Revision:
                 f"{hub_flag} is for hubs, but {args.source!r} is a local folder: omit {hub_flag} "
                 "to read the folder, or name a repository such as OWNER/NAME"
             )
-        name, of_revision = guess_repository(args.source)
+        pasted = read_pasted(args.source)
         is_path = args.source.startswith(("/", ".", "~")) or args.source.endswith("/")
         if ("://" in args.source or not is_path) and (fault := unserved_problem(args.source)):
             raise ConfigurationFault(f"the source {fault}")
-        if "://" in args.source or (name and not is_path):
-            suggestion = f"{name}@{of_revision}" if of_revision else name or "OWNER/NAME"
+        if pasted and ("://" in args.source or not is_path):
             raise ConfigurationFault(
-                f"the address of a repository is not its name: write {suggestion}, "
-                "and the hub with --endpoint where it is not the public one"
+                f"the address of a repository is not its name: perhaps {pasted.for_command(kind)}"
+            )
+        if "://" in args.source:
+            raise ConfigurationFault(
+                "the address of a repository is not its name: write OWNER/NAME or "
+                "OWNER/NAME@REVISION, a mirror in --endpoint, and a file's name in --allow"
             )
         known = "neither a folder that exists nor " if could_be_folder else ""
         raise ConfigurationFault(

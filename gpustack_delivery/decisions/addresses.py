@@ -1,6 +1,6 @@
 """Validates hub endpoints, proxies, repositories, images and object names.
 
-Each `…_fault` returns an error message, or "" for a valid value. The message never quotes the
+Each `…_problem` returns an error message, or "" for a valid value. The message never quotes the
 value, since a URL may hold a password.
 """
 
@@ -9,8 +9,7 @@ from __future__ import annotations
 import ipaddress
 import re
 from typing import Final
-from unicodedata import normalize
-from urllib.parse import unquote, urlsplit
+from urllib.parse import urlsplit
 
 from gpustack_delivery.vocabulary.sources import HOST_ALIASES
 
@@ -20,25 +19,8 @@ PUBLIC_HUBS: Final = {
     "www.huggingface.co": "https://huggingface.co",
     **{name: f"https://{host}" for alias, host in HOST_ALIASES.items() for name in (alias, host)},
 }
-_STRIP_CHARS: Final = " \t\r\n/,;.'\"`<>()[]\u2018\u2019\u201c\u201d"
-# Undoes the typographic substitutions of word processors, chats and web pages.
-_TYPOGRAPHY: Final = str.maketrans(
-    "\\\N{FRACTION SLASH}\N{DIVISION SLASH}\N{HYPHEN}\N{EN DASH}\N{EM DASH}\N{MINUS SIGN}",
-    "///----",
-    "\N{SOFT HYPHEN}\N{ZERO WIDTH SPACE}\N{ZERO WIDTH JOINER}\N{WORD JOINER}\ufeff",
-)
-_COMMAND: Final = re.compile(r"(?:git|hf|huggingface-cli|ollama|modelscope|vllm)\s.*?(?=[^\s/]+/)")
-_SITE: Final = re.compile(
-    # https://HOST/ and git@HOST: have a host, hf:// has none.
-    r"(?:git\+)?(?:https?:?/+|ssh://|git://|git@)[^/:]*(?::\d+)?[/:]"
-    r"|(?:hf|huggingface|ms|modelscope):/*",
-    re.IGNORECASE,
-)
-_REVISION_MARKS: Final = {"tree", "blob", "resolve", "raw", "view", "commit"}
-_PAGES: Final = {
-    *("summary", "files", "feedback", "discussions", "commits", "edit", "settings", "tree"),
-}
-_NON_MODELS: Final = {"datasets", "spaces", "collections", "papers", "docs", "blog", "buckets"}
+# What surrounds an address that is copied from a text.
+PUNCTUATION: Final = " \t\r\n/,;.'\"`<>()[]\u2018\u2019\u201c\u201d"
 _OTHER_KINDS: Final = {
     "datasets": "a dataset",
     "spaces": "a Space",
@@ -84,10 +66,6 @@ _OTHER_PLACES: Final = {
     r"https?://(?!(?:www\.)?(?:huggingface|hf|modelscope)\b)[^/]+(?:/[^/]+){1,2}"
     r"\.(?:gguf|safetensors|onnx|bin|pth?|ckpt|zip|tar|t?gz)$": (
         f"names a file on a web server, {_COPY}"
-    ),
-    r"(?:[\w.-]+/){1,3}[\w.-]+:(?:ud-)?(?:i?q\d|b?f\d)\w*$": (
-        "names a quantization, as Ollama and llama.cpp do: leave it out, and select its files with "
-        "a pattern such as *Q4_K_M*"
     ),
 }
 _OTHER_SCHEME: Final = re.compile(
@@ -173,7 +151,7 @@ def unserved_problem(text: str, source: str = "") -> str:
     Examples are a dataset, a bucket and a Git host. The result is "" if the text is not recognized,
     or if it is a URL for the member of `spec.source` that `source` names.
     """
-    plain = text[:_MAX_LENGTH].strip(_STRIP_CHARS).lower()
+    plain = text[:_MAX_LENGTH].strip(PUNCTUATION).lower()
     for place, problem in _OTHER_PLACES.items():
         if re.match(place, plain):
             return "" if place == _OWN_URLS.get(source) else problem
@@ -182,35 +160,6 @@ def unserved_problem(text: str, source: str = "") -> str:
     if found := _OTHER_SCHEME.match(plain):
         return f"names storage by {found[0]}, {_COPY}"
     return ""
-
-
-def guess_repository(text: str) -> tuple[str, str]:
-    """Guess repository and revision from a pasted URL or command; "" for what is not found."""
-    plain = normalize("NFKC", text).translate(_TYPOGRAPHY).strip(_STRIP_CHARS)
-    plain = re.sub(r"\s*/\s*", "/", re.split("[?#]", plain)[0])
-    plain = _SITE.sub("", _COMMAND.sub("", plain, count=1).split(" -")[0], count=1)
-    parts = [part for part in plain.split("/") if part]
-    if (len(parts) > 2 and "." in parts[0]) or (parts and parts[0].lower() in PUBLIC_HUBS):
-        del parts[0]
-    if parts[:1] == ["api"]:
-        del parts[0]
-    if parts[:1] == ["models"] and len(parts) > 1:
-        del parts[0]
-    for part in parts:
-        if part.startswith("models--"):  # a folder of the hub client's cache
-            parts = part.split("--")[1:]
-    if parts[1:2] and parts[1] in _REVISION_MARKS:  # of a model without an owner
-        parts[:1] = parts[0], ""
-    name, _, revision = "/".join(filter(None, parts[:2])).partition("@")
-    name = name.partition(":")[0].removesuffix(".git")
-    if parts[2:4] == ["file", "view"]:  # ModelScope's file pages
-        del parts[2]
-    if len(parts) > 3 and parts[2] in _REVISION_MARKS:
-        revision = unquote(parts[3])
-    elif len(parts) > 2 and parts[2] not in _PAGES:
-        return "", ""
-    known = is_repository(name) and parts[0] not in _NON_MODELS
-    return (name, revision) if known else ("", "")
 
 
 def is_image(reference: str, *, pinned: bool = False) -> bool:

@@ -15,12 +15,12 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from gpustack_delivery.decisions.addresses import (
-    guess_repository,
     is_image,
     is_repository,
     object_name_problem,
     unserved_problem,
 )
+from gpustack_delivery.decisions.pasted_addresses import read_pasted
 from gpustack_delivery.vocabulary.artifact import ArtifactSpec, ClaimSource, ImageSource, Source
 from gpustack_delivery.vocabulary.manifest import is_digest
 from gpustack_delivery.vocabulary.resources import Json
@@ -181,9 +181,8 @@ def _validate_repository(source: HubSource, where: str) -> list[Denial]:
             "must be NAME or OWNER/NAME, each of at most 96 letters, digits, '_', '-' and '.', "
             "without '--' and '..', beginning and ending with a letter, a digit or '_'"
         )
-        name, revision = guess_repository(source.repository)
-        if name:
-            message += f"; write {name}" + (f" and the revision {revision}" if revision else "")
+        if pasted := read_pasted(source.repository):
+            message += f"; perhaps {pasted.for_artifact(source.hub)}"
         denials.append(
             Denial(f"{where}.repository", unserved_problem(source.repository) or message)
         )

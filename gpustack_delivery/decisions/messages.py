@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Sequence
 from typing import Final
 
@@ -17,6 +18,11 @@ def abbreviate(
     """Join the first items and count the rest: `a, b, c and 2 more`."""
     shown = separator.join(items[:limit])
     return shown + rest.format(len(items) - limit) if len(items) > limit else shown
+
+
+def quoted(text: str) -> str:
+    """Quote a text for JSON and YAML; it is escaped to ASCII if any character is unprintable."""
+    return json.dumps(text, ensure_ascii=not text.isprintable())
 
 
 def count(number: int, noun: str) -> str:

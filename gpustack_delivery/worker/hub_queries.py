@@ -9,10 +9,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Final
 
 from gpustack_delivery.decisions.artifacts.contents import describe_contents, describe_omitted
-from gpustack_delivery.decisions.artifacts.duplicate_weights import describe_duplicates
+from gpustack_delivery.decisions.artifacts.duplicate_weights import describe_weights
 from gpustack_delivery.decisions.artifacts.needed_files import describe_patterns
 from gpustack_delivery.decisions.artifacts.outcomes import (
     Outcome,
@@ -139,11 +140,7 @@ class HubQuery:
         selection = FileSelection(patterns, also={SIGNATURE} if self.check else ())
         listed = hub.list_tree(source.repository, commit, token, selection)
         kept = patterns.filter(listed)
-        notes = (
-            describe_omitted(selection.omitted),
-            describe_patterns(patterns, selection.paths),
-            describe_duplicates(kept),
-        )
+        notes = describe_omitted(selection.omitted), describe_patterns(patterns, selection.paths)
         warnings = "; ".join(filter(None, notes))
         if not kept:
             seen = bool(selection.paths)
@@ -172,7 +169,10 @@ class HubQuery:
             )
             listing = replace(listing, signers=self.check.signers_of(revision))
         self._prove(hub, commit, manifest.entries, known=bool(known))
-        return listing
+        # Reading an index comes last, so that a failure of it cannot change the outcome.
+        read = partial(hub.read_file, source.repository, commit, token=token)
+        of_weights = describe_weights(kept, patterns, read)
+        return replace(listing, warnings="; ".join(filter(None, (warnings, of_weights))))
 
     def _moving(self, commit: str) -> str:
         """Return the branch or tag on which a newer signature may appear; "" for a bucket."""

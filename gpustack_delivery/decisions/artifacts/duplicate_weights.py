@@ -1,96 +1,272 @@
 """Warns when the selected files hold the same weights several times, and suggests patterns.
 
-Only names and sizes are known before a download. Wrong advice would break a model, so weights count
-as a copy only if a naming convention says so and their size is plausible. A pipeline's components,
-adapters and projectors have folders or names of their own, and are never compared with each other.
+Only names and sizes are known before a download, and wrong advice would break a model. Weights
+therefore count as a copy only under a name that a known loader looks for, and at a plausible size.
+A format is left out together with the files by which engines detect it, or not at all.
 """
 
 from __future__ import annotations
 
-import glob
-import json
 import re
 import shlex
-from collections import Counter, defaultdict
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from gpustack_delivery.decisions.artifacts.needed_files import PROJECTOR, SHARD, find_gap, set_of
+from gpustack_delivery.decisions.artifacts.missing_shards import (
+    SHARD,
+    describe_missing_shards,
+    first_gap,
+)
+from gpustack_delivery.decisions.artifacts.needed_files import MISTRAL_TOKENIZER, PROJECTOR
+from gpustack_delivery.decisions.messages import quoted
 from gpustack_delivery.decisions.node.reporting import format_size
 from gpustack_delivery.vocabulary.manifest import ManifestEntry
+from gpustack_delivery.vocabulary.patterns import Patterns, pattern_for
 
 _MAX_FILES: Final = 10_000  # comparing more would take the worker seconds
 _MIN_SAVED_BYTES: Final = 1 << 20
-_MAX_PATTERNS: Final = 16  # half of what an artifact may have
+_MAX_PATTERNS: Final = 32
 _MAX_PATTERN_LENGTH: Final = 256
-_MAX_ADVICE_LENGTH: Final = 660  # a warning or an Event is cut at about 1,000 characters
-_MAX_SIZE_RATIO: Final = 8  # between 32 and 4 bits a weight
-_PREFERRED: Final = ("safetensors", "bin")
-_FORMATS: Final = (*_PREFERRED, "pt", "pth", "ckpt", "h5", "msgpack", "ot", "onnx", "gguf")
-_FRAMEWORK: Final = re.compile(r"(pytorch|tf|flax|rust|openvino)_model|^consolidated\.?$")
-_FORMAT_FOLDER: Final = re.compile(r"(original|metal|onnx|openvino|coreml)/")
-_QUANTIZATION: Final = re.compile(
-    r"(^|[-_.])(ud-)?([it]?q\d(_?(\d|k|nl|x{0,2}[sml])){0,3}|(bf|fp?)(16|32))$", re.IGNORECASE
-)
+_MAX_ADVICE_LENGTH: Final = 600  # a warning or an Event is cut at about 1,000 characters
+_MAX_SIZE_RATIO: Final = 3  # one may have 32 bits a weight and the other 16, or no tied weights
+
+_Sizes = Mapping[str, int]
+"""The sizes of files, by their names."""
 
 
 @dataclass(frozen=True, slots=True)
-class _Weights:
-    """Files that are loaded together; `stem` is their name without a shard's number and format."""
+class _Format:
+    """The names under which a loader looks for weights, as regular expressions.
 
-    folder: str
-    stem: str
-    format: str
-    files: Sequence[ManifestEntry]
+    Attributes:
+        loader: who loses the model if this format is left out.
+        companions: the files that are of no use without these weights.
+    """
+
+    loader: str
+    weights: str
+    companions: str = ""
+
+
+def _shardable(loader: str, stem: str, ending: str) -> _Format:
+    weights = rf"{stem}(-\d+-of-\d+)?\.{ending}"
+    return _Format(loader, weights, rf"{stem}\.{ending}\.index\.json")
+
+
+_MISTRAL: Final = _Format(
+    "Mistral's loader (vLLM's --load-format mistral)",
+    r"consolidated(-\d+-of-\d+|\.\d+)?\.(safetensors|pth?)",
+    rf"consolidated\.safetensors\.index\.json|params\.json|{MISTRAL_TOKENIZER.pattern}",
+)
+_PICKLE: Final = "loaders of PyTorch's .bin"
+# For Transformers and for Diffusers: the formats that the library loads, the preferred one first,
+# and then the formats of other loaders.
+_LIBRARIES: Final = (
+    (
+        (_shardable("", "model", "safetensors"), _shardable(_PICKLE, "pytorch_model", "bin")),
+        (
+            _shardable("TensorFlow", "tf_model", "h5"),
+            _shardable("Flax", "flax_model", "msgpack"),
+            _Format("rust-bert", r"rust_model\.ot"),
+            _Format("ONNX", r"model\.onnx([._]data)?"),
+            _Format("OpenVINO", r"openvino_model\.bin", r"openvino_model\.xml"),
+            _MISTRAL,
+        ),
+    ),
+    (
+        (
+            _shardable("", "diffusion_pytorch_model", "safetensors"),
+            _shardable(_PICKLE, "diffusion_pytorch_model", "bin"),
+        ),
+        (
+            _shardable("Flax", "diffusion_flax_model", "msgpack"),
+            _Format("ONNX", r"model\.onnx([._]data)?"),
+            _Format("OpenVINO", r"openvino_model\.bin", r"openvino_model\.xml"),
+        ),
+    ),
+)
+# The folders in which publishers put an export of the model at the top, with all its companions.
+_EXPORTS: Final = {
+    "onnx/": _Format("ONNX", r"(encoder_|decoder_)?model\.onnx([._]data)?"),
+    "openvino/": _Format("OpenVINO", r"openvino_model\.bin"),
+    "metal/": _Format("Metal", r"model\.bin"),
+    "original/": _Format(
+        "the publisher's own code", r"consolidated\.\d+\.pth|model(-+\d+-of-\d+)?\.safetensors"
+    ),
+}
+# llama.cpp's names. A file that was cut into parts has to be joined before it can be loaded.
+_GGUF: Final = re.compile(
+    r"(?P<model>.*?)[-_.](?P<quantization>(ud-)?([it]?q\d(_(\d|k|nl|x{0,2}[sml])){0,3}"
+    r"|(bf|fp?)(16|32)|mxfp4(_moe)?))(-\d+-of-\d+)?\.gguf(?P<part>\.part\d+of\d+|-split-[a-z])?",
+    re.IGNORECASE,
+)
+_USUAL_QUANTIZATION: Final = "Q4_K_M"  # what llama.cpp and Ollama download if none is named
+
+
+@dataclass(frozen=True, slots=True)
+class _Copy:
+    """Weights that can be left out, with their companions, because `original` holds the same."""
+
+    loader: str
+    original: str
+    patterns: Sequence[str]
     size_bytes: int
 
-    @property
-    def model(self) -> tuple[str, str]:
-        """Return a key that the same weights have in every format."""
-        return self.folder, _FRAMEWORK.sub("model", self.stem)
 
-    @property
-    def is_export(self) -> bool:
-        return self.format == "onnx" or self.stem.startswith("openvino")
-
-    @property
-    def is_worth_keeping(self) -> bool:
-        # Transformers does not look for this name, which a conversion by hand often leaves.
-        is_misnamed = self.files[0].path.rpartition("/")[2] == "pytorch_model.safetensors"
-        return self.format in _PREFERRED and not (self.is_export or is_misnamed)
-
-    @property
-    def is_gguf_model(self) -> bool:
-        return self.format == "gguf" and not PROJECTOR.fullmatch(self.files[0].path)
-
-
-def describe_duplicates(files: Sequence[ManifestEntry], *, as_flags: bool = False) -> str:
-    """Say how much could be saved, and by which patterns; "" if the files hold no copies.
+def describe_weights(
+    files: Sequence[ManifestEntry],
+    written: Patterns,
+    read: Callable[[ManifestEntry], bytes],
+    *,
+    as_flags: bool = False,
+) -> str:
+    """Name missing shards, or else say which patterns leave out copies; "" if there are neither.
 
     Args:
+        files: the selected files.
+        written: the patterns that selected them.
+        read: returns the content of a selected index.
         as_flags: write the patterns for a command line instead of an artifact.
     """
+    if missing := describe_missing_shards(files, written, read):
+        return missing  # what looks like a copy may be the only complete weights
     if len(files) > _MAX_FILES:
         return ""
-    weights = list(_find_weights(files))
-    if all(one.format == "gguf" for one in weights):
-        kind, verb, found = "allow", "use only", "quantizations"
-        kept, patterns, saved_bytes = _keep_one_quantization(weights, files)
-    else:
-        kind, verb, found = "ignore", "add", "formats"
-        kept, patterns, saved_bytes = _keep_one_format(weights, files)
-    if kept is None or saved_bytes < _MIN_SAVED_BYTES or not _fit(patterns):
+    sizes = {file.path: file.size_bytes for file in files}
+    of_formats = _describe_formats(sizes, written, as_flags=as_flags)
+    return of_formats or _describe_quantizations(sizes, as_flags=as_flags)
+
+
+def _describe_formats(sizes: _Sizes, written: Patterns, *, as_flags: bool) -> str:
+    # Flags are added to a command, but an artifact's list is replaced, so it is shown whole.
+    patterns = [] if as_flags else list(written.ignore)
+    copies = []
+    for copy in sorted(_find_copies(sizes), key=lambda copy: -copy.size_bytes):
+        if _fit([*patterns, *copy.patterns]):
+            patterns += copy.patterns
+            copies.append(copy)
+    saved_bytes = sum(copy.size_bytes for copy in copies)
+    if saved_bytes < _MIN_SAVED_BYTES:
         return ""
-    if as_flags:
-        advice = _flags(kind, patterns)
-    else:
-        verb = f"recreate the artifact and {verb}"
-        advice = f"{kind}Patterns: {json.dumps(patterns, ensure_ascii=False)}"
-    total = format_size(sum(file.size_bytes for file in files))
+    loaders = ", ".join(sorted({copy.loader for copy in copies}))
+    how = f"add {_flags('ignore', patterns)}" if as_flags else _in_artifact("ignore", patterns)
     return (
-        f"the weights are selected in several {found}: to keep {_glob(kept.files[0].path)!a:.200} "
-        f"and save {format_size(saved_bytes)} of {total}, {verb} {advice}"
+        f"the weights seem to be selected in several formats: if you need none for {loaders}, "
+        f"{_saving(copies[0].original, saved_bytes, sizes)}: {how}"
+    )
+
+
+def _find_copies(sizes: _Sizes) -> Iterator[_Copy]:
+    folders: dict[str, dict[str, int]] = defaultdict(dict)
+    for path, size_bytes in sizes.items():
+        name = path.rpartition("/")[2]
+        folders[path.removesuffix(name)][name] = size_bytes
+    for folder, files in folders.items():
+        if "config.json" not in files or folder.startswith(tuple(_EXPORTS)):
+            continue
+        for own, others in _LIBRARIES:
+            kept = next((one for one in own if _can_be_loaded(one, files)), None)
+            if kept is None:
+                continue
+            weights = _matching(kept.weights, files)
+            original = _pattern(folder + min(weights))
+            for other in (*own[own.index(kept) + 1 :], *others):
+                if copy := _files_of_copy(other, weights, files):
+                    patterns = sorted({_pattern(folder + name) for name in copy})
+                    yield _Copy(other.loader, original, patterns, sum(copy.values()))
+            if not folder:
+                yield from _find_exports(original, weights, folders, sizes)
+            break
+
+
+def _files_of_copy(other: _Format, weights: _Sizes, files: _Sizes) -> _Sizes:
+    """Return the files of another format in the folder of `weights`, if they can be left out."""
+    if not _have_similar_sizes(weights, _matching(other.weights, files)):
+        return {}
+    # Some of Mistral's models have no tokenizer but Mistral's own, which needs its format.
+    has_own_tokenizer = any(map(MISTRAL_TOKENIZER.fullmatch, files))
+    if other is _MISTRAL and has_own_tokenizer and "tokenizer.json" not in files:
+        return {}
+    return _matching(f"{other.weights}|{other.companions}", files)
+
+
+def _find_exports(
+    original: str, weights: _Sizes, folders: Mapping[str, _Sizes], sizes: _Sizes
+) -> Iterator[_Copy]:
+    for folder, export in _EXPORTS.items():
+        if _have_similar_sizes(weights, _matching(export.weights, folders.get(folder, {}))):
+            size_bytes = sum(size for path, size in sizes.items() if path.startswith(folder))
+            yield _Copy(export.loader, original, [folder], size_bytes)
+
+
+def _can_be_loaded(one: _Format, files: _Sizes) -> bool:
+    """Return whether a folder has one whole file of a format, or all its shards and their index."""
+    weights = _matching(one.weights, files)
+    totals = {shard["total"] for shard in map(SHARD.fullmatch, weights) if shard}
+    if not totals:
+        return bool(weights)
+    # With the shards of two uploads, the names do not tell which are current.
+    return len(totals) == 1 and not first_gap(weights) and bool(_matching(one.companions, files))
+
+
+def _matching(expression: str, files: _Sizes) -> _Sizes:
+    return {name: size for name, size in files.items() if re.fullmatch(expression, name)}
+
+
+def _have_similar_sizes(one: _Sizes, other: _Sizes) -> bool:
+    smaller, larger = sorted((sum(one.values()), sum(other.values())))
+    return 0 < larger <= smaller * _MAX_SIZE_RATIO
+
+
+def _describe_quantizations(sizes: _Sizes, *, as_flags: bool) -> str:
+    choices = _find_quantizations(sizes)
+    usable = [name for name, paths in choices.items() if _is_whole_gguf(paths)]
+    if not usable:
+        return ""
+    usable.sort(key=lambda name: sum(sizes[path] for path in choices[name]))
+    of_medium_size = usable[(len(usable) - 1) // 2]
+    kept = choices.pop(_USUAL_QUANTIZATION if _USUAL_QUANTIZATION in usable else of_medium_size)
+    copies = {path for paths in choices.values() for path in paths}
+    saved_bytes = sum(sizes[path] for path in copies)
+    # Every other file is named, so that the new list selects nothing that the old one did not.
+    patterns = sorted({_pattern(path) for path in sizes if path not in copies})
+    if saved_bytes < _MIN_SAVED_BYTES or not _fit(patterns):
+        return ""
+    how = f"use only {_flags('allow', patterns)}" if as_flags else _in_artifact("allow", patterns)
+    return (
+        "the weights seem to be selected in several quantizations: if you need one, "
+        f"{_saving(_pattern(kept[0]), saved_bytes, sizes)}: {how}"
+    )
+
+
+def _find_quantizations(paths: Iterable[str]) -> dict[str, list[str]]:
+    """Return the files of each quantization, for the GGUF model that has the most of them."""
+    models: dict[tuple[str, str], dict[str, list[str]]] = defaultdict(dict)
+    for path in paths:
+        folder, _, name = path.rpartition("/")
+        found = _GGUF.fullmatch(name)
+        if found is None or PROJECTOR.fullmatch(path):
+            continue
+        quantization = found["quantization"].upper()
+        above, _, own = folder.rpartition("/")
+        if own.upper().endswith(quantization):  # a folder for the shards of this quantization
+            folder = above
+        models[folder, found["model"]].setdefault(quantization, []).append(path)
+    return max(models.values(), key=len, default={})
+
+
+def _is_whole_gguf(paths: Sequence[str]) -> bool:
+    is_one_series = len(set(map(_pattern, paths))) == 1
+    return is_one_series and paths[0].endswith(".gguf") and not first_gap(paths)
+
+
+def _saving(kept: str, saved_bytes: int, sizes: _Sizes) -> str:
+    total = format_size(sum(sizes.values()))
+    return (
+        f"you can keep {quoted(kept[-100:])} and save {format_size(saved_bytes)} of {total}, "
+        "which changes the digest"
     )
 
 
@@ -98,7 +274,11 @@ def _flags(kind: str, patterns: Iterable[str]) -> str:
     return " ".join(f"--{kind}={shlex.quote(pattern)}" for pattern in patterns)
 
 
-def _fit(patterns: Collection[str]) -> bool:
+def _in_artifact(kind: str, patterns: Iterable[str]) -> str:
+    return f"create a new artifact with {kind}Patterns: [{', '.join(map(quoted, patterns))}]"
+
+
+def _fit(patterns: Sequence[str]) -> bool:
     """Return whether an artifact accepts these patterns, and a warning can show them whole."""
     return (
         len(patterns) <= _MAX_PATTERNS
@@ -107,113 +287,10 @@ def _fit(patterns: Collection[str]) -> bool:
     )
 
 
-def _find_weights(files: Iterable[ManifestEntry]) -> Iterator[_Weights]:
-    sets = defaultdict(list)
-    for file in files:
-        sets[set_of(file.path)].append(file)
-    for key, members in sorted(sets.items()):
-        path, *_, ending = key if len(key) > 1 else key[0].rpartition(".")
-        if ending in _FORMATS and not find_gap(one.path for one in members):
-            folder, _, stem = path.rpartition("/")
-            yield _Weights(folder, stem, ending, members, sum(one.size_bytes for one in members))
-
-
-def _keep_one_format(
-    weights: Sequence[_Weights], files: Sequence[ManifestEntry]
-) -> tuple[_Weights | None, list[str], int]:
-    """Return the largest weights to keep, the patterns to ignore, and the bytes that they save."""
-    usable = [one for one in weights if one.is_worth_keeping]
-    best = {one.model: one for one in sorted(usable, key=_popularity)}
-    copies: set[str] = set()
-    folders: set[str] = set()
-    originals = []
-    for one in weights:
-        folder = _FORMAT_FOLDER.match(f"{one.folder}/")
-        kept = best.get(("", "model") if folder or _is_root_gguf(one) else one.model)
-        if kept is None and one.is_export and one.model[1] == "model":
-            kept = best.get((one.folder, "diffusion_model"))  # an export drops that prefix
-        if (
-            kept is not None
-            and not _may_be_loaded_instead(one, kept)
-            and _have_similar_sizes(kept, one)
-        ):
-            originals.append(kept)
-            copies.update(file.path for file in one.files)
-            folders.update([folder[0]] if folder else [])
-
-    outside = [file for file in files if not file.path.startswith(tuple(folders))]
-    needed = {_any_of_its_format(file.path) for file in outside if file.path not in copies}
-    saved = Counter(
-        {top: sum(one.size_bytes for one in files if one.path.startswith(top)) for top in folders}
-    )
-    for file in outside:
-        if file.path in copies:
-            short = _any_of_its_format(file.path)
-            saved[_glob(file.path) if short in needed else short] += file.size_bytes
-    shown = dict(saved.most_common(_MAX_PATTERNS))
-    while not _fit(shown):
-        shown.popitem()
-    largest = max(originals, key=lambda one: one.size_bytes, default=None)
-    return largest, sorted(shown), sum(shown.values())
-
-
-def _keep_one_quantization(
-    weights: Sequence[_Weights], files: Sequence[ManifestEntry]
-) -> tuple[_Weights | None, list[str], int]:
-    """Return a GGUF model of medium size, the patterns to allow, and the bytes that they save."""
-    models: dict[tuple[str, str], list[_Weights]] = defaultdict(list)
-    for one in sorted(weights, key=lambda one: one.size_bytes):
-        if one.is_gguf_model:
-            above, _, name = one.folder.rpartition("/")
-            folder = above if _QUANTIZATION.search(name) else one.folder
-            models[folder, _QUANTIZATION.sub("", one.stem)].append(one)
-    choices = max(models.values(), key=len, default=[])
-    if len({one.stem for one in choices}) < max(len(choices), 2):
-        return None, [], 0  # the same name in two folders may be two components
-    kept = choices[(len(choices) - 1) // 2]
-    copies = {file for one in choices if one is not kept for file in one.files}
-    patterns = {
-        _glob(file.path) if file.path.endswith(".gguf") else _any_of_its_format(file.path)
-        for file in files
-        if file not in copies
-    }
-    return kept, sorted(patterns), sum(file.size_bytes for file in copies)
-
-
-def _popularity(one: _Weights) -> tuple[bool, bool]:
-    """Return a sort key that is highest for the weights that most engines load."""
-    is_vendors = one.stem.startswith("consolidated")
-    return not is_vendors, one.format == "safetensors"
-
-
-def _may_be_loaded_instead(one: _Weights, kept: _Weights) -> bool:
-    """Return whether the names leave open which of the two an engine loads.
-
-    An upload with another number of shards leaves the old ones behind, and only the content of the
-    index says which series is current.
-    """
-    is_as_good = one.is_worth_keeping and _popularity(one) == _popularity(kept)
-    return is_as_good and one.model == kept.model
-
-
-def _is_root_gguf(one: _Weights) -> bool:
-    return one.is_gguf_model and not one.folder
-
-
-def _have_similar_sizes(one: _Weights, other: _Weights) -> bool:
-    smaller, larger = sorted((one.size_bytes, other.size_bytes))
-    return larger <= smaller * _MAX_SIZE_RATIO
-
-
-def _any_of_its_format(path: str) -> str:
-    stem, _, ending = path.rpartition("/")[2].rpartition(".")
-    return f"*.{glob.escape(ending)}" if stem else glob.escape(path)
-
-
-def _glob(path: str) -> str:
+def _pattern(path: str) -> str:
     """Return a pattern for a file, or for the series of which it is a shard."""
-    path = glob.escape(path)
-    if shard := SHARD.fullmatch(path):
+    pattern = pattern_for(path)
+    if shard := SHARD.fullmatch(pattern):
         start, end = shard.span("number")
-        return f"{path[:start]}{'?' * (end - start)}{path[end:]}"
-    return path
+        return f"{pattern[:start]}{'?' * (end - start)}{pattern[end:]}"
+    return pattern

@@ -1,4 +1,4 @@
-"""Warns when the selected weights need files that the patterns drop, or that the source lacks.
+"""Warns when the selected weights need files that the patterns drop.
 
 Such a model resolves and mounts normally. It fails only in the inference engine, or runs without
 its chat template. Each function below covers one way in which engines find the files that belong to
@@ -8,14 +8,13 @@ keep nothing in it.
 
 from __future__ import annotations
 
-import json
 import re
-from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence, Set
 from typing import Final
 
+from gpustack_delivery.decisions.artifacts.missing_shards import SHARD, guess_missing_shards
 from gpustack_delivery.decisions.artifacts.unused_patterns import describe_unused
-from gpustack_delivery.decisions.messages import abbreviate
+from gpustack_delivery.decisions.messages import abbreviate, quoted
 from gpustack_delivery.vocabulary.patterns import Patterns
 
 _MAX_REPORTED: Final = 10
@@ -24,21 +23,19 @@ _WEIGHTS: Final = re.compile(
     r"(?!(?:.*/)?(?:optimizer|scheduler|scaler|rng_state(?:_\d+)?)\.pth?$)"  # a trainer's state
     r".*(\.(safetensors|onnx|pt|pth|ckpt|engine|plan|msgpack|h5)|model[^/]*\.(bin|xml|pb))"
 )
-SHARD: Final = re.compile(
-    r"(?P<stem>.*)[-_](?P<number>\d{1,6})-of-(?P<total>\d{1,6})\.(?P<format>\w+)"
-)
 _RANK: Final = re.compile(r"(.*(?:consolidated\.|rank))\d+\.(pth|engine|safetensors)")
 _BESIDE_WEIGHTS: Final = re.compile(
     r"(?!train|ds_|deepspeed)[\w.-]*config[\w.-]*\.(json|pbtxt)|config\.ya?ml"
-    r"|(model_index|modules|params|tokenizer|tekken|normalizer|chat_template)\.json"
+    r"|(model_index|modules|tokenizer|normalizer|chat_template)\.json"
     r"|(shared_|source_|target_)?vocabulary\.(json|txt)|(source|target)\.spm|.*\.jinja"
     r"|tokens\.(json|txt)|am\.mvn|seg_dict|.*\.onnx\.json"  # of speech models
     r"|((colbert|sparse)_linear|spk_dict)\.pt|(mm_projector|non_lora_trainables)\.bin"  # heads
 )
 _SLOW_TOKENIZER: Final = re.compile(
     r"vocab\.(json|txt)|(merges|dict)\.txt|bpe\.codes|(added_tokens|special_tokens_map)\.json"
-    r"|.*\.model(\.v\w+)?|.*\.tiktoken"
+    r"|.*\.model(\.v\w+)?|tekken\.json|.*\.tiktoken"
 )
+MISTRAL_TOKENIZER: Final = re.compile(r"tekken\.json|tokenizer\.(mm\.)?model\.v\w+")
 _MODEL_CODE: Final = re.compile(r"(configuration|modell?ing|tokenization|\w*processing)_\w+\.py")
 _SCRIPT: Final = re.compile(r"(train|finetun|convert|eval|test|demo|example|setup|infer|run|app).*")
 _TEMPLATES: Final = "additional_chat_templates"
@@ -52,39 +49,8 @@ PROJECTOR: Final = re.compile(r".*mmproj[^/]*\.gguf")
 
 def describe_patterns(patterns: Patterns, paths: Sequence[str]) -> str:
     """Return all warnings about what patterns select from these paths, "" if there are none."""
-    checks = describe_unused, describe_left_out, _describe_gaps
+    checks = describe_unused, describe_left_out, guess_missing_shards
     return "; ".join(filter(None, (check(patterns, paths) for check in checks)))
-
-
-def _describe_gaps(patterns: Patterns, paths: Sequence[str]) -> str:
-    """Name the shards that the source itself lacks, of each series that is selected."""
-    series = defaultdict(list)
-    for path in paths:
-        if "-of-" in path and _is_weights(path):
-            series[set_of(path)].append(path)
-    selected = (shards for shards in series.values() if any(map(patterns.keeps, shards)))
-    if gaps := abbreviate(list(filter(None, map(find_gap, selected)))):
-        return f"the source lacks {gaps}: check that its upload has finished"
-    return ""
-
-
-def find_gap(paths: Iterable[str]) -> str:
-    """Describe the shards that are missing from one series; "" if it is complete."""
-    shards = {int(found["number"]): found for found in map(SHARD.fullmatch, paths) if found}
-    if not shards:
-        return ""
-    first = shards[min(shards)]
-    total = int(first["total"])
-    # A series that counts from 0 may end at its total, as gpt-oss does, or just before it.
-    expected = range(total) if 0 in shards else range(1, total + 1)
-    missing = len(expected) - sum(number in expected for number in shards)
-    if not missing:
-        return ""
-    start, end = first.span("number")
-    width = end - start if first["number"].startswith("0") else 1
-    number = next(number for number in expected if number not in shards)
-    name = json.dumps(f"{first[0][:start]}{number:0{width}}{first[0][end:]}"[-200:])
-    return f"the shard {name}" + f" and {missing - 1} more of its series" * (missing > 1)
 
 
 def describe_left_out(patterns: Patterns, paths: Sequence[str]) -> str:
@@ -110,8 +76,7 @@ def describe_left_out(patterns: Patterns, paths: Sequence[str]) -> str:
 
 
 def _name(paths: Sequence[str]) -> str:
-    more = len(paths) - _MAX_REPORTED
-    return ", ".join(map(json.dumps, paths[:_MAX_REPORTED])) + f" and {more} more" * (more > 0)
+    return abbreviate(list(map(quoted, paths)), limit=_MAX_REPORTED)
 
 
 def _is_weights(path: str) -> bool:
@@ -124,7 +89,7 @@ def _folders_above(path: str) -> Iterator[str]:
         yield path
 
 
-def set_of(path: str) -> tuple[str, ...]:
+def _set_of(path: str) -> tuple[str, ...]:
     """Return a key that all files of one set of weights share."""
     if shard := SHARD.fullmatch(path):
         return shard.group("stem", "total", "format")
@@ -137,7 +102,7 @@ def set_of(path: str) -> tuple[str, ...]:
 
 def _parts(weights: Set[str], dropped: Iterable[str]) -> Iterator[str]:
     """Yield the dropped parts of the kept weights: shards, their index, and a GGUF projector."""
-    sets = set(map(set_of, weights))
+    sets = set(map(_set_of, weights))
     for shard in filter(None, map(SHARD.fullmatch, weights)):
         stem, dot, variant = shard["stem"].rpartition(".")  # as in model.fp16-00001-of-00002.bin
         sets.add((f"{shard['stem']}.{shard['format']}.index.json",))
@@ -145,7 +110,7 @@ def _parts(weights: Set[str], dropped: Iterable[str]) -> Iterator[str]:
     ggufs = [path for path in weights if path.endswith(".gguf")]
     lacks_projector = bool(ggufs) and not any(map(PROJECTOR.fullmatch, ggufs))
     for path in dropped:
-        if set_of(path) in sets or (lacks_projector and PROJECTOR.fullmatch(path)):
+        if _set_of(path) in sets or (lacks_projector and PROJECTOR.fullmatch(path)):
             yield path
 
 
@@ -153,8 +118,12 @@ def _beside(folders: Set[str], kept: Set[str], dropped: Sequence[str]) -> Iterat
     """Yield the configuration, tokenizer, templates and code in or above the weights' folders."""
     split = [path.rpartition("/") for path in (*kept, *dropped)]
     with_code = {folder for folder, _, name in split if _MODEL_CODE.fullmatch(name)}
+    kept_names = (path.rpartition("/") for path in kept)
+    of_mistral = {folder for folder, _, name in kept_names if name.startswith("consolidated")}
     for path in dropped:
         folder, _, name = path.rpartition("/")
+        if folder in of_mistral and (name == "params.json" or MISTRAL_TOKENIZER.fullmatch(name)):
+            yield path
         # A model's own code may import any module beside it.
         is_code = folder in with_code and name.endswith(".py") and not _SCRIPT.fullmatch(name)
         if folder in folders and (is_code or _is_read(path, kept)):
@@ -162,8 +131,10 @@ def _beside(folders: Set[str], kept: Set[str], dropped: Sequence[str]) -> Iterat
 
 
 def _is_read(path: str, kept: Set[str]) -> bool:
-    """Return whether a loader reads this file; `tokenizer.json` replaces older tokenizer files."""
+    """Return whether a loader reads this file; the files of Transformers replace some others."""
     folder, slash, name = path.rpartition("/")
+    if name == "params.json":
+        return f"{folder}{slash}config.json" not in kept
     if _SLOW_TOKENIZER.fullmatch(name):
         return f"{folder}{slash}tokenizer.json" not in kept
     return bool(_BESIDE_WEIGHTS.fullmatch(name))

@@ -7,13 +7,13 @@ silently leave files out.
 
 from __future__ import annotations
 
-import json
 import re
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Final
 from unicodedata import normalize
 
+from gpustack_delivery.decisions.messages import quoted
 from gpustack_delivery.vocabulary.patterns import Patterns, matches
 
 _MAX_REPORTED: Final = 8
@@ -39,10 +39,10 @@ def _describe_each(patterns: Patterns, paths: Sequence[str]) -> Iterator[str]:
         if fault := _describe(pattern, unignored, patterns.allow):
             if _matches_any(pattern, paths) and not _matches_any(pattern, unignored):
                 fault = "matches only files that ignorePatterns leave out"
-            yield f"{_quote(pattern)} in allowPatterns {fault}"
+            yield f"{quoted(pattern)} in allowPatterns {fault}"
     for pattern in patterns.ignore:
         if fault := _describe(pattern, paths, patterns.ignore):
-            yield f"{_quote(pattern)} in ignorePatterns {fault}"
+            yield f"{quoted(pattern)} in ignorePatterns {fault}"
 
 
 def _describe(pattern: str, paths: Sequence[str], listed: Sequence[str]) -> str:
@@ -54,10 +54,10 @@ def _describe(pattern: str, paths: Sequence[str], listed: Sequence[str]) -> str:
         return "matches no file: a leading ! does not negate a pattern"
     for correction in _corrections(pattern):
         if correction and all(_matches_any(one, some) for one in correction):
-            return f"matches no file: write {' and '.join(map(_quote, correction))}"
+            return f"matches no file: perhaps write {' and '.join(map(quoted, correction))}"
     folded = pattern.casefold()
     other_case = next((path for path in some if matches(folded, path.casefold())), "")
-    return "matches no file" + (f": case counts, as in {_quote(other_case)}" if other_case else "")
+    return "matches no file" + (f": case counts, as in {quoted(other_case)}" if other_case else "")
 
 
 def _describe_missed_root(pattern: str, paths: Sequence[str], listed: Sequence[str]) -> str:
@@ -68,7 +68,7 @@ def _describe_missed_root(pattern: str, paths: Sequence[str], listed: Sequence[s
     found = next((path for path in paths if "/" not in path and matches(rest, path)), "")
     if any(matches(other, found) for other in listed):
         return ""
-    return f"misses {_quote(found)}, which is in no folder: write {_quote(rest)}" if found else ""
+    return f"misses {quoted(found)}, which is in no folder: add {quoted(rest)}" if found else ""
 
 
 def _corrections(pattern: str) -> Iterator[Sequence[str]]:
@@ -111,7 +111,3 @@ def _expand(pattern: str) -> list[str]:
 
 def _matches_any(pattern: str, paths: Iterable[str]) -> bool:
     return any(matches(pattern, path) for path in paths)
-
-
-def _quote(text: str) -> str:
-    return json.dumps(text, ensure_ascii=False)

@@ -265,8 +265,8 @@ def test_hf_endpoint_and_stored_login_are_used(
         ("https://huggingface.co/demo/model", "demo/model"),
         ("https://huggingface.co/demo/model/tree/v1", "demo/model@v1"),
         ("https://huggingface.co/demo/model.git", "demo/model"),
-        ("https://www.modelscope.cn/models/demo/model", "demo/model"),
-        ("https://huggingface.co/", "OWNER/NAME"),
+        ("https://www.modelscope.cn/models/demo/model", "demo/model --hub modelscope"),
+        ("https://huggingface.co/", "OWNER/NAME or"),
     ],
 )
 def test_a_pasted_url_is_answered_with_the_name(
@@ -274,7 +274,7 @@ def test_a_pasted_url_is_answered_with_the_name(
 ) -> None:
     """The error suggests the repository's name."""
     assert run([url]) == 2
-    assert f"write {name}, and" in capsys.readouterr().err
+    assert f"write {name}" in capsys.readouterr().err
 
 
 def test_machine_readable_output(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 
-from gpustack_delivery.decisions.addresses import guess_repository, is_image, is_repository
+from gpustack_delivery.decisions.addresses import is_image, is_repository
 from gpustack_delivery.decisions.admission import validate_artifact
 
 HEX = "a" * 64
@@ -33,7 +35,7 @@ HEX = "a" * 64
         ("models--demo--model", "demo/model", ""),
         ("~/.cache/huggingface/hub/models--demo--model/refs", "demo/model", ""),
         ("https://huggingface.co/demo/model/tree/refs%2Fpr%2F1", "demo/model", "refs/pr/1"),
-        ("https://huggingface.co/demo/model/edit/main/README.md", "demo/model", ""),
+        ("https://huggingface.co/demo/model/edit/main/README.md", "demo/model", "main"),
         ("https://modelscope.cn/models/demo/model/file/view/v1/a.json", "demo/model", "v1"),
         ("modelscope.ai/models/demo/model", "demo/model", ""),
         ("HTTPS://HuggingFace.co/demo/model", "demo/model", ""),
@@ -44,7 +46,7 @@ HEX = "a" * 64
         ("https://huggingface.co/gpt2/tree/main", "gpt2", "main"),
         ("HF.co/gpt2", "gpt2", ""),
         ("git clone https://huggingface.co/demo/model", "demo/model", ""),
-        ("hf download demo/model --revision v1", "demo/model", ""),
+        ("hf download demo/model --revision v1", "demo/model", "v1"),
         ("git+ssh://git@hf.co/demo/model.git", "demo/model", ""),
         ("(demo\N{DIVISION SLASH}model)", "demo/model", ""),
         ("demo/my\N{EN DASH}model\N{SOFT HYPHEN}", "demo/my-model", ""),
@@ -58,12 +60,13 @@ HEX = "a" * 64
 def test_pasted_repositories(pasted: str, repository: str, revision: str) -> None:
     """A pasted URL or command is denied, with the corrected name if it can be guessed."""
     assert not is_repository(pasted)
-    assert guess_repository(pasted) == (repository, revision)
     source = {"huggingFace": {"repository": pasted, "revision": "main"}}
     (denial,) = validate_artifact({"source": source}, image_volumes=True)
     assert denial.field == "spec.source.huggingFace.repository"
-    expected = f"; write {repository}" + (f" and the revision {revision}" if revision else "")
-    assert denial.message.endswith(expected if repository else "a letter, a digit or '_'")
+    advice = re.search(
+        r"; perhaps write ([^\s,;]+)(?: and the revision ([^\s,;]+))?", denial.message
+    )
+    assert (advice.groups("") if advice else ("", "")) == (repository, revision)
 
 
 @pytest.mark.parametrize(
@@ -89,7 +92,6 @@ def test_pasted_repositories(pasted: str, repository: str, revision: str) -> Non
         ("models:/demo/3", "MLflow"),
         ("hdfs://cluster/demo", "storage by hdfs://"),
         ("https://files.example/model.gguf", "a file on a web server"),
-        ("hf.co/demo/model-GGUF:Q4_K_M", "a quantization"),
     ],
 )
 def test_what_is_no_model_at_a_hub_is_called_by_its_name(pasted: str, named: str) -> None:

@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
-import json
+import re
+import shlex
+from dataclasses import replace
 
 import pytest
+import yaml
 
-from gpustack_delivery.decisions.artifacts.duplicate_weights import describe_duplicates
-from gpustack_delivery.decisions.artifacts.needed_files import describe_patterns
+from gpustack_delivery.decisions.artifacts.duplicate_weights import describe_weights
+from gpustack_delivery.decisions.artifacts.needed_files import describe_left_out
 from gpustack_delivery.terminal import one_line
 from gpustack_delivery.vocabulary.manifest import ManifestEntry
-from gpustack_delivery.vocabulary.patterns import Patterns
+from gpustack_delivery.vocabulary.patterns import EVERYTHING, Patterns
 
-SHARDS = "model-00001-of-00002.safetensors model-00002-of-00002.safetensors"
+INDEX = "model.safetensors.index.json:0"
+SHARDS = f"model-00001-of-00002.safetensors:50 model-00002-of-00002.safetensors:50 {INDEX}"
 
 
 def listing(text):
@@ -23,36 +27,69 @@ def listing(text):
     )
 
 
+def describe(files, written=EVERYTHING, **options):
+    return describe_weights(written.filter(files), written, lambda _index: b"{}", **options)
+
+
+def follow_in_artifact(said, written):
+    """Replace the list that the advice names."""
+    kind, patterns = re.search(r"(allow|ignore)Patterns: (.*)", said).groups()
+    return replace(written, **{kind: tuple(yaml.safe_load(patterns))})
+
+
+def follow_in_command(said, written):
+    """Add the flags as a shell reads them, or use them in place of the earlier --allow."""
+    verb, flags = re.search(r": (add|use only) (--.*)", one_line(said)).groups()
+    patterns = tuple(flag.partition("=")[2] for flag in shlex.split(flags))
+    if verb == "add":
+        return replace(written, ignore=written.ignore + patterns)
+    return replace(written, allow=patterns)
+
+
+@pytest.mark.parametrize("as_flags", [False, True])
 @pytest.mark.parametrize(
     ("needed", "copies"),
     [
         ("model.safetensors", "pytorch_model.bin tf_model.h5 flax_model.msgpack rust_model.ot"),
         ("model.safetensors", "onnx/model.onnx onnx/config.json:1 openvino/openvino_model.bin"),
-        ("model.safetensors", "model.onnx:1 model.onnx_data gemma.gguf"),
+        ("model.safetensors other.gguf", "model.onnx:1 model.onnx_data"),
         ("pytorch_model.bin", "tf_model.h5 openvino_model.bin openvino_model.xml:1"),
-        (f"{SHARDS} params.json:0", "consolidated.safetensors"),
-        ("unet/diffusion_pytorch_model.safetensors", "unet/model.onnx unet/openvino_model.bin"),
-        (SHARDS, "consolidated.00.pth consolidated.01.pth"),
-        (SHARDS, "original/model.safetensors metal/model.bin"),
-        (f"{SHARDS} mm_projector.bin", "pytorch_model-1-of-2.bin pytorch_model-2-of-2.bin"),
+        (f"{SHARDS} tokenizer.json:0", "consolidated.safetensors params.json:0 tekken.json:0"),
+        (SHARDS, "consolidated.00.pth consolidated.01.pth params.json:0"),
+        (SHARDS, "original/model.safetensors original/config.json:0 metal/model.bin"),
+        (
+            f"{SHARDS} mm_projector.bin",
+            "pytorch_model-1-of-2.bin pytorch_model-2-of-2.bin pytorch_model.bin.index.json:0",
+        ),
+        ("u/config.json:0 u/diffusion_pytorch_model.safetensors", "u/model.onnx"),
         ("model.safetensors 2_Dense/pytorch_model.bin", "pytorch_model.bin"),
-        ("[a]/model.safetensors a/pytorch_model.bin", "[a]/pytorch_model.bin"),
+        ("[a]/config.json:0 [a]/model.safetensors a/pytorch_model.bin", "[a]/pytorch_model.bin"),
+        ("\x9b\u202e/config.json:0 \x9b\u202e/model.safetensors", "\x9b\u202e/tf_model.h5"),
         ("m-Q4_K_M.gguf:40 mmproj-F16.gguf LICENSE:0", "m-UD-IQ2_M.gguf:20 BF16/m-BF16.gguf"),
-        ("m-Q4_0_4_8.gguf:40", "m-IQ2_XXS.gguf:20 m-IQ4_NL.gguf:50 m-Q8_K_XL/m-Q8_K_XL.gguf"),
-        (f"{SHARDS} model-00001-of-00001.safetensors", "pytorch_model.bin"),
-        ("model.safetensors", "pytorch_model.safetensors"),
-        ("pytorch_model.bin", "pytorch_model.safetensors"),
+        ("m-Q4_0.gguf:40", "m-IQ2_XXS.gguf:20 m-IQ4_NL.gguf:50 m-Q8_K_XL/m-Q8_K_XL.gguf"),
+        ("m.Q2_K.gguf", "m.Q4_K_M.gguf.part1of2 m.Q4_K_M.gguf.part2of2 m.Q8_0.gguf-split-a"),
+        ("m-Q8_0-00001-of-00002.gguf m-Q8_0-00002-of-00002.gguf", "m-F16.gguf:400"),
+        ("m\x9b\u202e-Q4_K_M.gguf", "m\x9b\u202e-F16.gguf"),
     ],
 )
-def test_the_patterns_leave_out_the_copies_and_nothing_else(needed, copies):
-    """They save what the warning says, and cause no further warning."""
+def test_following_the_advice_leaves_out_the_copies_and_nothing_else(needed, copies, as_flags):
+    """That saves what the warning says, keeps the user's own choice, and ends the warnings."""
     kept, dropped = listing(f"config.json:0 {needed}"), listing(copies)
-    said, _, found = describe_duplicates(kept + dropped).partition("Patterns: ")
-    patterns = Patterns(**{said.split()[-1]: tuple(json.loads(found))})
-    assert patterns.filter(kept + dropped) == kept
+    files = kept + dropped + listing("notes.md ignored.json not-allowed.json")
+    written = Patterns(("[!n]*", "notes*"), ("*.md", "ignored.json"))
+    said = describe(files, written, as_flags=as_flags)
+    assert said.isprintable()
+    followed = (follow_in_command if as_flags else follow_in_artifact)(said, written)
+    assert followed.filter(files) == kept
     assert f"save {sum(one.size_bytes for one in dropped) >> 20}.0 MiB" in said
-    assert not describe_duplicates(kept)
-    assert not describe_patterns(patterns, [one.path for one in kept + dropped])
+    assert not describe(files, followed)
+    assert not describe_left_out(followed, [one.path for one in files])
+
+
+def test_the_advice_names_the_loaders_that_lose_the_model():
+    """Mistral's model cards ask for the flag that needs the other format."""
+    said = describe(listing(f"config.json:0 {SHARDS} consolidated.safetensors tf_model.h5"))
+    assert "--load-format mistral), TensorFlow, you can keep" in said
 
 
 @pytest.mark.parametrize(
@@ -60,31 +97,44 @@ def test_the_patterns_leave_out_the_copies_and_nothing_else(needed, copies):
     [
         "",
         "text_encoder/model.safetensors text_encoder_2/model.safetensors vae/pytorch_model.bin",
-        "unet/diffusion_pytorch_model.safetensors unet/diffusion_pytorch_model.fp16.safetensors",
+        "diffusion_pytorch_model.safetensors diffusion_pytorch_model.fp16.safetensors",
         "model.safetensors diffusion_pytorch_model.safetensors",
         "model.safetensors adapter_model.bin vision-lora/adapter_model.safetensors optimizer.pt",
         "adapter_model.safetensors original/model.safetensors",
-        "model.safetensors pytorch_model.bin:2",
+        "voice.safetensors voice.pt voice.onnx",
+        "model.safetensors model.pt model.pth model.bin model.ckpt other.gguf",
+        "model.safetensors onnx/vocoder.onnx original/codec.pth",
+        "own/model.safetensors own/pytorch_model.bin",
+        "model.safetensors pytorch_model.bin:25",
+        f"{SHARDS} consolidated.safetensors params.json:0 tekken.json:0",
         "model.safetensors mmproj-f16.gguf",
         "m-Q4_0.gguf mmproj-m-f16.gguf mmproj-m-Q8_0.gguf m-lora-f16.gguf",
         "high/m-Q4_0.gguf low/m-Q4_0.gguf",
         "m-Q4_0.gguf lora/m-f16.gguf:2",
         "m-Q4_0.gguf m-Q4_0_lora.gguf:2",
         "m_Q8_0_high.gguf m_Q8_0_low.gguf",
+        "m.Q4_0.gguf.part1of2 m.Q4_0.gguf.part2of2 m.Q8_0.gguf.part1of2 m.Q8_0.gguf.part2of2",
         f"{SHARDS} model.safetensors",
         "onnx/encoder_model.onnx onnx/decoder_model.onnx",
-        "model-00001-of-00002.safetensors pytorch_model.bin",
     ],
 )
-def test_different_weights_are_not_copies(files):
-    """Pipelines, adapters, heads and projectors are not, and neither is an incomplete series."""
-    assert not describe_duplicates(listing(files))
+def test_in_doubt_nothing_is_said(files):
+    """An equal name proves no copy, and neither does a format that the model cannot do without."""
+    assert not describe(listing(f"config.json:0 {files}"))
+
+
+@pytest.mark.parametrize(
+    "incomplete", [f"model-00001-of-00002.safetensors {INDEX}", SHARDS.removesuffix(INDEX)]
+)
+def test_the_only_complete_weights_are_not_left_out(incomplete):
+    """The preferred format lacks a shard or its index."""
+    assert not describe(listing(f"config.json:0 pytorch_model.bin {incomplete}"))
 
 
 def test_long_advice_is_not_cut_in_the_middle():
     """A cut could remove a quote, so the advice names fewer copies instead."""
-    names = "model.safetensors", "pytorch_model.bin", "training_args.bin:0"
+    names = "config.json:0", "model.safetensors", "pytorch_model.bin", "training_args.bin:0"
     paths = (f"{'run' * 12}/checkpoint-{step}/{name}" for step in range(16) for name in names)
-    said = describe_duplicates(listing(" ".join(paths)), as_flags=True)
+    said = describe(listing(" ".join(paths)), as_flags=True)
     assert one_line(said) == said
     assert f"save {said.count('--ignore=')}00.0 MiB" in said

@@ -48,6 +48,9 @@ def test_needed_files_are_named(allow, ignore, named):
         ("m.safetensors", "additional_chat_templates/ 1_Pooling/", "onnx/"),
         ("m.safetensors", "modeling_x.py rotary.py video_processing_x.py", "convert.py"),
         ("consolidated.safetensors", "params.json tekken.json tokenizer.model.v3", "a.py"),
+        ("consolidated.pth config.json tokenizer.json", "params.json tekken.json", ""),
+        ("model.safetensors config.json tokenizer.json", "", "params.json tekken.json"),
+        ("model.safetensors config.json", "tekken.json", "params.json"),
         ("consolidated.00.pth", "consolidated.01.pth params.json", "checklist.chk"),
         ("m.safetensors", "colbert_linear.pt sparse_linear.pt spk_dict.pt", "optimizer.pt"),
         ("m.safetensors", "mm_projector.bin non_lora_trainables.bin", "pytorch_model.bin"),
@@ -96,25 +99,3 @@ def test_the_state_of_a_trainer_is_not_taken_for_weights(patterns):
     state = ["optimizer.pt", "scheduler.pt", "scaler.pt", "last/rng_state_0.pth"]
     said = describe_patterns(patterns, ["config.json", "model.safetensors", *state])
     assert said == 'the patterns leave out all weights: "model.safetensors"'
-
-
-@pytest.mark.parametrize(
-    ("name", "numbers", "said"),
-    [
-        ("m-{:05}-of-00003.safetensors", (1, 3), '"m-00002-of-00003.safetensors":'),
-        ("q4/m-{:05}-of-00003.gguf", (1,), '"q4/m-00002-of-00003.gguf" and 1 more'),
-        ("m-{}-of-11.safetensors", (10, 11), '"m-1-of-11.safetensors" and 8 more'),
-        ("pytorch_model_{:05}-of-00002.bin", (1,), '"pytorch_model_00002-of-00002.bin":'),
-        ("m-{:05}-of-00002.safetensors", (0, 2), '"m-00001-of-00002.safetensors":'),
-        ("m-{:05}-of-00002.safetensors", (0, 1, 2), ""),
-        ("m-{:05}-of-00002.safetensors", (0, 1), ""),
-        ("m-{:05}-of-000002.safetensors", (1, 2), ""),
-        ("train-{:05}-of-00009.parquet", (1,), ""),
-    ],
-)
-def test_a_gap_at_the_source_is_named(name, numbers, said):
-    """A series may count from 0, and does not matter unless it is selected."""
-    paths = ["other.gguf", *map(name.format, numbers)]
-    warning = describe_patterns(Patterns(), paths)
-    assert f"lacks the shard {said}" in warning if said else not warning
-    assert not describe_patterns(Patterns(allow=("other.gguf",)), paths)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+
 import pytest
 
 from gpustack_delivery.decisions.artifacts.unused_patterns import describe_unused
@@ -53,13 +55,35 @@ def test_pattern_without_a_file(pattern: str, cure: str) -> None:
     ):
         expected = describe_unused(patterns, FILES)
         assert f" in {listed} matches no file" in expected
-        assert expected.endswith(f": {cure}" if cure else "matches no file")
+        assert expected.endswith(f" {cure}" if cure else "matches no file")
+
+
+@pytest.mark.parametrize(
+    ("pattern", "selected"),
+    [
+        ("./config.json", {"config.json"}),
+        ("{config,tokenizer}.json", {"config.json", "tokenizer.json"}),
+        ("safetensors", {"model.safetensors"}),
+    ],
+)
+def test_following_a_correction_selects_the_files(pattern: str, selected: set[str]) -> None:
+    """It is worded as a guess, and causes no further warning."""
+    advice = describe_unused(Patterns((pattern,)), FILES).partition("perhaps write ")[2]
+    corrected = Patterns(tuple(map(json.loads, advice.split(" and "))))
+    assert set(filter(corrected.keeps, FILES)) == selected
+    assert not describe_unused(corrected, FILES)
+
+
+def test_a_file_name_cannot_control_the_terminal() -> None:
+    """The warning quotes a name that differs only in case."""
+    warning = describe_unused(Patterns(("a*",)), ["A\x9b\u202e"])
+    assert warning.endswith('as in "A\\u009b\\u202e"')
 
 
 def test_double_star_misses_files_at_the_root() -> None:
     """This is reported unless another pattern matches them."""
     expected = describe_unused(Patterns(allow=("**/*.json",)), FILES)
-    assert expected.endswith('misses "config.json", which is in no folder: write "*.json"')
+    assert expected.endswith('misses "config.json", which is in no folder: add "*.json"')
     assert describe_unused(Patterns(allow=("**/*.json", "*.json")), FILES) == ""
 
 

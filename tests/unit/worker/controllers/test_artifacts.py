@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -54,6 +55,25 @@ def test_resolution_and_denial_record_events_and_metrics(run: ArtifactHarness) -
     counted = run.metrics.render().decode()
     assert 'gpustack_worker_hub_questions_total{result="Answered"} 1.0' in counted
     assert 'gpustack_worker_hub_questions_total{result="AccessDenied"} 2.0' in counted
+
+
+@pytest.mark.parametrize(
+    ("index", "message"),
+    [
+        (b'{"weight_map": {"a": "m-1-of-2.bin"}}', ""),
+        (b'{"weight_map": {"a": "m-1-of-2.bin", "b": "b.bin"}}', 'the source lacks "b.bin"'),
+        (DENIED, ""),
+    ],
+)
+def test_missing_shards_are_judged_by_the_index(
+    run: ArtifactHarness, monkeypatch: pytest.MonkeyPatch, index: object, message: str
+) -> None:
+    """The artifact resolves whatever the index says, and also if it is not sent."""
+    run.hub.entries = FakeHub({"m.bin.index.json": 60, "m-1-of-2.bin": 9}).entries
+    monkeypatch.setattr(run.hub, "read_file", Mock(side_effect=[index]))
+    run.create()
+    resolved = run.body["status"]["conditions"][0]
+    assert (resolved["status"], resolved.get("message", "").partition(",")[0]) == ("True", message)
 
 
 def test_an_unmatched_pattern_is_reported(run: ArtifactHarness) -> None:

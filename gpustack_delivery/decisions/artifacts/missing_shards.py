@@ -1,0 +1,117 @@
+"""Warns of shards that a source lacks, as it does while an upload is unfinished.
+
+A model's index names the files that engines load, so it decides. The numbers in the shards' names
+prove nothing: some complete models have fewer shards than their names say. They are used only for
+a series without an index, such as a split GGUF file, and that warning is worded as a guess.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Sequence, Set
+from itertools import islice
+from typing import Final
+
+from gpustack_delivery.decisions.messages import abbreviate, quoted
+from gpustack_delivery.errors import DeliveryError
+from gpustack_delivery.vocabulary.manifest import ManifestEntry
+from gpustack_delivery.vocabulary.patterns import Patterns
+
+SHARD: Final = re.compile(
+    r"(?P<stem>.*)[-_](?P<number>\d{1,6})-of-(?P<total>\d{1,6})\.(?P<format>\w+)"
+)
+# A variant's index is named like model.safetensors.index.fp16.json.
+_INDEX: Final = re.compile(r".*\.(?P<format>safetensors|bin|h5|msgpack)\.index(\.\w+)?\.json")
+_WEIGHTS: Final = (".safetensors", ".bin", ".h5", ".msgpack", ".gguf", ".pt", ".pth")
+_MAX_INDEXES: Final = 8  # each costs a request
+_MAX_INDEX_BYTES: Final = 16 << 20
+_MAX_SHARDS: Final = 10_000
+_MAX_NAME_LENGTH: Final = 200
+_REMEDY: Final = "check that its upload has finished"
+
+
+def describe_missing_shards(
+    files: Sequence[ManifestEntry], patterns: Patterns, read: Callable[[ManifestEntry], bytes]
+) -> str:
+    """Name the files that a selected index needs and the source lacks; "" if there are none.
+
+    Args:
+        files: the selected files.
+        patterns: the patterns that selected them.
+        read: returns the content of a selected file. If it fails, no further index is read, and
+            the failure is not reported, because it says nothing about the model.
+    """
+    paths = {file.path for file in files}
+    with_weights = {_folder_of(path) for path in paths if path.endswith(_WEIGHTS)}
+    indexes = [
+        file
+        for file in files
+        if _INDEX.fullmatch(file.path) and file.size_bytes <= _MAX_INDEX_BYTES
+    ]
+    indexes.sort(key=lambda index: (index.path.count("/"), index.path))
+    missing: list[str] = []
+    for index in indexes[:_MAX_INDEXES]:
+        try:
+            named = _named_by(index.path, read(index))
+        except (DeliveryError, OSError):
+            break
+        # A conversion to another format often leaves the old index behind, without its shards.
+        is_leftover = named.isdisjoint(paths) and _folder_of(index.path) in with_weights
+        if not is_leftover:
+            missing += sorted(filter(patterns.keeps, named - paths))
+    if not missing:
+        return ""
+    return f"the source lacks {_name_some(missing)}, which the model's index names: {_REMEDY}"
+
+
+def guess_missing_shards(patterns: Patterns, paths: Sequence[str]) -> str:
+    """Name the first gap of each selected series that has no index; "" if there is none."""
+    indexes = filter(None, map(_INDEX.fullmatch, paths))
+    indexed = {(_folder_of(index[0]), index["format"]) for index in indexes}
+    series = defaultdict(list)
+    for path in paths:
+        shard = SHARD.fullmatch(path) if path.endswith(_WEIGHTS) else None
+        if shard and (_folder_of(path), shard["format"]) not in indexed:
+            series[shard.group("stem", "total", "format")].append(path)
+    selected = (shards for shards in series.values() if any(map(patterns.keeps, shards)))
+    gaps = list(filter(None, map(first_gap, selected)))
+    if not gaps:
+        return ""
+    return f"going by the shards' numbers, the source may lack {_name_some(gaps)}: {_REMEDY}"
+
+
+def first_gap(paths: Iterable[str]) -> str:
+    """Return the first path that the numbers of one series skip; "" if they skip none."""
+    shards = {int(found["number"]): found for found in map(SHARD.fullmatch, paths) if found}
+    if not shards:
+        return ""
+    first = shards[min(shards)]
+    total = int(first["total"])
+    # A series that counts from 0 may end at its total, as gpt-oss does, or just before it.
+    expected = range(total) if 0 in shards else range(1, total + 1)
+    number = next((number for number in expected if number not in shards), None)
+    if number is None:
+        return ""
+    start, end = first.span("number")
+    width = end - start if first["number"].startswith("0") else 1
+    return f"{first[0][:start]}{number:0{width}}{first[0][end:]}"
+
+
+def _named_by(index: str, content: bytes) -> Set[str]:
+    """Return the paths that an index names; none if it is malformed."""
+    try:
+        names = dict.fromkeys(json.loads(content)["weight_map"].values())
+        return {_folder_of(index) + name.removeprefix("./") for name in islice(names, _MAX_SHARDS)}
+    except (ValueError, RecursionError, KeyError, TypeError, AttributeError):
+        return set()
+
+
+def _folder_of(path: str) -> str:
+    """Return the folder with its final slash, or "" for the root."""
+    return path[: path.rfind("/") + 1]
+
+
+def _name_some(paths: Sequence[str]) -> str:
+    return abbreviate([quoted(path[-_MAX_NAME_LENGTH:]) for path in paths])

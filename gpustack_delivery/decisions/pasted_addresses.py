@@ -1,0 +1,238 @@
+"""Reads a model's address as browsers and other tools write it, and says how to write it here.
+
+Advice that lost a commit or a file's name would lead to other files than the user meant. Each part
+of an address therefore either has its place in the advice, or is named as left out. What is left
+out is never quoted, because it may be a token.
+"""
+
+from __future__ import annotations
+
+import re
+import shlex
+from dataclasses import dataclass, field
+from typing import Final
+from unicodedata import normalize
+from urllib.parse import parse_qsl, unquote
+
+from gpustack_delivery.decisions.addresses import PUBLIC_HUBS, PUNCTUATION, is_repository
+from gpustack_delivery.decisions.messages import quoted
+from gpustack_delivery.vocabulary.patterns import pattern_for
+from gpustack_delivery.vocabulary.sources import HubKind
+
+_MAX_LENGTH: Final = 2048
+# Undoes the typographic substitutions of word processors, chats and web pages.
+_TYPOGRAPHY: Final = str.maketrans(
+    "\\\N{FRACTION SLASH}\N{DIVISION SLASH}\N{HYPHEN}\N{EN DASH}\N{EM DASH}\N{MINUS SIGN}",
+    "///----",
+    "\N{SOFT HYPHEN}\N{ZERO WIDTH SPACE}\N{ZERO WIDTH JOINER}\N{WORD JOINER}\ufeff",
+)
+_COMMAND: Final = re.compile(r"(?:git|hf|huggingface-cli|ollama|modelscope|vllm)\s")
+_REVISION_FLAG: Final = re.compile(r"\s(?:--revision|--branch|-b)[\s=]+['\"]?([^\s'\"]+)['\"]?")
+_SITE: Final = re.compile(
+    # https://HOST/ and git@HOST: have a host, hf:// has none.
+    r"(?:git\+)?(?:(?P<web>https?):?/+|ssh://|git://|(?=git@))(?:(?P<login>[^/]*)@)?"
+    r"(?P<host>[^/:]*(?::\d+)?)[/:]"
+    r"|(?P<scheme>hf|huggingface|ms|modelscope):/*"
+    rf"|(?P<bare>{'|'.join(map(re.escape, PUBLIC_HUBS))}|[\w-]+\.[\w.-]+(?=/[^/]+/[^/]))/",
+    re.IGNORECASE,
+)
+_CACHE: Final = re.compile(
+    r"(?:.*/)?models--(?P<name>[^/]+)(?:/(?:snapshots|refs)/(?P<rest>.*)|/.*)?"
+)
+# After a repository's name, these are followed by a revision and then by a path.
+_FILE_PAGES: Final = {"blob", "resolve", "raw", "view", "edit", "blame"}
+_REVISION_PAGES: Final = {*_FILE_PAGES, "tree", "commit", "commits"}
+_OTHER_PAGES: Final = {"summary", "files", "feedback", "discussions", "settings", "repo"}
+_NON_MODELS: Final = {"datasets", "spaces", "collections", "papers", "docs", "blog", "buckets"}
+_REVISION_AND_PATH: Final = re.compile(r"((?:refs/(?:pr|convert|heads|tags)/)?[^/]*)/?(.*)", re.S)
+_FILE_NAME: Final = re.compile(r".*\.[A-Za-z]\w*")
+_QUANTIZATION: Final = re.compile(r"(?:ud-)?(?:[it]?q\d|b?f(?:16|32)|mxfp4)\w*", re.I | re.A)
+
+
+@dataclass(slots=True)
+class PastedAddress:
+    """The parts of an address; those that it does not have are empty.
+
+    Attributes:
+        hub: the public hub that it names.
+        server: the URL of any other server that it names.
+        pattern: the pattern that selects the file, the folder or the quantization that it names.
+        selected: which of those it names.
+        left_out: descriptions of the parts that have no place here.
+    """
+
+    repository: str = ""
+    revision: str = ""
+    hub: HubKind | None = None
+    server: str = ""
+    pattern: str = ""
+    selected: str = ""
+    left_out: list[str] = field(default_factory=list)
+
+    def for_artifact(self, written_in: HubKind) -> str:
+        """Say what to write in an artifact whose source is now of the kind `written_in`."""
+        advice = f"write {self.repository}"
+        if self.revision:
+            advice += f" and the revision {self.revision}"
+        if self.hub not in {None, written_in}:
+            advice += f" in the source {self.hub}"
+        if self.pattern:
+            advice += f", with a pattern for the {self.selected}, "
+            advice += f"allowPatterns: [{quoted(self.pattern)}]"
+        server = ["the server, which a Setting chooses"] if self.server else []
+        return advice + _describe_left_out([*server, *self.left_out])
+
+    def for_command(self, written_in: HubKind) -> str:
+        """Say what to write on a command line that now names a hub of the kind `written_in`."""
+        words = [f"{self.repository}@{self.revision}" if self.revision else self.repository]
+        if self.hub is not None and self.hub is not written_in:
+            words += ["--hub", self.hub.lower()]
+        if self.server:
+            words += ["--endpoint", self.server]
+        advice = f"write {shlex.join(words)}"
+        if self.pattern:
+            advice += f" --allow={shlex.quote(self.pattern)}"
+            advice += f"; the pattern selects the {self.selected}"
+        return advice + _describe_left_out(self.left_out)
+
+
+def read_pasted(text: str) -> PastedAddress | None:
+    """Guess what a pasted URL, name or command means; None if it names no repository."""
+    if len(text) > _MAX_LENGTH:
+        return None
+    address = PastedAddress()
+    plain = normalize("NFKC", text).translate(_TYPOGRAPHY).strip(PUNCTUATION)
+    plain = _read_words(address, re.sub(r"\s*/\s*", "/", plain))
+    plain, _, query = plain.partition("#")[0].partition("?")
+    if cached := _CACHE.fullmatch(plain):
+        address.repository = cached["name"].replace("--", "/")
+        _read_revision_and_path(address, cached["rest"] or "")
+    else:
+        _read_url(address, plain)
+    _read_query(address, query)
+    is_printable = f"{address.revision}{address.server}".isprintable()
+    return address if is_repository(address.repository) and is_printable else None
+
+
+def _read_words(address: PastedAddress, text: str) -> str:
+    """Return the word of a command that names the model, and take the revision from its flags."""
+    if flag := _REVISION_FLAG.search(text):
+        address.revision = flag[1]
+        text = text.replace(flag[0], "")
+    words = text.split()
+    if _COMMAND.match(text):
+        before = next((at for at, word in enumerate(words) if "/" in word), len(words))
+        has_more = len(words) > before + 1 or any(word[0] == "-" for word in words[:before])
+        text = words[before].strip(PUNCTUATION) if words[before:] else ""
+    else:
+        text, dash, _ = text.partition(" -")
+        has_more = bool(dash)
+    if has_more:
+        address.left_out.append("the command's other arguments")
+    return text
+
+
+def _read_url(address: PastedAddress, text: str) -> None:
+    site = _SITE.match(text)
+    if site:
+        _read_site(address, site)
+        text = text[site.end() :]
+    text = re.sub(r"^(api/(v1/)?)?models/(?=.)", "", re.sub("/+", "/", text).strip("/"))
+    parts = text.split("/")
+    if parts[0] in _NON_MODELS:
+        return
+    has_owner = not (parts[1:2] and parts[1] in _FILE_PAGES | {"tree", "commit"})
+    end = 2 if has_owner and not re.search("[@:]", parts[0]) else 1
+    name, at, revision = "/".join(parts[:end]).partition("@")
+    name, _, tag = name.partition(":")
+    rest = parts[end:]
+    if rest[:2] == ["file", "view"]:  # ModelScope's file pages
+        del rest[0]
+    page, after = "".join(rest[:1]), "/".join(rest[1:])
+    if at and not site:  # our own syntax, in which a branch may have slashes
+        _set_revision(address, "/".join([revision, *rest]))
+    elif at:
+        _read_revision_and_path(address, "/".join([revision, *rest]))
+    elif page in _REVISION_PAGES or page == "revision":
+        _read_revision_and_path(address, after, page)
+    elif site and site["scheme"]:  # no web page, so the rest is a path in the repository
+        _select_path(address, "/".join(rest))
+    elif page in _OTHER_PAGES:
+        if after:
+            address.left_out.append(f"what follows /{page}/")
+    elif address.hub and rest and _FILE_NAME.fullmatch(rest[-1]):
+        _select_path(address, "/".join(rest))
+    elif rest:  # a mirror's URL may have a prefix, so the repository could be anywhere in it
+        return
+    _read_tag(address, tag)
+    address.repository = name.removesuffix(".git")
+
+
+def _read_site(address: PastedAddress, site: re.Match[str]) -> None:
+    host = (site["host"] or site["bare"] or "").lower()
+    if site["scheme"] or host in PUBLIC_HUBS:
+        is_model_scope = re.search("^ms$|modelscope", (site["scheme"] or host).lower())
+        address.hub = HubKind.MODEL_SCOPE if is_model_scope else HubKind.HUGGING_FACE
+    # ModelScope's international site has other repositories than the default one.
+    if host and (host not in PUBLIC_HUBS or host.endswith(".ai")):
+        address.server = PUBLIC_HUBS.get(host, f"{(site['web'] or 'https').lower()}://{host}")
+    if site["login"] not in {None, "git"}:
+        address.left_out.append("the login")
+
+
+def _read_revision_and_path(address: PastedAddress, text: str, page: str = "") -> None:
+    found = _REVISION_AND_PATH.fullmatch(text)
+    if found:
+        _set_revision(address, unquote(found[1]))
+        _select_path(address, unquote(found[2]), page)
+
+
+def _read_tag(address: PastedAddress, tag: str) -> None:
+    """Read `NAME:TAG`: a quantization to Ollama and llama.cpp, and a revision to KServe."""
+    if tag == "latest":
+        address.left_out.append("the tag latest")
+    elif _QUANTIZATION.fullmatch(tag):
+        # The case of a tag does not count, and F16 must not select BF16, nor Q6_K select Q6_K_L.
+        either_case = re.sub("[A-Z]", lambda one: f"[{one[0]}{one[0].lower()}]", tag.upper())
+        _select(address, f"quantization {tag}", f"*[-._]{either_case}[-.]*gguf")
+    elif tag.endswith(".gguf"):
+        _select_path(address, tag)
+    else:
+        _set_revision(address, tag)
+
+
+def _read_query(address: PastedAddress, query: str) -> None:
+    fields = {name.lower(): value for name, value in parse_qsl(query)}
+    _set_revision(address, fields.pop("revision", ""))
+    for name in ("filepath", "show_file_info"):
+        _select_path(address, fields.pop(name, ""), "blob")
+    if fields.keys() - {"download"}:
+        address.left_out.append("the query")
+
+
+def _set_revision(address: PastedAddress, revision: str) -> None:
+    if not address.revision:
+        address.revision = revision
+    elif revision not in {"", address.revision}:
+        address.left_out.append("a second revision")
+
+
+def _select_path(address: PastedAddress, path: str, page: str = "") -> None:
+    """Select a file or a folder; if the kind of web page does not say which, the name does."""
+    if not path:
+        return
+    if page in _FILE_PAGES or (page != "tree" and _FILE_NAME.fullmatch(path)):
+        _select(address, "file", pattern_for(path))
+    else:
+        _select(address, "folder", f"{pattern_for(path)}/")
+
+
+def _select(address: PastedAddress, what: str, pattern: str) -> None:
+    if address.pattern:
+        address.left_out.append(f"the {what}")
+    else:
+        address.selected, address.pattern = what, pattern
+
+
+def _describe_left_out(parts: list[str]) -> str:
+    return f"; that leaves out {', and '.join(parts)}" if parts else ""

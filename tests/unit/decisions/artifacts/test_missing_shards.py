@@ -1,0 +1,113 @@
+"""Missing shards are judged by the model's index, and guessed from their numbers without one."""
+
+from __future__ import annotations
+
+import json
+import re
+from unittest.mock import Mock
+
+import pytest
+
+from gpustack_delivery.decisions.artifacts.duplicate_weights import describe_weights
+from gpustack_delivery.decisions.artifacts.needed_files import describe_patterns
+from gpustack_delivery.errors import HubFault, ResolutionReason
+from gpustack_delivery.vocabulary.manifest import ManifestEntry
+from gpustack_delivery.vocabulary.patterns import EVERYTHING, Patterns
+
+INDEX = "model.safetensors.index.json"
+shard = "model-{:05}-of-00130.safetensors".format
+
+
+def index_of(names):
+    return json.dumps({"weight_map": dict(enumerate(names))}).encode()
+
+
+def warnings(paths, read, patterns=EVERYTHING):
+    files = patterns.filter(ManifestEntry(path, 1 << 20, f"sha256:{0:064}") for path in paths)
+    return describe_patterns(patterns, paths) + describe_weights(files, patterns, read)
+
+
+@pytest.mark.parametrize(
+    ("present", "named", "missing"),
+    [
+        ([*map(shard, range(125))], [*map(shard, range(125))], []),  # as MiniMax-M2.7 is
+        ([*map(shard, range(125))], [*map(shard, range(126))], [shard(125)]),
+        ([*map(shard, range(130))], [*map(shard, range(131))], [shard(130)]),
+        (
+            ["layers-0.safetensors"],
+            ["layers-0.safetensors", "mtp.safetensors"],
+            ["mtp.safetensors"],
+        ),
+        (["a/b.safetensors"], ["./a/b.safetensors"], []),
+        ([], [shard(1)], [shard(1)]),
+        (["model.safetensors"], [shard(1)], []),  # a conversion has left the index behind
+    ],
+)
+@pytest.mark.parametrize("folder", ["", "text_encoder/"])
+def test_the_index_decides(present, named, missing, folder):
+    """The numbers in the names do not count."""
+    said = warnings([folder + name for name in (INDEX, *present)], lambda _: index_of(named))
+    assert re.findall(r'"([^"]+)"', said) == [folder + name for name in missing]
+
+
+def test_no_copy_is_left_out_while_shards_are_missing():
+    """It may be the only complete one."""
+    paths = ["config.json", "pytorch_model.bin", INDEX, "model-00001-of-00001.safetensors"]
+    assert "ignorePatterns" in warnings(paths, lambda _: index_of(paths[3:]))
+    assert "ignorePatterns" not in warnings(paths, lambda _: index_of([*paths[3:], "mtp.bin"]))
+
+
+def test_a_shard_that_the_patterns_drop_is_not_blamed_on_the_source():
+    """Another warning names it."""
+    shards = [shard(1), shard(2)]
+    said = warnings([INDEX, *shards], lambda _: index_of(shards), Patterns(ignore=(shard(2),)))
+    assert said.startswith("the patterns keep weights but leave out")
+    assert "source" not in said
+
+
+@pytest.mark.parametrize(
+    "content",
+    [
+        b"",
+        b"\xff",
+        b"[]",
+        b"{}",
+        b"[" * 100_000,
+        b'{"weight_map": 1}',
+        index_of([1]),
+        index_of([[]]),
+    ],
+    ids=range(8),
+)
+def test_a_malformed_index_is_no_evidence(content):
+    """Nothing is said, and nothing fails."""
+    assert not warnings([INDEX, shard(1)], lambda _: content)
+
+
+def test_a_failed_request_is_not_repeated_for_other_indexes():
+    """Each could take a whole timeout."""
+    read = Mock(side_effect=HubFault(ResolutionReason.SOURCE_UNAVAILABLE, "a timeout"))
+    assert not warnings([INDEX, shard(1), f"a/{INDEX}"], read)
+    assert read.call_count == 1
+
+
+@pytest.mark.parametrize(
+    ("name", "numbers", "missing"),
+    [
+        ("m-{:05}-of-00003.safetensors", (1, 3), 2),
+        ("q4/m-{:05}-of-00003.gguf", (1,), 2),
+        ("m-{}-of-11.safetensors", (10, 11), 1),
+        ("pytorch_model_{:05}-of-00002.bin", (1,), 2),
+        ("m-{:05}-of-00002.safetensors", (0, 2), 1),
+        ("m-{:05}-of-00002.safetensors", (0, 1, 2), None),
+        ("m-{:05}-of-00002.safetensors", (0, 1), None),
+        ("m-{:05}-of-000002.safetensors", (1, 2), None),
+        ("train-{:05}-of-00009.parquet", (1,), None),
+    ],
+)
+def test_without_an_index_a_gap_is_a_guess(name, numbers, missing):
+    """A series may count from 0, and does not matter unless it is selected."""
+    paths = ["other.gguf", *map(name.format, numbers)]
+    guessed = re.findall(r'may lack "([^"]+)"', describe_patterns(EVERYTHING, paths))
+    assert guessed == ([name.format(missing)] if missing else [])
+    assert not describe_patterns(Patterns(allow=("other.gguf",)), paths)
