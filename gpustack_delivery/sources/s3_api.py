@@ -303,9 +303,9 @@ class BucketFolder:
         if code in _WRONG_KEYS:
             why = _WRONG_KEYS[code]
             return refusal_of(response, ServerKind.BUCKET, f" {code}", why=why, cause=None)
-        if code == "NoSuchBucket":
-            what = "the bucket"
         shown = f" {code} for {action}" if code else ""
+        if code == "NoSuchBucket":  # no permission would help
+            what, shown = "the bucket", f" {code}"
         why = f"{Cause.UNREADABLE} {'with this key' if self.signer.key else 'without a key'}"
         return refusal_of(
             response, ServerKind.BUCKET, shown, why=why, cause=Cause.UNREADABLE, what=what
