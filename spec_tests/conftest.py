@@ -21,7 +21,7 @@ from spec_tests.contract_versions import replaced_rules
 from spec_tests.invariants import violations
 from spec_tests.levels import level_of, not_claimed
 from spec_tests.limits import limited
-from spec_tests.plugin import needed_features
+from spec_tests.plugin import is_selected, needed_features
 from spec_tests.report.run_info import COMMAND, RunInfo
 from spec_tests.scenario import World
 from spec_tests.stash import DOUBTS, GAPS, MANIFEST, REFUSALS, RIGHTS, RUN_INFO, WORKER_RIGHTS
@@ -184,12 +184,12 @@ class WorldFactory:
         return found
 
     def violations(self) -> dict[str, list[str]]:
-        """Return the broken invariants of all worlds, by the rules of the claimed levels."""
+        """Return the broken invariants of all worlds, by the claimed and selected rules."""
         return {
             rule: faults
             for world in self._built
             for rule, faults in violations(world.history.writes()).items()
-            if level_of(rule) in self._target.levels
+            if level_of(rule) in self._target.levels and is_selected(self._test.config, rule)
         }
 
 
@@ -200,6 +200,7 @@ def worlds(request: pytest.FixtureRequest, target: Target) -> Iterator[WorldFact
         target.rules = _rules(request.node)
         request.node.stash[GAPS] = target.gaps = Gaps()
         request.node.stash[REFUSALS] = target.refusals = Refusals()
+    if isinstance(target, (Processes, RealCluster)):
         request.node.stash[DOUBTS] = target.doubts = []
     with ExitStack() as stack:
         builder = WorldFactory(target, stack, request.node)

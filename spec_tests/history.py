@@ -55,7 +55,7 @@ class History:
         return list(self._writes)
 
     def _note_caller(self, access: Access) -> None:
-        # The suite's client within the process has no user agent.
+        # Only the suite's client within the process has no user agent, not even "unknown".
         self._request.by_the_suite = access.caller.user_agent in {"", USER_AGENT}
 
     def _record(self, change: Change) -> None:

@@ -224,12 +224,14 @@ def _select(config: pytest.Config, items: list[pytest.Item]) -> None:
 
 def _selected(item: pytest.Item) -> list[str]:
     """Return the test's rules that this run judges; the others have tests that are left out."""
-    rules, levels = tuple(item.config.getoption("--rule")), item.config.getoption("--level")
-    return [
-        rule
-        for rule in dict.fromkeys(_marker_args(item, "rule"))
-        if not (rules or levels) or rule.startswith(rules) or level_of(rule) in levels
-    ]
+    rules = dict.fromkeys(_marker_args(item, "rule"))
+    return [rule for rule in rules if is_selected(item.config, rule)]
+
+
+def is_selected(config: pytest.Config, rule: str) -> bool:
+    """Return whether `--rule` and `--level` leave a rule in this run."""
+    rules, levels = tuple(config.getoption("--rule")), config.getoption("--level")
+    return not (rules or levels) or rule.startswith(rules) or level_of(rule) in levels
 
 
 def _count(items: list[pytest.Item]) -> None:
@@ -291,14 +293,12 @@ def pytest_runtest_makereport(
         broken = {rule for rule, (outcome, _) in found.items() if outcome not in _NOT_FAILED}
         if report.failed and broken and broken.isdisjoint(_selected(item)):
             report.outcome, report.longrepr = "passed", None  # only an unselected rule failed
-    elif call.excinfo and call.when != "teardown" and report.failed:
-        found = {
-            rule: (_LEFT_OUT, why) for rule, why in _left_out(item, call.excinfo.value).items()
-        }
+    elif call.excinfo and call.when != "teardown" and _has_failed(report):
+        found = _by_rule_without_blocks(item, call.excinfo.value)
         report.user_properties = [*report.user_properties, ("by-rule", found)]
     if call.when == "call" and judged is not None and judged.shortened:
         report.user_properties = [*report.user_properties, ("shortened", judged.shortened)]
-    if call.excinfo is None or not (report.failed or hasattr(report, "wasxfail")):
+    if call.excinfo is None or not _has_failed(report):
         return report
     if issubclass(call.excinfo.type, Unsupported):
         return _unsupported(report, str(call.excinfo.value))
@@ -316,6 +316,11 @@ def pytest_runtest_makereport(
         report.sections.extend(_evidence(item))
     report.user_properties = [*report.user_properties, ("kind", kind)]
     return report
+
+
+def _has_failed(report: pytest.TestReport) -> bool:
+    """Return whether a phase has failed, even if that was expected."""
+    return report.failed or hasattr(report, "wasxfail")
 
 
 def _hides_interrupt(error: BaseException | None) -> bool:
@@ -388,6 +393,18 @@ def _by_rule(
     return found
 
 
+def _by_rule_without_blocks(item: pytest.Item, error: BaseException) -> ByRule:
+    """Return the outcomes of those rules that do not share the outcome of their failed test."""
+    found = {}
+    if item.get_closest_marker("xfail"):
+        # pytest expects the whole test to fail as soon as one of its rules is listed.
+        unlisted = set(_marker_args(item, "rule")) - expected_failures(item.config).keys()
+        found = dict.fromkeys(unlisted, _outcome(item, error))
+    for rule, why in _left_out(item, error).items():
+        found[rule] = (_LEFT_OUT, why)
+    return found
+
+
 def _block_rules(item: pytest.Item) -> set[str]:
     """Return those of a test's rules that it judges in blocks of their own."""
     rules = set(_marker_args(item, "rule"))
@@ -408,8 +425,10 @@ def _outcome(item: pytest.Item, error: BaseException) -> tuple[str, str]:
         return TestOutcome.SUITE_ERROR.value, f"{cause}; then: {seen}"
     if not _is_implementation_error(error):
         return TestOutcome.SUITE_ERROR.value, seen
-    if doubts := item.stash.get(DOUBTS, None):
-        return _LEFT_OUT, f"{doubts[0]}; then: {seen}"
+    doubts = item.stash.get(DOUBTS, None)
+    if doubts and not item.get_closest_marker("xfail"):
+        # This blames nobody, and still fails the run, because the failure may be true.
+        return TestOutcome.SUITE_ERROR.value, f"{doubts[0]}; then: {seen}"
     return TestOutcome.FAILED.value, seen
 
 

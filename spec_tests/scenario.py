@@ -52,6 +52,8 @@ class World(AccessWorld):
     """The manifest's, for an implementation whose consumers have another form than ours."""
     replaced_rules: Mapping[str, str] = MappingProxyType({})
     """What the manifest's version of the contract says in place of some rules."""
+    before_setting: Callable[[str, str | None], None] | None = None
+    """Is told of a Setting's name and value before they are stored."""
 
     def __init__(self, backend: Backend, options: WorldOptions) -> None:
         """Add the nodes and wait until their plugins are registered."""
@@ -413,6 +415,8 @@ class World(AccessWorld):
 
     def set_setting(self, name: str, value: str | None) -> None:
         """Store a Setting; None restores its default."""
+        if self.before_setting:
+            self.before_setting(name, value)
         if value is None and name in contract.PROTECTION_DEFAULTS:
             self.set_setting(name, contract.PROTECTION_DEFAULTS[name])
         data = {name: None if value is None else base64.b64encode(value.encode()).decode()}

@@ -84,7 +84,7 @@ class RequestAuthenticator:
             ApiError: 401 for an invalid credential, 403 for impersonation that is not
                 allowed, 500 for impersonation headers that name no user.
         """
-        agent = request.headers.get("User-Agent") or ""
+        agent = request.headers.get("User-Agent") or "unknown"
         caller = self._sender(request)
         if caller.user_agent != agent:
             caller = replace(caller, user_agent=agent)

@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+from contextlib import ExitStack
+
 import pytest
 
+from spec_tests import judging
 from spec_tests.conditions import healthy, resolves_to
 from spec_tests.hub_routes import BY_EITHER_ROUTE, routed_hub
+from spec_tests.model_scope import ModelScopeWorld
 from spec_tests.scenario import World
+from spec_tests.targets import Unsupported
 
 pytestmark = pytest.mark.worker
 
@@ -32,7 +37,13 @@ def test_model_scope_is_reached_as_the_settings_say(world: World, route: str) ->
 
 def expect_resolution_and_check(world: World, kind: str, route: str) -> None:
     """Resolve and revalidate an artifact of a hub that needs all of the Settings."""
-    with routed_hub(world, kind, route) as routed:
+    with ExitStack() as stack:
+        try:
+            routed = stack.enter_context(routed_hub(world, kind, route))
+        except Unsupported:
+            judging.go_on_without("the proxy and the private CA")
+            expect_plain_resolution(world, kind)
+            return
         settings = {
             "model-artifact-ca-bundle": routed.bundle,
             "model-artifact-https-proxy": routed.proxy.url,
@@ -41,7 +52,6 @@ def expect_resolution_and_check(world: World, kind: str, route: str) -> None:
         }
         for name, value in settings.items():
             world.set_setting(name, value)
-        world.advance(60)  # A Setting may take a minute.
         artifact = world.unresolved("model", routed.repository, spec=routed.spec)
         when = f"under the Settings {settings}"
         before = resolves_to(world, artifact, artifact.tree, when)
@@ -55,3 +65,13 @@ def expect_resolution_and_check(world: World, kind: str, route: str) -> None:
         )
         healthy(world, artifact, when)
         routed.assert_bypassed()
+
+
+def expect_plain_resolution(world: World, kind: str) -> None:
+    """Resolve an artifact of the hub that the endpoint's Setting alone leads to."""
+    if kind == "modelScope":
+        scope = ModelScopeWorld(world)
+        artifact = scope.unresolved("model", scope.repository())
+    else:
+        artifact = world.unresolved("model", world.default_repository())
+    resolves_to(world, artifact, artifact.tree)

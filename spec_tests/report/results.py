@@ -61,7 +61,7 @@ class Results:
         self._reports: dict[str, list[pytest.TestReport]] = {}
         self._by_rule: dict[str, list[TestResult]] = {}
         self._planned: dict[str, int] = {}
-        self._reported: set[str] = set()
+        self._reported: dict[str, Verdict] = {}
         self._not_run: dict[str, str] = {}
         self._written: Path | None = None
         self._run: SuiteRun | None = None
@@ -142,15 +142,19 @@ class Results:
         return (report.outcome if ended else "", "", "")
 
     def _print_verdict(self, rule: str) -> None:
-        """Print a decided rule once; unsupported rules appear only in the summary."""
+        """Print a rule when it is decided, and again if the checks after a later test fail it.
+
+        Unsupported rules appear only in the summary.
+        """
         found = self._by_rule[rule]
         expected = rule in expected_failures(self._config)
         decided = verdict(rule, found, expected=expected)
-        if rule in self._reported or (
-            decided not in BAD and len(found) < self._planned.get(rule, 1)
-        ):
+        if self._reported.get(rule) in BAD:
             return
-        self._reported.add(rule)
+        is_early = len(found) < self._planned.get(rule, 1)
+        if decided not in BAD and (is_early or rule in self._reported):
+            return
+        self._reported[rule] = decided
         terminal = self._config.pluginmanager.get_plugin("terminalreporter")
         if terminal is None or decided is Verdict.UNSUPPORTED:
             return
@@ -330,7 +334,8 @@ def _phase(report: pytest.TestReport) -> tuple[TestOutcome, str]:
         return kind, str(properties.get("seen", ""))
     if report.skipped:
         if hasattr(report, "wasxfail"):
-            return TestOutcome.EXPECTED_FAILURE, str(report.wasxfail)
+            seen = properties.get("seen", "")
+            return TestOutcome.EXPECTED_FAILURE, f"{seen} (expected: {report.wasxfail})"
         if "unsupported" in properties:
             return TestOutcome.UNSUPPORTED, str(properties["unsupported"])
         return TestOutcome.NOT_RUN, str(properties.get("not-run", report.longreprtext))

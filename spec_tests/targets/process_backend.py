@@ -176,6 +176,7 @@ class ProcessBackend:
         def pass_a_second() -> None:
             worker.check()
             self.advance(1)
+            pause(0.1)  # A worker's libraries may wait in real time, whatever our clock says.
 
         self._readiness.wait(self.cluster.client, pass_a_second)
 

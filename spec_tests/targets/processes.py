@@ -49,16 +49,6 @@ class _ProcessNode(SpecNode):
 class _ProcessWorld(World):
     node_class = _ProcessNode
 
-    def __init__(self, backend: ProcessBackend, options: WorldOptions, slow: SlowSettings) -> None:
-        super().__init__(backend, options)
-        self._slow_settings = slow
-        self.api.before_create = slow.before_create
-
-    def set_setting(self, name: str, value: str | None) -> None:
-        """Store a Setting, which the worker is given time to apply before it needs it."""
-        self._slow_settings.before_change(name, value)
-        super().set_setting(name, value)
-
 
 class Processes:
     """Builds worlds for the implementation of one manifest."""
@@ -157,8 +147,9 @@ class Processes:
                     withdraw(cluster, options.unserved)
                     point_at_hub(cluster, backend.hub.url)
                     backend.start_worker()
-                slow = SlowSettings(self.manifest, backend, self.doubts)
-                yield _ProcessWorld(backend, options, slow)
+                world = _ProcessWorld(backend, options)
+                SlowSettings(self.manifest, backend, self.doubts).follow(world)
+                yield world
 
     def _require_programs(self, options: WorldOptions) -> None:
         plugins = options.plugins and bool(options.nodes)

@@ -43,7 +43,7 @@ class Refusals:
 
     def summary(self) -> str:
         """Return the first few sentences as one line; "" if there are none."""
-        found = [*self.requests, *self.kinds]
+        found = [*self.kinds, *self.requests]
         if len(found) > _SHOWN:
             found[_SHOWN:] = [f"and {len(found) - _SHOWN} more of these"]
         return "; ".join(found)

@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import base64
 import math
-from typing import Final
+from typing import Any, Final
 
 from emulator.contracts import Json
 from spec_tests import contract
+from spec_tests.scenario import World
 from spec_tests.targets.manifest import SETTINGS_SECONDS, ProgramManifest
-from spec_tests.targets.process_backend import ProcessBackend
 
 _OF_THE_WORKER: Final = frozenset(
     {
@@ -34,18 +34,34 @@ class SlowSettings:
     """The wait for the Settings that one world's test has changed."""
 
     def __init__(
-        self, manifest: ProgramManifest, backend: ProcessBackend, doubts: list[str]
+        self,
+        manifest: ProgramManifest,
+        backend: Any,
+        doubts: list[str],
+        changed_at: float = -math.inf,
     ) -> None:
-        """`doubts` is told if the test goes on without a wait that the worker may need."""
+        """Prepare the wait.
+
+        Args:
+            doubts: is told if the test goes on without a wait that the worker may need.
+            changed_at: when the worker's Settings last changed, if it is older than this world.
+        """
         self._manifest = manifest
         self._backend = backend
         self._doubts = doubts
-        self._changed_at = -math.inf
+        self._changed_at = changed_at
+        self.has_changed = False
+
+    def follow(self, world: World) -> None:
+        """Let a world's test wait from now on."""
+        world.api.before_create = self.before_create
+        world.before_setting = self.before_change
 
     def before_change(self, name: str, value: str | None) -> None:
         """Note that a Setting is about to be stored."""
         if name in _OF_THE_WORKER and value != self._current(name):
             self._changed_at = self._backend.clock.monotonic()
+            self.has_changed = True
 
     def before_create(self, body: Json) -> None:
         """Wait for the last change, if the worker may need it for this object."""
@@ -67,9 +83,13 @@ class SlowSettings:
 
     def _current(self, name: str) -> str | None:
         """Return a Setting's stored value, or else the one that the environment seeds."""
-        secret = self._backend.cluster.api.store.get(
-            ("", "secrets"), contract.OPERATOR_NAMESPACE, contract.SETTINGS_SECRET
+        secrets = self._backend.cluster.client.list(
+            "v1",
+            "Secret",
+            namespace=contract.OPERATOR_NAMESPACE,
+            fields=f"metadata.name={contract.SETTINGS_SECRET}",
         )
-        if stored := (secret or {}).get("data", {}).get(name):
-            return base64.b64decode(stored).decode()
+        for secret in secrets:
+            if stored := (secret.get("data") or {}).get(name):
+                return base64.b64decode(stored).decode()
         return self._manifest.environment.get("GPUSTACK_" + name.upper().replace("-", "_"))

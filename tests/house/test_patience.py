@@ -16,6 +16,7 @@ from emulator.clock import ManualClock
 from emulator.cluster import Cluster
 from emulator.errors import failure
 from spec_tests import contract
+from spec_tests.history import History
 from spec_tests.targets.manifest import ProgramManifest
 from spec_tests.targets.readiness import Readiness
 from spec_tests.targets.refusals import Refusals
@@ -131,6 +132,17 @@ def send(cluster, token, path, body=None):
         error.close()
 
 
+def test_a_program_without_a_user_agent_is_not_taken_for_the_suite(cluster):
+    history = History(cluster)
+    token = token_of(cluster, "admin")
+    headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
+    url = f"{cluster.url}/api/v1/namespaces/default/configmaps"
+    request = Request(url, b'{"metadata": {"name": "a"}}', headers | {"User-Agent": ""})  # noqa: S310 - loopback
+    urlopen(request, context=ssl.create_default_context(cadata=cluster.ca_pem)).close()  # noqa: S310 - likewise
+    (write,) = (one for one in history.writes() if one.metadata["name"] == "a")
+    assert not write.by_the_suite
+
+
 def test_refusals_and_missing_kinds_are_told(cluster):
     """A missing object, a conflict and the test's own requests are not."""
     admin = token_of(cluster, "admin")
@@ -160,16 +172,33 @@ def test_refusals_and_missing_kinds_are_told(cluster):
     ("stashed", "verdict"),
     [
         ("[REFUSALS] = SimpleNamespace(summary=lambda: 'the cause')", "failed"),
-        ("[DOUBTS] = ['the cause']", "unsupported"),
+        ("[DOUBTS] = ['the cause']", "suite-error"),
     ],
 )
 def test_a_failure_begins_with_its_cause(suite, body, stashed, verdict):
-    """A refusal leaves the verdict as it is, and a doubt withholds it."""
+    """A refusal leaves the verdict as it is, and a doubt withholds it. Both fail the run."""
     suite.makepyfile(
         "from types import SimpleNamespace\nfrom spec_tests.stash import DOUBTS, REFUSALS\n"
         f"{HEAD}def test_all(request):\n    request.node.stash{stashed}\n    {body}\n"
     )
-    assert (run(suite, "--spec-report=out").ret == 1) == (verdict == "failed")
+    assert run(suite, "--spec-report=out").ret == pytest.ExitCode.TESTS_FAILED
     rule = json.loads((suite.path / "out/report.json").read_text())["rules"][2]
     assert rule["verdict"] == verdict
     assert rule["tests"][0]["reason"].startswith("the cause; then: ")
+
+
+def test_an_expected_failure_keeps_its_cause_and_fails_the_tests_other_rules(suite):
+    suite.makepyfile(
+        "from types import SimpleNamespace\nfrom spec_tests.stash import REFUSALS\n"
+        f"{HEAD}def test_all(request):\n"
+        "    request.node.stash[REFUSALS] = SimpleNamespace(summary=lambda: 'the cause')\n"
+        "    assert 1 == 2\n"
+    )
+    suite.makefile(".toml", known='XX-ONE-01 = "why"')
+    ended = run(suite, "--spec-report=out", "--expected-failures=known.toml")
+    assert ended.ret == pytest.ExitCode.TESTS_FAILED
+    listed, _, other = json.loads((suite.path / "out/report.json").read_text())["rules"][:3]
+    assert (listed["verdict"], other["verdict"]) == ("expected-failure", "failed")
+    assert other["tests"][0]["outcome"] == "failed"
+    for rule in (listed, other):
+        assert rule["tests"][0]["reason"].startswith("the cause; then: ")

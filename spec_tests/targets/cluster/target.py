@@ -6,6 +6,7 @@ Only the hub is emulated, on an address that the nodes can reach.
 from __future__ import annotations
 
 import fcntl
+import math
 import os
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, nullcontext
@@ -40,6 +41,7 @@ from spec_tests.targets.cluster.plugin_world import PluginBackend, PluginWorld, 
 from spec_tests.targets.cluster.world import NO_PEER_PORT, ClusterWorld
 from spec_tests.targets.manifest import CLOCK, MODEL_MANAGER, WORKER, ProgramManifest
 from spec_tests.targets.real_time import RealTime
+from spec_tests.targets.slow_settings import SlowSettings
 from spec_tests.waiting import eventually, pause
 from spec_tests.worlds import WorldOptions
 
@@ -84,6 +86,8 @@ class RealCluster:
         self._version = self.client.version()
         self._hub = ClusterHub(self._hub_address, self.client.list(contract.API, "ModelArtifact"))
         self._hub_configured = False
+        self._settings_restored_at = -math.inf
+        self.doubts: list[str] = []
         self._lane = Lane.ANY
         self._starts_at_once = False
         self._usable_nodes = usable_nodes(self.client) if part == PLUGIN else []
@@ -172,10 +176,14 @@ class RealCluster:
                 self.installed.point_at_hub({contract.HUB_ENDPOINT_SETTING: self._hub.url})
                 self._hub_configured = True
             seeded = self.installed.seeded(options.seeds) if options.seeds else nullcontext()
+            slow = SlowSettings(self.manifest, backend, self.doubts, self._settings_restored_at)
             with backend.settings(), seeded:
                 world = ClusterWorld(backend, options)
+                slow.follow(world)
                 with closing(world), self.installed.restoring():
                     yield world
+            if slow.has_changed:  # The next test has the same worker.
+                self._settings_restored_at = backend.clock.monotonic()
 
 
 @contextmanager
