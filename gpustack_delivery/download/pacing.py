@@ -3,7 +3,7 @@
 A straggler (see `decisions.node.stragglers`) is *renewed*: it is aborted, which closes its
 connection, and the rest of its range is requested again. That is no failure of its source. A slow
 request may also end before it is noticed. Its connection is closed then, or else the pool would
-hand it out for the rest of the download.
+hand it out for the rest of the download. A renewal never gives up a byte that has arrived.
 
 Nothing here locks or waits. The caller holds the scheduler's lock.
 """
@@ -71,16 +71,16 @@ def _excused(request: RunningRequest, now: float) -> float:
 
 
 def _straggles(request: RunningRequest, requests: Sequence[RunningRequest]) -> bool:
-    if request.wanted.open_request.aborted or (request.repeated and not request.affordable):
+    # Without ranges, a new request would start the file again. No measurement can show that this
+    # is cheaper than waiting, because the source may go on at full speed in the next moment.
+    if request.wanted.open_request.aborted or request.whole or not request.plan.ranged:
         return False
-    start = 0 if request.whole else request.wanted.start
     waits = [] if request.pace.has_begun else _recent_waits(request, requests)
     return is_straggler(
         request.pace,
         _usual_speed(request, requests),
         request.stats.baseline.window_seconds(request.plan.renewals, waits),
-        missing_bytes=request.end - start - request.read_bytes,
-        repeated_bytes=request.bytes_at_stake(),
+        missing_bytes=request.end - request.wanted.start - request.read_bytes,
     )
 
 

@@ -2,6 +2,7 @@
 
 `test_simulated.py` runs every row in the simulator, and `tests/performance/network_faults.py` runs
 a sample with real plugins. Both compare a fleet with the same history without peer sync.
+`test_without_ranges.py` runs the rows of `WITHOUT_RANGES` with the real scheduler.
 """
 
 from __future__ import annotations
@@ -111,3 +112,25 @@ class Fault:
         if self.way is Way.FLAPPING:
             return None if (now - self.begins_at) // self.flap_seconds % 2 else Way.DROPPED
         return self.way
+
+
+@dataclass(frozen=True)
+class Cost:
+    """How long a download takes, and how often its source sends the largest file."""
+
+    seconds: float
+    copies: float
+
+
+# A source ignores ranges, and the first connection for its largest file fails while the others
+# work. That file takes ten seconds without a fault. No row may cost more than with release 0.3.0,
+# whose figures these are.
+WITHOUT_RANGES = {
+    "a pause near the end": (Fault(Way.DROPPED, 9, 21), Cost(22, 1)),
+    "a pause near the start": (Fault(Way.DROPPED, 1, 13), Cost(22, 1)),
+    "a pause just within the timeout": (Fault(Way.DROPPED, 5, 32), Cost(37, 1)),
+    "silence": (Fault(Way.DROPPED, 5), Cost(46, 1.5)),
+    "crawling for a while": (Fault(Way.CRAWLING, 5, 45), Cost(50, 1)),
+    "crawling from the start": (Fault(Way.CRAWLING, 0, 45), Cost(55, 1)),
+    "flapping": (Fault(Way.FLAPPING, 2), Cost(24, 1)),
+}

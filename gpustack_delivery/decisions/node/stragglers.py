@@ -126,17 +126,16 @@ class Baseline:
         return max(WINDOW_SECONDS, WINDOW_LATENCIES * latency) * 2.0**renewals
 
 
-def is_straggler(
-    pace: Pace, usual_speed: float, window_seconds: float, missing_bytes: int, repeated_bytes: int
-) -> bool:
+def is_straggler(pace: Pace, usual_speed: float, window_seconds: float, missing_bytes: int) -> bool:
     """Return whether a request is far slower than the others, and a new one would end sooner.
+
+    A new request is assumed to need a whole window to begin, which covers the source's latency.
 
     Args:
         missing_bytes: what the request has yet to receive.
-        repeated_bytes: what a new request would receive again, because the source ignores ranges.
     """
     speed, possible = pace.speed_over(window_seconds), max(usual_speed, pace.overtaken_by)
     if speed is None or not is_slow(speed, possible, FAR_SLOWER):
         return False
-    anew_seconds = WINDOW_SECONDS + (missing_bytes + repeated_bytes) / possible
+    anew_seconds = window_seconds + missing_bytes / possible
     return missing_bytes > speed * anew_seconds

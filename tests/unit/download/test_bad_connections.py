@@ -158,13 +158,6 @@ def test_a_slow_connection_that_ends_its_request_is_not_reused(tmp_path: Path) -
     assert (source.faulty_requests, source.abandoned) == (1, 0)
 
 
-def test_a_crawling_request_is_renewed_at_a_source_without_ranges(tmp_path: Path) -> None:
-    source = PooledSource(tmp_path, shards=4)
-    source.ranges = False
-    source.spoil_at(0, "crawling")
-    assert source.download() <= 15
-
-
 @pytest.mark.parametrize("seed", range(6))
 def test_a_source_that_is_or_becomes_slow_gets_no_extra_request(tmp_path: Path, seed: int) -> None:
     rng = random.Random(seed)  # noqa: S311 - repeats a failure by its seed

@@ -20,21 +20,26 @@ def measured(gains: list[int], *, seconds: float = 1, excused: float = 0) -> Pac
 
 
 @pytest.mark.parametrize(
-    ("pace", "missing", "repeated", "expected"),
+    ("pace", "missing", "expected"),
     [
-        pytest.param(measured([17_000] * 5), FAST, 0, True, id="crawls"),
-        pytest.param(measured([FAST] * 60 + [0] * 5), FAST, 0, True, id="was fast for long"),
-        pytest.param(measured([0] * 4), FAST, 0, False, id="too early to say"),
-        pytest.param(measured([17_000] * 5), 17_000, 0, False, id="about to end"),
-        pytest.param(measured([FAST // 10] * 5), FAST, 50 * FAST, False, id="much to send again"),
-        pytest.param(measured([0] * 60, excused=1), FAST, 0, False, id="waits for the disk"),
-        pytest.param(measured([0] * 2, seconds=10), FAST, 0, False, id="the process did not run"),
+        pytest.param(measured([17_000] * 5), FAST, True, id="crawls"),
+        pytest.param(measured([FAST] * 60 + [0] * 5), FAST, True, id="was fast for long"),
+        pytest.param(measured([0] * 4), FAST, False, id="too early to say"),
+        pytest.param(measured([17_000] * 5), 17_000, False, id="about to end"),
+        pytest.param(measured([0] * 60, excused=1), FAST, False, id="waits for the disk"),
+        pytest.param(measured([0] * 2, seconds=10), FAST, False, id="the process did not run"),
     ],
 )
-def test_one_request_among_fast_ones(
-    pace: Pace, missing: int, repeated: int, *, expected: bool
-) -> None:
-    assert is_straggler(pace, FAST, 5, missing, repeated) is expected
+def test_one_request_among_fast_ones(pace: Pace, missing: int, *, expected: bool) -> None:
+    assert is_straggler(pace, FAST, 5, missing) is expected
+
+
+def test_a_request_is_kept_if_it_ends_before_a_distant_source_would_answer() -> None:
+    baseline = Baseline()
+    baseline.ended.append(Ended(FAST, latency_seconds=20, others=1))
+    pace, window = measured([17_000] * 90), baseline.window_seconds(0)
+    assert not is_straggler(pace, FAST, window, missing_bytes=17_000 * 15)
+    assert is_straggler(pace, FAST, window, missing_bytes=17_000 * 150)
 
 
 def test_exactly_the_bad_connections_straggle_however_fast_the_source_was() -> None:
@@ -48,7 +53,7 @@ def test_exactly_the_bad_connections_straggle_however_fast_the_source_was() -> N
         baseline.ended.extend([Ended(FAST, 0.1, streams - 1)] * 8)
         for number, pace in enumerate(paces):
             usual = baseline.usual_speed([other.speed for other in paces if other is not pace])
-            assert is_straggler(pace, usual, 5, FAST, 0) is (number < bad), seed
+            assert is_straggler(pace, usual, 5, FAST) is (number < bad), seed
 
 
 def test_a_distant_source_and_a_renewal_that_did_not_help_lengthen_the_window() -> None:
