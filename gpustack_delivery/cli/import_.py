@@ -41,16 +41,22 @@ def run(args: argparse.Namespace) -> int:
     """
     path, disk = Path(args.cache_root), KernelDisk()
     published_digests(path)  # raises unless it is a cache of this layout
+    owner = OwnerClient(path)
+    importer = Importer(owner.root, Workers(disk, SystemClock()), owner.ask)
     problems: list[str] = []
 
     def report(digest: str, problem: str) -> None:
         problems.append(problem)
-        say(f"{digest}: not imported, {problem}" if problem else f"{digest}: imported")
+        if problem:
+            say(f"{digest}: not imported, {problem}")
+        elif digest in importer.repairs:
+            say(f"{digest}: imported, replacing a damaged copy")
+        else:
+            say(f"{digest}: imported")
 
-    owner = OwnerClient(path)
     try:
         with read_medium(args.source) as medium:
-            Importer(owner.root, Workers(disk, SystemClock()), owner.ask).run(medium, report)
+            importer.run(medium, report)
     except OSError as error:
         message = f"the import of {args.source} has failed: {error.strerror or error}"
         raise HostFault(message) from error

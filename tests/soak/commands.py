@@ -76,7 +76,11 @@ class History:
     def import_(self, model: SoakModel) -> None:
         export = write_export(self.node.log.with_name(model.name), model.files, model.manifest)
         if result := self._command("import", export):
-            assert result == (0, f"{model.digest}: imported\n")
+            status, printed = result
+            assert status == 0
+            assert (
+                printed.replace(", replacing a damaged copy", "") == f"{model.digest}: imported\n"
+            )
             self.intact.add(model.digest)
             self._while_running(lambda: model.digest in self._ready(), "the import's status")
             self._mount(model, "probe")

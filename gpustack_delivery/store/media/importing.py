@@ -61,12 +61,17 @@ ReportResult = Callable[[str, str], None]
 
 
 class Importer:
-    """Imports trees into one cache."""
+    """Imports trees into one cache.
+
+    Attributes:
+        repairs: the digests whose import takes the place of a damaged or unreadable copy.
+    """
 
     def __init__(self, root: CacheRoot, workers: Workers, ask: Ask) -> None:
         self.root = root
         self.workers = workers
         self.ask = ask
+        self.repairs: set[str] = set()
         self._verifier = Verifier(root, ask)
 
     @cached_property
@@ -155,8 +160,15 @@ class Importer:
         except HostFault as fault:
             report(digest, str(fault))
             return None
+        if self._has_bad_copy(digest, found):
+            self.repairs.add(digest)
         unreadable = found.copy if found and found.state is State.UNKNOWN else None
         return _TreeImport(self, manifest, unreadable)
+
+    def _has_bad_copy(self, digest: str, found: TreeReport | None) -> bool:
+        if found:
+            return found.state is not State.INTACT
+        return any(tree.digest == digest for tree in damaged_trees(self.root.trash))
 
 
 class _TreeImport:

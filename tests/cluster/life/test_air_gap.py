@@ -75,10 +75,10 @@ def test_a_model_is_imported_repaired_and_removed(isolated: Cluster, tmp_path: P
     def command(*words: str) -> str:
         return cluster.kubectl(*inside, "gpustack-delivery", *words)
 
-    def import_model() -> None:
+    def import_model(result: str) -> None:
         kubectl = shlex.join(["kubectl", f"--kubeconfig={cluster.config.kubeconfig}", *inside])
         line = f"tar -c --sort=name -C {tmp_path} . | {kubectl} gpustack-delivery import -"
-        assert cluster.config.run("sh", "-c", line) == f"{digest}: imported\n"
+        assert cluster.config.run("sh", "-c", line) == f"{digest}: {result}\n"
         assert command("verify", digest) == "1 tree, 2 files, 3.0 MiB: 0 damaged\n"
 
     def start_pod(name: str, node: str) -> None:
@@ -88,7 +88,7 @@ def test_a_model_is_imported_repaired_and_removed(isolated: Cluster, tmp_path: P
     def is_reported() -> bool:
         return digest in str(cluster.get(f"nodemodelstores.{GROUP}", "node-1")["status"])
 
-    import_model()
+    import_model("imported")
     eventually(is_reported, "the node reports the model")
     artifact = resolved(cluster, namespace, "model", "gap/model", expectedDigest=digest)
     start_pod("first", "node-1")
@@ -96,7 +96,7 @@ def test_a_model_is_imported_repaired_and_removed(isolated: Cluster, tmp_path: P
 
     tree = f"/var/lib/gpustack/models/published/{digest[7:]}/tree"
     cluster.kubectl(*inside, "sh", "-c", f"printf X | dd of={tree}/config.json conv=notrunc")
-    import_model()
+    import_model("imported, replacing a damaged copy")
     start_pod("second", "node-1")
     assert not warnings(cluster, "second", namespace)
     eventually(lambda: "ModelDamaged" in str(warnings(cluster, "first", namespace)), "the event")

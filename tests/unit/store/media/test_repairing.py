@@ -72,6 +72,17 @@ def test_every_kind_of_damage_is_repaired(node, tmp_path, change, plugin):
     assert_starts_at_once(node, digest)
 
 
+@pytest.mark.parametrize("found_by", ["import", "a mount"])
+def test_only_a_repair_is_called_one(node, tmp_path, capsys, found_by):
+    digest = imported(node, tmp_path)
+    DAMAGES["size"](node.tree(digest) / "d/large")
+    if found_by == "a mount":
+        assert node.publish(digest)[0] == "ABORTED"
+    assert run(node, "import", tmp_path) == run(node, "import", tmp_path) == 0
+    said = capsys.readouterr().out.replace(f"{digest}: ", "").splitlines()
+    assert said == ["imported", "imported, replacing a damaged copy", "imported"]
+
+
 def test_an_intact_model_is_left_alone(node, tmp_path):
     digest = imported(node, tmp_path)
     node.mount(digest)
