@@ -51,7 +51,7 @@ from gpustack_delivery.host.memory import memory_limit_bytes
 from gpustack_delivery.host.paths import is_dir, is_file, lexists
 from gpustack_delivery.node.hub_clients import HubClientFactory
 from gpustack_delivery.ports import Clock
-from gpustack_delivery.sources.folder_checks import check_folder, check_target
+from gpustack_delivery.sources.folder_checks import check_folder, check_target, doubts
 from gpustack_delivery.sources.folders import read_folder
 from gpustack_delivery.store.ingest import Ingest
 from gpustack_delivery.store.layout import LAYOUT, hex_of
@@ -65,7 +65,7 @@ from gpustack_delivery.store.media.plain_folders import (
     remember,
 )
 from gpustack_delivery.store.workers import Workers
-from gpustack_delivery.terminal import add_output_argument, non_empty, whole_number
+from gpustack_delivery.terminal import Progress, add_output_argument, non_empty, whole_number
 from gpustack_delivery.vocabulary.manifest import Manifest, is_digest
 from gpustack_delivery.vocabulary.node_store import ByteSource
 
@@ -95,7 +95,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         type=non_empty,
         metavar="DIR",
         help="copy the files of DIR that match the source, instead of downloading them; with "
-        "--medium, the default is FOLDER",
+        "--medium, the default is FOLDER. If DIR has the --expected-digest, no hub is needed",
     )
     add("--overwrite", action="store_true", help="replace files of FOLDER that differ")
     add("--expected-digest", type=_digest, metavar="DIGEST", help="download nothing else")
@@ -195,7 +195,8 @@ def _choose_files(
     """Return the commit, or "" if it is unknown, and the manifest of the files to download.
 
     The manifest that an earlier pull recorded is reused if the user named its digest or commit. If
-    the source is unavailable, a folder that already has the expected digest is accepted.
+    the source is unavailable, a folder that already has the expected digest is accepted, and so is
+    the folder of `--reuse`.
     """
     digest = args.expected_digest
     if known := recall(folder, request):
@@ -208,6 +209,9 @@ def _choose_files(
         unavailable = fault.reason is ResolutionReason.SOURCE_UNAVAILABLE
         if digest and unavailable and (found := _folder_manifest(folder, digest, args)):
             return "", found
+        # Whatever the failure: inside an air gap, a mirror that lacks the model may answer.
+        if digest and args.reuse and (found := _reused_manifest(Path(args.reuse), digest, args)):
+            return "", found
         raise
     return revision.commit, manifest
 
@@ -219,6 +223,24 @@ def _folder_manifest(folder: Path, digest: str, args: argparse.Namespace) -> Man
     with suppress(DeliveryError):
         manifest = Manifest.of(read_folder(folder, patterns_of(args), hub_kind(args)))
         return manifest if manifest.digest == digest else None
+    return None
+
+
+def _reused_manifest(reused: Path, digest: str, args: argparse.Namespace) -> Manifest | None:
+    """Return the manifest of the folder of `--reuse` if it has the digest, or else say why not."""
+    kind, problem = hub_kind(args), f"{reused} cannot take the source's place"
+    try:
+        with Progress("hashing") as progress:
+            entries = read_folder(reused, patterns_of(args), kind, on_progress=progress.show)
+            manifest = Manifest.of(entries)
+    except DeliveryError as error:
+        warn(f"{problem}: {error}")
+        return None
+    if manifest.digest == digest:
+        return manifest
+    warn(f"{problem}: with these patterns, its files have the digest {manifest.digest}")
+    for doubt in doubts(reused, [entry.path for entry in manifest.entries], kind):
+        warn(doubt)
     return None
 
 
@@ -248,6 +270,8 @@ class _Download:
     def fill(self, manifest: Manifest, ingest: Ingest) -> None:
         if self._args.reuse or self._args.medium:
             self._copy_from(Path(self._args.reuse or self._args.folder), ingest)
+        if ingest.complete():
+            return
         revision, _ = self._source.listing(manifest.digest)
         began, total_bytes = self._clock.monotonic(), ingest.manifest.size_bytes
         scheduler = Scheduler(
@@ -270,10 +294,13 @@ class _Download:
 
     def _copy_from(self, folder: Path, ingest: Ingest) -> None:
         text, total_bytes = f"copying from {folder}", ingest.manifest.size_bytes
+        show_at = self._clock.monotonic()
         for entry in ingest.missing():
             with suppress(OSError):  # a file that cannot be read is downloaded
                 if is_file(folder / entry.path):
-                    self.show(Stage.WAITING, text, ingest.held_bytes(), total_bytes)
+                    if (now := self._clock.monotonic()) >= show_at:
+                        show_at = now + _SHOW_SECONDS
+                        self.show(Stage.WAITING, text, ingest.held_bytes(), total_bytes)
                     copy_if_matching(folder / entry.path, entry, ingest, self._hashing)
         if self._args.reuse and (names := name_some(entry.path for entry in ingest.missing())):
             self.not_reused = f"what is missing, unreadable or different in {folder}: {names}"

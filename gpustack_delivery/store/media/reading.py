@@ -45,7 +45,8 @@ _HEX: Final = "[0-9a-f]" * 64
 _NO_TRASH: Final = "[!.$]*"  # skips folders such as .Trashes, .Trash-1000 and $RECYCLE.BIN
 _NOT_A_MEDIUM: Final = (
     "import takes what `export` or `pull --medium` wrote, not a model's own files, which "
-    "`pull SOURCE EXPORT --medium --reuse FOLDER` verifies and converts"
+    "`pull SOURCE EXPORT --medium --reuse FOLDER --expected-digest DIGEST` verifies and "
+    "converts, even without a hub"
 )
 
 

@@ -9,10 +9,14 @@ from unittest.mock import Mock
 
 import pytest
 
+from emulator.hubs import Status
 from gpustack_delivery.__main__ import main
 from gpustack_delivery.download.scheduler import Scheduler
+from gpustack_delivery.store.layout import hex_of
 from tests.unit.cli import test_pull
 from tests.unit.cli.test_pull import FILES, asked, files, pull
+from tests.unit.fakes import ManualClock
+from tests.unit.node.harness import read_files
 
 hub = test_pull.hub
 
@@ -55,6 +59,45 @@ def test_the_progress_bar_does_not_erase_what_was_not_reused(monkeypatch, capsys
     _, cleared, remaining = capsys.readouterr().out.rpartition("\x1b[2K")
     assert cleared
     assert "different in have: 'a.safetensors'" in remaining
+
+
+def carried_across(hub, capsys, status):
+    """Leave the model in the folder `have`, let the hub fail, and return the model's digest."""
+    assert pull("-q") == 0
+    Path("out").rename("have")
+    hub.faults.add(Status(status), at="any")
+    return capsys.readouterr().out.strip()
+
+
+@pytest.mark.parametrize("status", [403, 404, 503])
+def test_a_folder_with_the_expected_digest_is_exported_without_the_hub(hub, capsys, status):
+    digest = carried_across(hub, capsys, status)
+    Path("have/README.md").write_text("The patterns leave this out.")
+    assert pull("--medium", "--reuse", "have", "--expected-digest", digest) == 0
+    Path("cache/published").mkdir(parents=True)
+    Path("cache/layout").write_text("gpustack-model-store v1\n")
+    assert main(["import", "--cache-root", str(Path("cache").resolve()), "out"]) == 0
+    assert read_files(Path("cache/published", hex_of(digest), "tree")) == FILES
+
+
+@pytest.mark.parametrize("name", ["config.json", ".DS_Store"])
+def test_a_folder_with_another_digest_does_not_replace_the_hub(hub, capsys, name):
+    digest = carried_across(hub, capsys, 404)
+    Path("have", name).write_text("[]")
+    assert pull("--medium", "--reuse", "have", "--expected-digest", digest) == 1
+    said = capsys.readouterr().err
+    assert "its files have the digest sha256:" in said
+    assert (".DS_Store" in said) == (name == ".DS_Store")
+    assert not Path("out").exists()
+
+
+@pytest.mark.usefixtures("hub")
+def test_progress_is_not_shown_for_each_reused_file(monkeypatch):
+    assert main(["pull", "acme/model", "have"]) == 0
+    monkeypatch.setattr("gpustack_delivery.cli.pull.SystemClock", ManualClock)
+    monkeypatch.setattr("gpustack_delivery.cli.pull._Download.show", show := Mock())
+    assert pull("--reuse", "have") == 0
+    assert [call.args[1] for call in show.call_args_list].count("copying from have") == 1
 
 
 def test_an_export_into_the_reused_folder_resumes(hub):
