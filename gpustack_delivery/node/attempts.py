@@ -124,6 +124,7 @@ class Attempts:
         self._published: deque[tuple[float, AttemptProgress]] = deque(maxlen=_REMEMBERED)
         self._for_owners: deque[tuple[str, str, str]] = deque(maxlen=_REMEMBERED)
         self._watcher = threading.Thread(target=self._watch, name="attempts", daemon=True)
+        cache.on_published(self._stop_published)
 
     def start(self) -> None:
         """Start the thread that cancels abandoned attempts."""
@@ -212,11 +213,6 @@ class Attempts:
                     return
                 clock.wait(self._condition, min(left, POLL_SECONDS))
 
-    def wake_waiters(self) -> None:
-        """Have the waiting calls look for their trees, which an import may have published."""
-        with self._condition:
-            self._condition.notify_all()
-
     def release_waiters(self) -> None:
         """Wake all waiting calls and let no new one wait: the plugin is about to stop."""
         with self._condition:
@@ -247,6 +243,21 @@ class Attempts:
                     records.update(
                         digest, retry_at=now if waits else record.retry_at, others=others
                     )
+
+    def _stop_published(self, digest: str) -> None:
+        """Stop the attempt of a digest that is now published, and wake the calls that wait."""
+        with self._condition:
+            self._tried_tokens.forget(digest)
+            if attempt := self._running.get(digest):
+                self._cancel(attempt)
+            self._condition.notify_all()
+
+    def _cancel(self, attempt: Attempt) -> None:
+        if attempt in self._queue:
+            self._queue.remove(attempt)
+            self._end(attempt, AttemptFault(FailureReason.CANCELED))
+        else:
+            attempt.cancellation.cancel()
 
     def _check_can_start(self, digest: str, grant: MountGrant, token: Token | None) -> None:
         """Raise NotReady if the source is backing off, or if no valid spec is applied.
@@ -353,10 +364,12 @@ class Attempts:
         collector.begin(digest)
         self._changed()
         fault = self._outcome(attempt)
+        if fault is not None and self._cache.trees.has(digest):
+            self._cache.end_delivery(digest)  # its partial download is no longer in use
         collector.end(digest)
         with self._condition:
-            again = attempt.hub_changed or attempt.changes_source
-            if fault is not None and again and not self._stopping:
+            again = fault is not None and (attempt.hub_changed or attempt.changes_source)
+            if again and not (self._stopping or self._cache.trees.has(digest)):
                 attempt.restart()
                 self._condition.notify_all()  # `_watch` cancels the restart too if no Pod waits
                 return False
@@ -387,7 +400,7 @@ class Attempts:
         return None
 
     def _record_outcome(self, attempt: Attempt, fault: AttemptFault | None) -> None:
-        """Clear the failures after a success, or record one for each source that was tried.
+        """Record a success as a use, or a failure for each source that was tried.
 
         A failure's detail, with file and URL, goes only to the log.
 
@@ -399,8 +412,10 @@ class Attempts:
             _log.info("published: digest=%s seconds=%.1f", digest, seconds)
             metrics.published(seconds)
             self._published.append((clock.monotonic(), attempt.progress()))
-            self._tried_tokens.forget(digest)
-            self._cache.digest_records.mark_delivered(digest, clock.now())
+            self._cache.digest_records.update(digest, used_at=clock.now())
+            return
+        if self._cache.trees.has(digest):
+            _log.info("download stopped, the model has arrived in another way: digest=%s", digest)
             return
         message = failure_message(fault.reason, str(fault), fault.cause)
         _log.warning(
@@ -466,11 +481,8 @@ class Attempts:
                 now, waits = clock.monotonic(), []
                 for attempt in list(self._running.values()):
                     left = attempt.requested_at + ABANDONED_SECONDS - now
-                    if left <= 0 and attempt in self._queue:
-                        self._queue.remove(attempt)
-                        self._end(attempt, AttemptFault(FailureReason.CANCELED))
-                    elif left <= 0:
-                        attempt.cancellation.cancel()
+                    if left <= 0:
+                        self._cancel(attempt)
                     else:
                         attempt.cancel_if_stalled(now)
                         waits.append(attempt.cancel_if_slow(now))

@@ -303,11 +303,7 @@ class Plugin:
         )
 
     def _new_request_server(self, mounts: Mounts, trigger: ReportTrigger) -> RequestServer:
-        def changed() -> None:
-            trigger.fire()
-            self._attempts.wake_waiters()
-
-        handler = Handler(self._cache, mounts, self._collector.pins, changed)
+        handler = Handler(self._cache, mounts, self._collector.pins, trigger.fire)
         return RequestServer(handler, lambda: self._health.problem)
 
     def _report_damage(self, mounts: list[Reference]) -> None:

@@ -67,10 +67,16 @@ class NodeCache:
         self._damaged = damaged
         self._clock = clock
         self._adopting = threading.Lock()
+        self._stop_attempt: Callable[[str], None] = lambda _: None
         self.root = CacheRoot(path, disk)
         self.references = References(self.root, disk, kubelet, references_copy)
         self.trees = Trees(
-            self.root, disk, clock, self._report_damage, self.references.is_referenced
+            self.root,
+            disk,
+            clock,
+            self._report_damage,
+            self.references.is_referenced,
+            self.end_delivery,
         )
         self.workers = Workers(disk, clock, buffer_pieces=buffer_pieces)
         self.partials = Partials(self.root, self.workers)
@@ -99,6 +105,25 @@ class NodeCache:
             self.root.close()
             raise
 
+    def on_published(self, stop_attempt: Callable[[str], None]) -> None:
+        """Have `end_delivery` call a function that stops a digest's attempt without waiting."""
+        self._stop_attempt = stop_attempt
+
+    def end_delivery(self, digest: str) -> None:
+        """End all that the node holds to get a digest, because it is now published.
+
+        `Trees` calls this for every publication: a download, an import, a repair, and a tree that
+        is found on disk, at startup or later. The attempt is stopped first, so that it records no
+        failure afterwards. While it still writes to its partial download, that stays, and the
+        attempt calls this again when it has stopped. Failures are logged.
+        """
+        self._stop_attempt(digest)
+        with log_host_fault(f"partial download of {digest} not removed"):
+            self.partials.remove_idle(digest)
+        self.partials.remove_idle_import(digest)
+        with log_host_fault(f"failures of {digest} not cleared"):
+            self.digest_records.clear_failures(digest)
+
     def publish_import(self, directory: Path, marker: Marker) -> None:
         """Publish a sealed import.
 
@@ -110,9 +135,9 @@ class NodeCache:
         _log.info("imported: digest=%s", marker.digest)
 
     def record_import(self, digest: str) -> None:
-        """Protect an imported tree like one that was just used, and forget failed downloads."""
+        """Protect an imported tree like one that was just used."""
         with log_host_fault(f"import of {digest} not recorded"):
-            self.digest_records.mark_delivered(digest, self._clock.now())
+            self.digest_records.update(digest, used_at=self._clock.now())
 
     def adopt_imports(self) -> None:
         """Publish the imports that an earlier release has left waiting; failures are logged."""

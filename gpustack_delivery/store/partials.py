@@ -23,6 +23,7 @@ from pathlib import Path
 from gpustack_delivery.decisions.node.collection import STALE_SECONDS
 from gpustack_delivery.errors import as_host_fault
 from gpustack_delivery.host.linux import SystemClock
+from gpustack_delivery.host.paths import lexists
 from gpustack_delivery.store.files import (
     delete_tree,
     ensure_folder,
@@ -148,6 +149,13 @@ class Partials:
                 return False
             delete_tree(trashed)
         return True
+
+    def remove_idle_import(self, digest: str) -> None:
+        """Delete what an interrupted import of a digest has left; see `tidy_imports`."""
+        path = self._root.import_of(digest)
+        if lexists(path, if_unknown=False):
+            with suppress(OSError), try_lock(self._root.imported), try_lock(path):
+                try_delete_tree(path)
 
     def discard_orphans(self, recorded: Set[str]) -> None:
         """Delete the partial directories that no attempt will resume. This runs at startup.

@@ -82,6 +82,7 @@ class Trees:
         damaged: is called with the digest of each tree that is found damaged. It must not block.
         is_mounted: returns whether a Pod has a digest mounted. Like `damaged`, it is called while
             `_moving` is held.
+        published: is called with each digest that becomes published in any way, without a lock.
     """
 
     def __init__(
@@ -91,11 +92,13 @@ class Trees:
         clock: Clock,
         damaged: Callable[[str], None] = lambda _: None,
         is_mounted: Callable[[str], bool] = lambda _: False,
+        published: Callable[[str], None] = lambda _: None,
     ) -> None:
         self.checker = Checker(self, root, clock)
         self.foreign = ForeignTrees(root.published)
         self._is_mounted = is_mounted
         self._damaged = damaged
+        self._published = published
         self._damage_count = 0
         self._root = root
         self._path = root.directory_of
@@ -400,6 +403,8 @@ class Trees:
                 self.checker.unknown.raise_unless_lasting(digest, judgement)
                 self._trash_damaged(digest, None, judgement.reason)
             self.checker.unknown.discard(digest)
+            if self.has(digest):
+                self._published(digest)
         return self.marker(digest)
 
     def _trash_damaged(self, digest: str, marker: Marker | None, damage: str) -> None:
@@ -439,7 +444,7 @@ class Trees:
         with self._changing():
             refuse_foreign(target)
             replaces = has_damage_note(target) or read_marker(target, digest) is None
-            if replaces or is_symlink(target) or digest not in self._markers:
+            if is_new := replaces or is_symlink(target) or digest not in self._markers:
                 # Report the old tree as damaged, unless it is gone and no Pod mounts it. In that
                 # case it was removed on purpose.
                 if digest in self._markers and (exists(target) or self._is_mounted(digest)):
@@ -458,13 +463,14 @@ class Trees:
                     raise
                 with self._lock:
                     self._markers[digest] = marker
-                return
-            if marker.audience == EVERYONE != self._markers[digest].audience:
+            elif marker.audience == EVERYONE != self._markers[digest].audience:
                 opened = replace(self._markers[digest], audience=EVERYONE)
                 write_marker(target, opened, self._disk)
                 with self._lock:
                     self._markers[digest] = opened
-        try_delete_tree(workspace)
+        if not is_new:
+            try_delete_tree(workspace)
+        self._published(digest)
 
     def _move_out(self, digest: str) -> Path:
         """Move a tree to the trash and forget it. The caller holds both locks."""

@@ -249,11 +249,12 @@ class DigestRecords:
         self._change(digest, **changes)
         self._write(digest)
 
-    def mark_delivered(self, digest: str, now: float) -> None:
-        """Record a finished download or import as a use, and clear the failures; see `update`."""
+    def clear_failures(self, digest: str) -> None:
+        """Forget a digest's failures and their backoffs, if it has any; see `update`."""
+        if self.get(digest).reason is None:
+            return
         self.update(
             digest,
-            used_at=now,
             failures=0,
             reason=None,
             message="",
