@@ -142,6 +142,10 @@ def run(args: argparse.Namespace) -> int:
             if commit and (args.expected_digest or args.source.lower().endswith(f"@{commit}")):
                 remember(folder, request, commit, manifest, workers)
             download.show(Stage.READY, download.summary(manifest))
+    except HubFault:
+        if download.not_reused:
+            warn(f"the source is needed for {download.not_reused}")
+        raise
     except DiskFault as fault:
         raise _unwritable(folder, fault) from fault
     except AttemptFault as fault:

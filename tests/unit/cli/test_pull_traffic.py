@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import shlex
 import sys
 from pathlib import Path
@@ -89,6 +90,17 @@ def test_a_folder_with_another_digest_does_not_replace_the_hub(hub, capsys, name
     assert "its files have the digest sha256:" in said
     assert (".DS_Store" in said) == (name == ".DS_Store")
     assert not Path("out").exists()
+
+
+def test_a_git_lfs_pointer_does_not_replace_the_hub(hub, capsys):
+    """The folder has the right digest, but not the content."""
+    digest, weights = carried_across(hub, capsys, 404), FILES["a.safetensors"]
+    Path("have/a.safetensors").write_text(
+        "version https://git-lfs.github.com/spec/v1\n"
+        f"oid sha256:{hashlib.sha256(weights).hexdigest()}\nsize {len(weights)}\n"
+    )
+    assert pull("--medium", "--reuse", "have", "--expected-digest", digest) == 1
+    assert "different in have: 'a.safetensors'" in capsys.readouterr().err
 
 
 @pytest.mark.usefixtures("hub")
