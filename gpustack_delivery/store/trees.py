@@ -183,13 +183,11 @@ class Trees:
 
     def has(self, digest: str) -> bool:
         """Return whether a digest is published, without looking into its tree."""
-        with self._lock:
-            return digest in self._markers
+        return self.marker(digest) is not None
 
     def audience(self, digest: str) -> Audience:
         """Return the namespaces that may mount a tree by digest alone; none if unpublished."""
-        with self._lock:
-            marker = self._markers.get(digest)
+        marker = self.marker(digest)
         return NOBODY if marker is None else marker.audience
 
     def directory(self, digest: str) -> Path | None:
