@@ -2,7 +2,7 @@
 
 A model's index names the files that engines load, so it decides. The numbers in the shards' names
 prove nothing: some complete models have fewer shards than their names say. They are used only for
-a series without an index, such as a split GGUF file, and that warning is worded as a guess.
+a series that no index covers, such as a split GGUF file, and that warning is worded as a guess.
 """
 
 from __future__ import annotations
@@ -52,31 +52,43 @@ def describe_missing_shards(
     ]
     indexes.sort(key=lambda index: (index.path.count("/"), index.path))
     missing: list[str] = []
+    unindexed: set[str] = set()
     for index in indexes[:_MAX_INDEXES]:
         try:
             named = _named_by(index.path, read(index))
         except (DeliveryError, OSError):
             break
-        # A conversion to another format often leaves the old index behind, without its shards.
-        is_leftover = named.isdisjoint(paths) and _folder_of(index.path) in with_weights
-        if not is_leftover:
+        folder = _folder_of(index.path)
+        if named and named.isdisjoint(paths) and folder in with_weights:
+            # A conversion often leaves the old index behind, which says nothing of the new shards.
+            kind = _kind_of(min(named))
+            unindexed.update(path for path in paths if _kind_of(path) == kind)
+        else:
             missing += sorted(filter(patterns.keeps, named - paths))
-    if not missing:
-        return ""
-    return f"the source lacks {_name_some(missing)}, which the model's index names: {_REMEDY}"
+    if missing:
+        return f"the source lacks {_name_some(missing)}, which the model's index names: {_REMEDY}"
+    # A shard that the patterns leave out may well be at the source.
+    return _describe_guess(list(filter(patterns.keeps, _find_gaps(patterns, sorted(unindexed)))))
 
 
 def guess_missing_shards(patterns: Patterns, paths: Sequence[str]) -> str:
     """Name the first gap of each selected series that has no index; "" if there is none."""
     indexes = filter(None, map(_INDEX.fullmatch, paths))
     indexed = {(_folder_of(index[0]), index["format"]) for index in indexes}
+    unindexed = [path for path in paths if _kind_of(path) not in indexed]
+    return _describe_guess(_find_gaps(patterns, unindexed))
+
+
+def _find_gaps(patterns: Patterns, paths: Iterable[str]) -> list[str]:
     series = defaultdict(list)
     for path in paths:
-        shard = SHARD.fullmatch(path) if path.endswith(_WEIGHTS) else None
-        if shard and (_folder_of(path), shard["format"]) not in indexed:
+        if path.endswith(_WEIGHTS) and (shard := SHARD.fullmatch(path)):
             series[shard.group("stem", "total", "format")].append(path)
     selected = (shards for shards in series.values() if any(map(patterns.keeps, shards)))
-    gaps = list(filter(None, map(first_gap, selected)))
+    return list(filter(None, map(first_gap, selected)))
+
+
+def _describe_guess(gaps: Sequence[str]) -> str:
     if not gaps:
         return ""
     return f"going by the shards' numbers, the source may lack {_name_some(gaps)}: {_REMEDY}"
@@ -111,6 +123,11 @@ def _named_by(index: str, content: bytes) -> Set[str]:
 def _folder_of(path: str) -> str:
     """Return the folder with its final slash, or "" for the root."""
     return path[: path.rfind("/") + 1]
+
+
+def _kind_of(path: str) -> tuple[str, str]:
+    """Return a file's folder and format."""
+    return _folder_of(path), path.rpartition(".")[2]
 
 
 def _name_some(paths: Sequence[str]) -> str:

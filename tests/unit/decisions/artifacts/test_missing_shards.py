@@ -50,6 +50,13 @@ def test_the_index_decides(present, named, missing, folder):
     assert re.findall(r'"([^"]+)"', said) == [folder + name for name in missing]
 
 
+def test_a_leftover_index_does_not_hide_a_gap():
+    """ExLlamaV2 copies the original's index beside shards of its own."""
+    shards = ["output-1-of-3.safetensors", "output-2-of-3.safetensors"]
+    said = warnings([INDEX, *shards], lambda _: index_of([shard(1)]))
+    assert 'may lack "output-3-of-3.safetensors"' in said
+
+
 def test_no_copy_is_left_out_while_shards_are_missing():
     """It may be the only complete one."""
     paths = ["config.json", "pytorch_model.bin", INDEX, "model-00001-of-00001.safetensors"]
