@@ -10,6 +10,10 @@ Secret is deleted or replaced, that applies to every Setting. When one key is re
 only to the security-relevant Settings, called *protections*; any other Setting returns to its seed
 or default.
 
+Some Settings belong together. The two watermarks fall back as a pair, and so do the proxy and its
+exceptions. The exceptions also stay in force for as long as their proxy does, and end with it. An
+endpoint, the proxy and the CA bundle need no such rule, because each of them is a protection.
+
 To end a protection or a lost Setting, an administrator must be explicit: either store its seed or
 default value, or reset it through the public API. A reset leaves an annotation on the Secret, by
 which the worker tells it from an accident.
@@ -42,10 +46,15 @@ STRICT_BY_DEFAULT: Final = {
     setting.name: setting for setting in (settings.TRUST_EXPECTED_DIGEST, settings.REFUSED_SOURCE)
 }
 """Settings whose default is the safe value; they count as protections if a seed differs from it."""
+KEPT_WITHOUT_A_KEY: Final = frozenset({*PROTECTIONS, *STRICT_BY_DEFAULT, settings.NO_PROXY.name})
+"""The Settings that may stay in force when only their key is removed."""
 LOSS_REMEDY: Final = "store the value again or, to end the Setting, store its seed or its default"
 _KEPT: Final = "kept.settings.gpustack.ai/"
 _RESET: Final = "reset.settings.gpustack.ai/"
 _WATERMARKS: Final = (settings.HIGH_WATERMARK.name, settings.LOW_WATERMARK.name)
+_PROXY: Final = settings.HTTPS_PROXY.name
+_NO_PROXY: Final = settings.NO_PROXY.name
+_PAIRS: Final = (_WATERMARKS, (_PROXY, _NO_PROXY))
 _POLICY: Final = settings.SIGNATURE_POLICY.name
 
 
@@ -78,9 +87,6 @@ class KeptSettings:
         lost: the Settings whose saved value is in effect although the Secret lacks them.
         protecting: the `PROTECTIONS` that differ from their default, by a stored value or a seed.
         exists: False if no worker has written the copy yet, or if it was removed.
-        never_valid: the endpoints, proxy or CA bundle that have been invalid since the
-            installation. The default could send a token past the intended mirror or proxy, so the
-            worker contacts no source meanwhile.
     """
 
     values: Mapping[str, str] = field(default_factory=dict)
@@ -88,17 +94,14 @@ class KeptSettings:
     lost: frozenset[str] = frozenset()
     protecting: frozenset[str] = frozenset()
     exists: bool = False
-    never_valid: frozenset[str] = frozenset()
 
     @classmethod
     def from_wire(cls, configuration: Mapping[str, Any] | None) -> Self:
         """Read the annotations of the webhook configuration."""
         found = _annotations(configuration, _KEPT)
         values = {one.name: found[one.name] for one in settings.SETTINGS if one.name in found}
-        lost, protecting, never_valid = (
-            frozenset(found.get(key, "").split()) for key in ("lost", "protecting", "never-valid")
-        )
-        return cls(values, found.get("secret-uid", ""), lost, protecting, bool(found), never_valid)
+        lost, protecting = (frozenset(found.get(key, "").split()) for key in ("lost", "protecting"))
+        return cls(values, found.get("secret-uid", ""), lost, protecting, bool(found))
 
     def to_wire(self, unchanged: str = "") -> dict[str, str | None]:
         """Return a merge patch for the annotations, without the Setting named by `unchanged`."""
@@ -107,7 +110,6 @@ class KeptSettings:
             "secret-uid": self.secret_uid,
             "lost": " ".join(sorted(self.lost)),
             "protecting": " ".join(sorted(self.protecting)),
-            "never-valid": " ".join(sorted(self.never_valid)),
         }
         values = {one.name: self.values.get(one.name) for one in settings.SETTINGS}
         values |= {key: text or None for key, text in own.items()}
@@ -147,12 +149,16 @@ class SettingsInForce:
         kept: the copy to save.
         invalid: for each invalid Setting, a sentence that says why, and what applies instead.
         implausible: such a sentence for each value that applies although it looks like a mistake.
+        blocked: such a sentence for each kind of source that the worker must not contact. Its
+            endpoint, the proxy or the CA bundle is invalid and has only the default to fall back
+            to, which could send a token past the intended mirror or proxy.
     """
 
     values: Mapping[str, str]
     kept: KeptSettings
     invalid: Mapping[str, str]
     implausible: Mapping[str, str]
+    blocked: Mapping[HubKind, str]
 
 
 def in_force(
@@ -173,27 +179,46 @@ def in_force(
     valid = _rolled_back(wanted, faults, last_valid)
     values = effective(valid, environment)
     protecting = frozenset(name for name, one in PROTECTIONS.items() if values[name] != one.default)
-    untried = copy.never_valid if copy.exists else PROTECTIONS.keys() - {_POLICY}
-    never_valid = frozenset(faults.keys() & untried) - protecting
-    kept = KeptSettings(
-        valid, stored.uid, frozenset(lost), protecting, exists=True, never_valid=never_valid
-    )
-    invalid = {}
+    kept = KeptSettings(valid, stored.uid, frozenset(lost), protecting, exists=True)
+    invalid, blocked = {}, {}
     for name, fault in faults.items():
-        shown = ", ".join(f'{one}="{values[one]}"' for one in group_of(name))
+        shown = ", ".join(f'{one}="{values[one]}"' for one in falls_back_with(name))
         effect = f"the last valid value stays in force: {shown}"
+        exposed = _exposed_sources(name, effective(wanted, environment), protecting)
         if name == _POLICY:
             values[name], effect = wanted[name], "no artifact is resolved until it is corrected"
-        elif name in never_valid:
-            effect = f"the worker contacts no source until it is corrected, and nodes get {shown}"
+        elif exposed:
+            effect = (
+                "the worker contacts no source that it applies to until it is corrected, and nodes "
+                f"get {shown}"
+            )
         invalid[name] = f"{name} {fault}; {effect}"
+        blocked |= dict.fromkeys(exposed, invalid[name])
     odd = {key: f"{key} {why}; it is in force" for key, why in implausible_values(values).items()}
-    return SettingsInForce(values, kept, invalid, odd)
+    return SettingsInForce(values, kept, invalid, odd, blocked)
 
 
 def group_of(name: str) -> tuple[str, ...]:
-    """Return the Settings that are kept or dropped together with this one, including itself."""
+    """Return the Settings that are checked against each other, so they must be reset at once."""
     return _WATERMARKS if name in _WATERMARKS else (name,)
+
+
+def falls_back_with(name: str) -> tuple[str, ...]:
+    """Return the Settings that keep their last valid values while this one is invalid."""
+    return next((pair for pair in _PAIRS if name in pair), (name,))
+
+
+def _exposed_sources(
+    invalid: str, wanted: Mapping[str, str], protecting: frozenset[str]
+) -> list[HubKind]:
+    """Return the kinds of sources that an invalid Setting leaves without a wanted protection."""
+    missing = {
+        name
+        for name in falls_back_with(invalid)
+        if name in PROTECTIONS.keys() - protecting and wanted[name] != PROTECTIONS[name].default
+    }
+    shared = {_PROXY, settings.CA_BUNDLE.name}
+    return [kind for kind in HubKind if missing & {kind.record.setting.name, *shared}]
 
 
 def _lost(
@@ -202,26 +227,37 @@ def _lost(
     """Return the saved values that stay in force although the Secret lacks them."""
     otherwise = effective({}, environment)
     loosened = {name for name, one in STRICT_BY_DEFAULT.items() if otherwise[name] != one.default}
-    return {
+    vanished = {
         name: text
         for name, text in copy.values.items()
         if not (name in stored.values or name in stored.reset or text == otherwise[name])
-        and (
-            text != PROTECTIONS[name].default
-            if name in PROTECTIONS
-            else name in loosened or name in copy.lost or stored.uid != copy.secret_uid
-        )
     }
+    lost = {}
+    for name, text in vanished.items():
+        if name in PROTECTIONS:
+            stays = text != PROTECTIONS[name].default
+        else:
+            stays = name in loosened or name in copy.lost or stored.uid != copy.secret_uid
+        if stays:
+            lost[name] = text
+    if _NO_PROXY in vanished:
+        proxy = effective({**lost, **stored.values}, environment)[_PROXY]
+        earlier_proxy = effective(copy.values, environment)[_PROXY]
+        if proxy != earlier_proxy and proxy == otherwise[_PROXY]:
+            lost.pop(_NO_PROXY, None)  # the proxy that these exceptions were for has ended
+        elif proxy:
+            lost[_NO_PROXY] = vanished[_NO_PROXY]
+    return lost
 
 
 def _rolled_back(
     values: Mapping[str, str], invalid: Iterable[str], earlier: Mapping[str, str]
 ) -> dict[str, str]:
-    """Give each invalid Setting's group its `earlier` values, or drop it if there are none.
+    """Give each invalid Setting and its partner their `earlier` values, or else drop them.
 
     An invalid value must never be saved in an annotation, because it may contain a password.
     """
-    broken = {one for name in invalid for one in group_of(name)}
+    broken = {one for name in invalid for one in falls_back_with(name)}
     good = {name: text for name, text in values.items() if name not in broken}
     return good | {name: earlier[name] for name in broken & earlier.keys()}
 

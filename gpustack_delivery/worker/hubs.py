@@ -70,7 +70,7 @@ class Hubs:
         self,
         kube: Kube,
         namespace: str,
-        values: Callable[[], Mapping[str, str]],
+        values: Callable[[HubKind], Mapping[str, str]],
         open_client: OpenHub = open_hub,
     ) -> None:
         self._kube = kube
@@ -84,7 +84,7 @@ class Hubs:
         Raises:
             ConfigurationFault: a Setting or the CA bundle cannot be used; the message says which.
         """
-        access = hub_access(self._values())
+        access = hub_access(self._values(kind))
         return self._open(kind, access, self._ca_bundle(access.ca_bundle_config_map))
 
     def server_url(self, source: HubSource) -> str:
@@ -94,7 +94,7 @@ class Hubs:
             ConfigurationFault: as `open`.
             HubFault: the Setting does not name it.
         """
-        entries = hub_access(self._values()).endpoint(source.hub)
+        entries = hub_access(self._values(source.hub)).endpoint(source.hub)
         return named_endpoint(source.hub, entries, source.repository.partition("/")[0]).url
 
     @contextmanager
@@ -105,7 +105,7 @@ class Hubs:
             ConfigurationFault: as `open`.
             HubFault: the Setting names no such service.
         """
-        access = hub_access(self._values())
+        access = hub_access(self._values(HubKind.S3))
         named = named_endpoint(HubKind.S3, access.s3_endpoints, endpoint)
         with closing(_http(access, self._ca_bundle(access.ca_bundle_config_map))) as http:
             yield SecurityTokenService.of(http, named)

@@ -75,7 +75,7 @@ class LeaderTerm:
         secrets_in = options.namespace if options.watches_own_secrets else ""
         self._informers = Informers(kube, clock, secrets_in, options.namespace)
         self._settings = _new_settings(kube, clock, options, events)
-        hubs = Hubs(kube, options.namespace, self._settings.values_for_sources, open_hub)
+        hubs = Hubs(kube, options.namespace, self._settings.values_for_source, open_hub)
         context = ControllerContext(kube, clock, observer, self._informers, self._settings, events)
         keys = RoleKeys(context, hubs, username=username)
         sources = ArtifactSources(kube, self._informers, hubs, events, clock, keys)

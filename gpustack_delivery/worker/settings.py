@@ -38,6 +38,7 @@ from gpustack_delivery.vocabulary.resources import (
     Json,
 )
 from gpustack_delivery.vocabulary.settings import SECRET_NAME, SIGNATURE_POLICY, read_misspelled
+from gpustack_delivery.vocabulary.sources import HubKind
 from gpustack_delivery.waiting import BackgroundThread, wait_until
 
 _RESYNC_SECONDS: Final = 300.0
@@ -160,16 +161,21 @@ class Settings(BackgroundThread):
         """Return every Setting's value as text. Only the signature policy can be invalid."""
         return dict(self._in_force.values)
 
-    def values_for_sources(self) -> dict[str, str]:
+    def values_for_source(self, kind: HubKind) -> dict[str, str]:
         """Return `values` to a caller that is about to contact a source.
 
         Raises:
-            ConfigurationFault: an endpoint, the proxy or the CA bundle has never been valid.
+            ConfigurationFault: an invalid Setting blocks this kind of source.
         """
         now = self._in_force
-        if now.kept.never_valid:
-            raise ConfigurationFault(f"the Setting {now.invalid[min(now.kept.never_valid)]}")
+        if kind in now.blocked:
+            raise ConfigurationFault(f"the Setting {now.blocked[kind]}")
         return dict(now.values)
+
+    @property
+    def blocked_sources(self) -> frozenset[HubKind]:
+        """Return the kinds of sources that an invalid Setting blocks."""
+        return frozenset(self._in_force.blocked)
 
     @property
     def lost_count(self) -> int:

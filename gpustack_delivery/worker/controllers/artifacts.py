@@ -18,7 +18,7 @@ from gpustack_delivery.decisions.artifacts.outcomes import SecretLookup, StepFai
 from gpustack_delivery.decisions.artifacts.resolution import ResolutionAction, Schedule, Step
 from gpustack_delivery.decisions.node.configuration import hub_access
 from gpustack_delivery.decisions.settings import keeps_refused, revalidate_seconds
-from gpustack_delivery.errors import ConfigurationFault, FailureReason
+from gpustack_delivery.errors import FailureReason
 from gpustack_delivery.kube.events import NORMAL, WARNING
 from gpustack_delivery.kube.informer import Key
 from gpustack_delivery.kube.key_index import KeyIndex
@@ -33,7 +33,7 @@ from gpustack_delivery.vocabulary.artifact import (
 )
 from gpustack_delivery.vocabulary.conditions import TRUE, find
 from gpustack_delivery.vocabulary.consumers import Instance, ModelDeployment
-from gpustack_delivery.vocabulary.node_store import HubAccess, ModelEntry
+from gpustack_delivery.vocabulary.node_store import ModelEntry
 from gpustack_delivery.vocabulary.resources import MODEL_ARTIFACTS, Json
 from gpustack_delivery.vocabulary.settings import SIGNATURE_POLICY
 from gpustack_delivery.vocabulary.sources import HubSource
@@ -146,14 +146,10 @@ class Artifacts(Reconciler):
                     self._records[uid] = replace(record, schedule=replace(record.schedule, due=0.0))
         self._controller.enqueue_all(self._informers.artifacts.items())
 
-    def _hub_access(self) -> tuple[HubAccess | None, bool, str]:
-        """Return the hub access (None if invalid), `keeps_refused` and the signature policy."""
-        values = self._settings.values()
-        rules = keeps_refused(values), values[SIGNATURE_POLICY.name]
-        try:
-            return hub_access(self._settings.values_for_sources()), *rules
-        except ConfigurationFault:
-            return None, *rules
+    def _hub_access(self) -> tuple[object, ...]:
+        """Return everything in the Settings that the result of a hub query depends on."""
+        values, blocked = self._settings.values(), self._settings.blocked_sources
+        return hub_access(values), blocked, keeps_refused(values), values[SIGNATURE_POLICY.name]
 
     def _secret_changed(self, key: Key, _old: object, _new: object) -> None:
         self._enqueue_referrers(key, self._sources.secret_of)

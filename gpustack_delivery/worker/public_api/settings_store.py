@@ -13,12 +13,11 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from gpustack_delivery.decisions.kept_settings import (
+    KEPT_WITHOUT_A_KEY,
     LOSS_REMEDY,
-    PROTECTIONS,
-    STRICT_BY_DEFAULT,
     KeptSettings,
     StoredSettings,
-    group_of,
+    falls_back_with,
     in_force,
     loss_message,
     reset_notes,
@@ -142,7 +141,9 @@ class SettingsStore:
         messages |= {name: f"{loss_message([name])}; {LOSS_REMEDY}" for name in now.kept.lost}
         if problem := self._ca_problem(values[CA_BUNDLE.name]):
             messages[CA_BUNDLE.name] = f"{problem}; nothing is resolved, downloaded or collected"
-        messages |= {one: text for name, text in now.invalid.items() for one in group_of(name)}
+        messages |= {
+            one: text for name, text in now.invalid.items() for one in falls_back_with(name)
+        }
         messages |= now.invalid
         if SIGNATURE_POLICY.name in now.invalid:
             del values[SIGNATURE_POLICY.name]
@@ -226,7 +227,7 @@ class SettingsStore:
     def _write(self, name: str, value: str | None, current: SettingsSecret) -> Json:
         encoded = None if value is None else base64.b64encode(value.encode()).decode()
         ends = value is None and name in current.wanted
-        noted = ends and (name in PROTECTIONS | STRICT_BY_DEFAULT or name in current.kept.lost)
+        noted = ends and (name in KEPT_WITHOUT_A_KEY or name in current.kept.lost)
         notes = {"annotations": reset_notes([name], noted=True)} if noted else {}
         if current.secret_version:
             metadata = {"resourceVersion": current.secret_version, **notes}

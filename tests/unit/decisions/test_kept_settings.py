@@ -4,11 +4,21 @@ from itertools import product
 
 import pytest
 
-from gpustack_delivery.decisions.kept_settings import KeptSettings, StoredSettings, in_force
+from gpustack_delivery.decisions.kept_settings import (
+    PROTECTIONS,
+    KeptSettings,
+    StoredSettings,
+    in_force,
+)
+from gpustack_delivery.decisions.settings import check, effective
 from gpustack_delivery.vocabulary import settings
+from gpustack_delivery.vocabulary.sources import HubKind
 
 CA, HIGH = settings.CA_BUNDLE.name, settings.HIGH_WATERMARK.name
 POLICY = settings.SIGNATURE_POLICY.name
+PROXY, NO_PROXY = settings.HTTPS_PROXY.name, settings.NO_PROXY.name
+ENDPOINT, LOW = settings.HUGGING_FACE_ENDPOINT.name, settings.LOW_WATERMARK.name
+PROXIED = {PROXY: "http://proxy.example", NO_PROXY: ".corp.example"}
 BOTH = {CA: "hub-ca", HIGH: "90"}
 
 
@@ -91,25 +101,80 @@ def test_a_seed_that_comes_back_is_noticed():
     }
 
 
-def test_a_protection_that_was_never_valid_is_remembered():
-    """A restart does not make the default its last valid value, but a time without the key does."""
-    bad = StoredSettings("uid", {CA: "not a name"})
-    assert after(bad, bad).never_valid == {CA}
-    assert not after(bad, StoredSettings("uid"), bad).never_valid
+@pytest.mark.parametrize(
+    ("mistyped", "blocked"),
+    [
+        ({ENDPOINT: "mirror.example"}, {HubKind.HUGGING_FACE}),
+        ({settings.S3_ENDPOINTS.name: "="}, {HubKind.S3}),
+        ({CA: "not a name"}, set(HubKind)),
+        ({PROXY: "proxy.example"}, set(HubKind)),
+        (PROXIED | {NO_PROXY: "\0"}, set(HubKind)),
+        ({NO_PROXY: "\0"}, set()),
+        ({HIGH: "x"}, set()),
+    ],
+)
+def test_an_invalid_protection_does_not_fall_back_to_the_default(mistyped, blocked):
+    """That holds at the installation and later, and only for the sources that it applies to."""
+    for copy in (KeptSettings(), after(StoredSettings("uid"))):
+        assert in_force(StoredSettings("uid", mistyped), copy, {}).blocked.keys() == blocked
+
+
+@pytest.mark.parametrize(
+    ("later", "lost"),
+    [
+        ([StoredSettings("uid")], PROXIED),
+        ([StoredSettings("uid", {PROXY: PROXIED[PROXY]}), StoredSettings("uid")], PROXIED),
+        ([StoredSettings("uid", {NO_PROXY: ".corp.example"}), StoredSettings("uid")], PROXIED),
+        ([StoredSettings("uid"), StoredSettings("uid", {PROXY: ""})], {}),
+        ([StoredSettings(), StoredSettings("new", reset=frozenset({PROXY}))], {}),
+        ([StoredSettings("uid", {PROXY: PROXIED[PROXY]}, frozenset({NO_PROXY}))], {}),
+    ],
+)
+def test_exceptions_stay_and_end_with_their_proxy(later, lost):
+    """Otherwise internal sources would be reached through the proxy."""
+    assert after(StoredSettings("uid", PROXIED), *later).lost_values == lost
+
+
+# For each group of Settings that belong together: the values to try, and seeds.
+GROUPS = {
+    "watermarks": ({HIGH: ("60", "95"), LOW: ("50", "90", "x")}, {HIGH: "92"}),
+    "proxy": (
+        {PROXY: ("", "http://a.example", "x"), NO_PROXY: ("", ".a", "\0")},
+        {PROXY: "http://seed.example", NO_PROXY: ".seed"},
+    ),
+    "mirror": ({ENDPOINT: ("https://a.example", "x"), CA: ("ca", "x x")}, {CA: "seed"}),
+}
+
+
+def histories(group):
+    """Yield every step of every history: the saved copy, the Secret, the seeds and the result."""
+    choices, seeded = GROUPS[group]
+    keys = [[{}, *({name: text} for text in texts)] for name, texts in choices.items()]
+    secrets = [StoredSettings(uid, a | b) for uid, a, b in product("ab", *keys)]
+    seeds = {one.seed_variable: seeded[one.name] for one in settings.SETTINGS if one.name in seeded}
+    copies = [KeptSettings()]
+    for copy in copies:  # grows until no history leads to a new one
+        for secret, environment in product(secrets, ({}, seeds)):
+            now = in_force(secret, copy, environment)
+            yield copy, secret, environment, now
+            if now.kept not in copies:
+                copies.append(now.kept)
 
 
 @pytest.mark.slow
-def test_every_reader_decides_as_the_leader_did():
-    """Over all histories of the watermarks, the pair is valid and the saved copy suffices."""
-    low = settings.LOW_WATERMARK.name
-    highs, lows = ({}, {HIGH: "60"}, {HIGH: "95"}), ({}, {low: "50"}, {low: "90"}, {low: "x"})
-    secrets = [StoredSettings(uid, a | b) for uid, a, b in product("ab", highs, lows)]
-    seeds = ({}, {settings.HIGH_WATERMARK.seed_variable: "92"})
-    copies = [KeptSettings()]
-    for copy in copies:  # grows until no history leads to a new one
-        for secret, environment in product(secrets, seeds):
-            now = in_force(secret, copy, environment)
-            assert int(now.values[low]) < int(now.values[HIGH])
-            assert in_force(secret, now.kept, environment) == now
-            if now.kept not in copies:
-                copies.append(now.kept)
+@pytest.mark.parametrize("group", GROUPS)
+def test_every_reader_decides_as_the_leader_did(group):
+    """Over all histories, the saved copy suffices, and no accident splits a group."""
+    names = GROUPS[group][0]
+    for copy, secret, environment, now in histories(group):
+        step = copy, secret, environment
+        assert in_force(secret, now.kept, environment) == now, step
+        assert int(now.values[LOW]) < int(now.values[HIGH]), step
+        before = effective(copy.values, environment)
+        if check(before):
+            continue  # a new seed has crossed a saved watermark
+        unchanged = all(now.values[name] == before[name] for name in names)
+        if now.invalid and group != "mirror":
+            assert unchanged, step
+        if not secret.values and group != "watermarks" and now.kept.lost & PROTECTIONS.keys():
+            assert unchanged, step

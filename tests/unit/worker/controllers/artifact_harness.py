@@ -38,7 +38,7 @@ class ArtifactHarness(ControllerHarness):
         kube, hub = kube or EmulatedKube(), hub or FakeHub()
         super().__init__(kube, secrets_in)
         self.hub, self.metrics = hub, WorkerMetrics()
-        hubs = Hubs(kube, NAMESPACE, self.settings.values_for_sources, hub.open)
+        hubs = Hubs(kube, NAMESPACE, self.settings.values_for_source, hub.open)
         keys = RoleKeys(self.context, hubs, username=WORKER)
         sources = ArtifactSources(kube, self.informers, hubs, self.events, self.clock, keys)
         context = replace(self.context, observer=self.metrics)
