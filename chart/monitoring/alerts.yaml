@@ -125,6 +125,12 @@ groups:
         annotations:
           summary: 'ModelArtifacts whose credential was not renewed in time: {{ $value }}'
           runbook_url: docs/alerts.md#gpustackcredentialexpiring
+      - alert: GpustackCertificateExpiring
+        expr: max(gpustack_worker_certificate_expiring) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: The worker's certificate expires soon; after that, its webhooks and the public API fail
+          runbook_url: docs/alerts.md#gpustackcertificateexpiring
       - alert: GpustackSettingInvalid
         expr: max(gpustack_worker_invalid_settings) > 0
         for: 10m

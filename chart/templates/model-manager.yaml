@@ -237,8 +237,9 @@ spec:
           hostPath:
             path: {{ $kubeletDir }}/plugins_registry
             type: Directory
+        # In memory, so that the plugin starts and mounts while kubelet's disk is full.
         - name: tmp
-          emptyDir: {}
+          emptyDir: {medium: Memory, sizeLimit: 16Mi}
         {{- if .Values.modelManager.port }}
         # Authenticates this plugin to its peers; not valid at the API server.
         - name: peer-token

@@ -194,8 +194,9 @@ spec:
           secret:
             secretName: {{ .Values.worker.certificateSecret | quote }}
         {{- end }}
+        # In memory, so that the worker starts while kubelet's disk is full.
         - name: tmp
-          emptyDir: {}
+          emptyDir: {medium: Memory, sizeLimit: 16Mi}
 ---
 apiVersion: v1
 kind: Service

@@ -1,7 +1,7 @@
 """Certificates for loopback and cluster-internal servers, made in memory.
 
 Keys are kept as PEM text in memory. OpenSSL loads a key only from a file, so `server_context`
-writes it to a private temporary directory for the duration of the call.
+gives it one that exists only in memory. A server therefore starts even while every disk is full.
 
 The validity period is fixed, from 2020 to 2099.
 """
@@ -9,9 +9,11 @@ The validity period is fixed, from 2020 to 2099.
 from __future__ import annotations
 
 import ipaddress
+import os
 import ssl
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from pathlib import Path
@@ -24,6 +26,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from gpustack_delivery.httpd.pem import key_pem, read_certificates, read_key
 
+_DESCRIPTORS = Path("/proc/self/fd")
 _NOT_BEFORE = datetime(2020, 1, 1, tzinfo=UTC)
 _NOT_AFTER = datetime(2099, 12, 31, tzinfo=UTC)
 
@@ -157,9 +160,20 @@ def _is_issued_by(certificate: x509.Certificate, authority: x509.Certificate) ->
     return True
 
 
-def expiry_of(certificate_pem: str) -> datetime:
-    """Return when the first certificate of a chain expires."""
-    return x509.load_pem_x509_certificate(certificate_pem.encode()).not_valid_after_utc
+def validity_of(chain_pem: str, ca_pem: str = "") -> tuple[datetime, datetime]:
+    """Return the validity period that ends first, among a chain and its issuers in a bundle."""
+    chain = x509.load_pem_x509_certificates(chain_pem.encode())
+    bundle = []
+    for pem in read_certificates(ca_pem) if ca_pem else ():
+        with suppress(ValueError, x509.InvalidVersion):  # only OpenSSL can parse it
+            bundle.append(x509.load_pem_x509_certificate(pem.encode()))
+    needed = list(chain)
+    for certificate in chain:
+        # A bundle may hold a renewed CA beside the old one, and either suffices.
+        if issuers := [one for one in bundle if _is_issued_by(certificate, one)]:
+            needed.append(max(issuers, key=lambda one: one.not_valid_after_utc))
+    first = min(needed, key=lambda one: one.not_valid_after_utc)
+    return first.not_valid_before_utc, first.not_valid_after_utc
 
 
 def hosts_of(certificate_pem: str) -> frozenset[str]:
@@ -203,16 +217,27 @@ def server_context(pair: KeyPair, client_ca: str | None = None) -> ssl.SSLContex
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.set_alpn_protocols(["http/1.1"])
-    # load_cert_chain reads only files; the directory has mode 0700.
-    with tempfile.TemporaryDirectory(prefix="gpustack-tls-") as private:
-        certificate, key = Path(private, "tls.crt"), Path(private, "tls.key")
-        certificate.write_text(pair.certificate_pem)
-        key.write_text(pair.key_pem)
-        context.load_cert_chain(certificate, key)
+    with _private_file(f"{pair.certificate_pem}\n{pair.key_pem}") as path:
+        context.load_cert_chain(path)
     if client_ca is not None:
         context.load_verify_locations(cadata="".join(read_certificates(client_ca)))
         context.verify_mode = ssl.CERT_OPTIONAL
     return context
+
+
+@contextmanager
+def _private_file(text: str) -> Iterator[str]:
+    """Yield the path of a file that only this user can read. On Linux it is in memory."""
+    with ExitStack() as stack:
+        if hasattr(os, "memfd_create") and os.access(_DESCRIPTORS, os.X_OK):
+            descriptor = os.memfd_create("gpustack-tls")
+            stack.callback(os.close, descriptor)
+            path = _DESCRIPTORS / str(descriptor)
+        else:
+            folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="gpustack-tls-"))
+            path = Path(folder, "tls.pem")
+        path.write_text(text)
+        yield str(path)
 
 
 def _builder(

@@ -5,7 +5,8 @@ The first configured source is used: a mounted directory with `tls.crt`, `tls.ke
 memory.
 
 Rotation takes two calls of `refresh`. The first adds the new CA to the `caBundle`s. The second
-starts serving the new certificate, and by then the API servers have seen the bundles.
+starts serving the new certificate, and by then the API servers have seen the bundles. If the old
+one has expired, nothing is gained by waiting, and the first call serves the new one.
 
 A generated certificate is signed by a CA whose key is then discarded. A shared certificate that
 lacks one of this replica's host names is reissued for the union of the names, so replicas of two
@@ -35,12 +36,12 @@ from gpustack_delivery.host.paths import exists, glob, is_dir
 from gpustack_delivery.httpd.certificates import (
     Authority,
     KeyPair,
-    expiry_of,
     hosts_of,
     is_trusted_by,
     issuer_of,
     read_pair,
     server_context,
+    validity_of,
 )
 from gpustack_delivery.httpd.pem import read_certificates
 from gpustack_delivery.kube.objects import get_or_none
@@ -57,6 +58,7 @@ _PEM: Final = re.compile(r"-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-
 # Old CAs stay in a bundle for replicas that are a few rotations behind.
 _OLD_CAS_KEPT: Final = 3
 _ATTEMPTS: Final = 5
+_WARNING_SECONDS: Final = 14 * 86400.0
 
 _log = logging.getLogger(__name__)
 
@@ -126,7 +128,7 @@ class CertificateDirectory:
 
     def _warn(self, pem: str) -> None:
         file, names = self._path / _CERTIFICATE, hosts_of(pem)
-        if self._clock and (expiry := expiry_of(pem)).timestamp() < self._clock.now():
+        if self._clock and (expiry := validity_of(pem)[1]).timestamp() < self._clock.now():
             _log.warning("%s expired on %s: renew it", file, expiry.date())
         missing = [host for host in self._hosts if not {host, _wildcard(host)} & names]
         if missing:
@@ -289,6 +291,7 @@ class ServingCertificate:
 
     Args:
         source: where it comes from.
+        clock: to notice that it expires.
         trust: publishes a CA (PEM) to clients before its certificate is served; must be idempotent.
         client_ca: the CA (PEM) for client certificates, None to request none.
 
@@ -300,10 +303,12 @@ class ServingCertificate:
     def __init__(
         self,
         source: CertificateSource,
+        clock: Clock,
         trust: Callable[[str], None] = lambda _: None,
         client_ca: str | None = None,
     ) -> None:
         self._source = source
+        self._clock = clock
         self._trust = trust
         self._identity = self._trusted = source.read()
         self._client_ca = client_ca
@@ -322,6 +327,23 @@ class ServingCertificate:
         """The CA certificates that clients verify the server by."""
         return self._identity.ca_pem
 
+    @property
+    def seconds_left(self) -> float:
+        """The time until the served certificate or one of its issuers expires; negative after."""
+        return self._validity()[1] - self._clock.now()
+
+    @property
+    def needs_renewal(self) -> bool:
+        """Whether the served certificate expires soon, or has expired."""
+        begins, ends = self._validity()
+        # By default, cert-manager renews a certificate when a third of its life is left.
+        return self.seconds_left < min(_WARNING_SECONDS, (ends - begins) / 4)
+
+    def _validity(self) -> tuple[float, float]:
+        identity = self._identity
+        begins, ends = validity_of(identity.pair.certificate_pem, identity.ca_pem)
+        return begins.timestamp(), ends.timestamp()
+
     def refresh(self) -> None:
         """Reload the certificate; keep the current one if the new one is unusable."""
         try:
@@ -332,7 +354,7 @@ class ServingCertificate:
             context = server_context(identity.pair, self._client_ca)
             self._trust(identity.ca_pem)
             before, self._trusted = self._trusted, identity
-            if identity != before:
+            if identity != before and self.seconds_left > 0:
                 _log.info("a replaced certificate is trusted, and served from the next refresh on")
                 return
         except (DeliveryError, ssl.SSLError, OSError, ValueError) as error:

@@ -36,6 +36,10 @@ _HELP: Final = {
         "Artifacts whose credential expires soon or has expired, and was not renewed."
     ),
     "lost_settings": "Settings that stay in force though their Secret or key has vanished.",
+    "certificate_expiring": (
+        "1 if the certificate that this replica serves, or an issuer of it, has less than 14 days "
+        "and less than a quarter of its life left."
+    ),
 }
 
 
@@ -63,6 +67,7 @@ class WorkerMetrics:
         self._invalid_settings = Gauge(**self._named("invalid_settings"))
         self._expiring = Gauge(**self._named("expiring_credentials"))
         self._lost_settings = Gauge(**self._named("lost_settings"))
+        self._certificate_expiring = Gauge(**self._named("certificate_expiring"))
 
     def _named(self, name: str) -> dict[str, Any]:
         whole = f"gpustack_worker_{name}"
@@ -71,6 +76,10 @@ class WorkerMetrics:
     def follow_health(self, read: Callable[[], ClusterHealth] | None) -> None:
         """Call `read` whenever the metrics are read; with None, the counts are 0."""
         self._read_health = read
+
+    def follow_certificate(self, needs_renewal: Callable[[], bool]) -> None:
+        """Call `needs_renewal` whenever the metrics are read."""
+        self._certificate_expiring.set_function(needs_renewal)
 
     def reconciled(self, controller: str, seconds: float, *, failed: bool) -> None:
         """Record one reconcile."""

@@ -45,6 +45,7 @@ from gpustack_delivery.worker.metrics import WorkerMetrics
 from gpustack_delivery.worker.options import WorkerOptions
 from gpustack_delivery.worker.public_api.service import PATHS, PublicApi
 
+_EXPIRED_PAUSE_SECONDS: Final = 5.0
 _START_ATTEMPTS: Final = 30
 _START_PAUSE_SECONDS: Final = 2.0
 
@@ -107,8 +108,11 @@ class Worker:
             _log.warning("%s", unknown)
         username = self._with_retries(lambda: discover_username(self._kube, options.own_token))
         self._username = username
-        certificate = self._with_retries(lambda: ServingCertificate(self._source, self._trust))
+        certificate = self._with_retries(
+            lambda: ServingCertificate(self._source, self._clock, self._trust)
+        )
         self._certificate = certificate
+        self._metrics.follow_certificate(lambda: certificate.needs_renewal)
         self._prefetch_admission.start()
         if options.pod_webhook_configuration:
             self._warm_nodes.start()
@@ -241,11 +245,17 @@ class Worker:
 
     def _refresh_loop(self) -> None:
         """Refresh the certificates periodically until shutdown."""
-        while not self._stopping.wait(self._options.certificate_seconds):
+        while not self._stopping.wait(self._refresh_pause()):
             if self._certificate is not None:
                 self._certificate.refresh()
             if self._public_api is not None:
                 self._public_api.refresh()
+
+    def _refresh_pause(self) -> float:
+        """Return the seconds until the next refresh. With an expired certificate, look often."""
+        usual = self._options.certificate_seconds
+        left = self._certificate.seconds_left if self._certificate else usual
+        return min(usual, max(left, _EXPIRED_PAUSE_SECONDS))
 
     def _trust(self, ca_pem: str) -> None:
         if name := self._options.webhook_configuration:

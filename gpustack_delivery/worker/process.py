@@ -57,7 +57,7 @@ def _options(args: argparse.Namespace) -> WorkerOptions:
     directory = Path(args.certificate_directory) if args.certificate_directory else None
     if directory is not None:
         try:
-            ServingCertificate(CertificateDirectory(directory))
+            ServingCertificate(CertificateDirectory(directory), SystemClock())
         except ConfigurationFault as fault:
             raise ConfigurationFault(f"--certificate-directory: {fault}") from None
     return WorkerOptions(

@@ -74,6 +74,7 @@ tests:
       - {series: 'gpustack_worker_invalid_settings{pod="one"}', values: 1x120}
       - {series: 'gpustack_worker_lost_settings{pod="one"}', values: 1x120}
       - {series: 'gpustack_worker_expiring_credentials{pod="one"}', values: 1x120}
+      - {series: 'gpustack_worker_certificate_expiring{pod="two"}', values: 1x120}
       - {series: 'gpustack_model_manager_cache_moved{node="a"}', values: 1x120}
       - {series: 'gpustack_model_manager_cache_moved{node="b"}', values: 0x120}
       - {series: 'gpustack_model_manager_capacity_bytes{node="a"}', values: 0x120}
@@ -103,6 +104,7 @@ tests:
           - {labels: '{alertname="GpustackSettingInvalid", severity="warning"}', value: 1}
           - {labels: '{alertname="GpustackSettingLost", severity="warning"}', value: 1}
           - {labels: '{alertname="GpustackCredentialExpiring", severity="warning"}', value: 1}
+          - {labels: '{alertname="GpustackCertificateExpiring", severity="warning"}', value: 1}
           - {labels: '{alertname="GpustackCacheMoved", node="a", severity="warning"}', value: 1}
           - {labels: '{alertname="GpustackHubUnavailable", severity="warning"}', value: 1}
           - {labels: '{alertname="GpustackCacheAway", node="a", severity="warning"}', value: 1}

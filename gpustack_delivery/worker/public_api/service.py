@@ -129,7 +129,9 @@ class PublicApi:
             if self._certificate is not None:
                 self._certificate.refresh()
             if proxy != self._proxy or self._certificate is None:
-                self._certificate = ServingCertificate(self._source, self._trust, proxy.ca_pem)
+                self._certificate = ServingCertificate(
+                    self._source, self._clock, self._trust, proxy.ca_pem
+                )
                 self._proxy = proxy
                 self._on_new_proxy()
                 if self._server is not None:

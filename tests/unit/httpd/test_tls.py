@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import http.client
 import ipaddress
+import os
 import ssl
 import tempfile
 import threading
@@ -124,12 +125,27 @@ def test_subject_alternative_names_have_the_right_type(authority: Authority) -> 
 def test_keys_leave_no_trace(
     authority: Authority, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The key is not in the repr, and its temporary file is removed."""
+    """The key is not in the repr, and without memory files its temporary file is removed."""
+    monkeypatch.delattr(os, "memfd_create")
     pair = authority.issue("server", ["localhost"])
     assert "PRIVATE" not in repr(pair)
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     server_context(pair)
     assert list(tmp_path.iterdir()) == []
+
+
+def test_a_server_starts_without_a_usable_disk(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """No temporary file can be made, as when kubelet's disk is full."""
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / "absent"))
+    pair = self_signed(["127.0.0.1"])
+    trusting = ssl.create_default_context(cadata=pair.certificate_pem)
+    with Server(lambda _: Response(204), name="tls", tls=server_context(pair)) as server:
+        connection = http.client.HTTPSConnection("127.0.0.1", server.port, context=trusting)
+        with closing(connection):
+            connection.request("GET", "/")
+            assert connection.getresponse().status == 204
 
 
 def test_old_tls_is_refused(server: Server, authority: Authority) -> None:

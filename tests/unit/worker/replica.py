@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
+from pathlib import Path
 from typing import Self
 
 from emulator.cluster import Cluster
@@ -33,7 +34,11 @@ class Replica:
     """A context manager that runs a replica and routes the webhook Service to it."""
 
     def __init__(
-        self, cluster: Cluster, name: str, environment: Mapping[str, str] | None = None
+        self,
+        cluster: Cluster,
+        name: str,
+        environment: Mapping[str, str] | None = None,
+        certificates: Path | None = None,
     ) -> None:
         self.kubeconfig = cluster.kubeconfig(USER)
         self._routes = cluster.webhooks.routes
@@ -47,6 +52,7 @@ class Replica:
             webhook_configuration=RELEASE,
             replica=name,
             environment=environment or {},
+            certificate_directory=certificates,
             own_token=self._token,
         )
         self.worker = Worker(options, cluster.clock, self._kube)

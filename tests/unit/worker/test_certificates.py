@@ -6,6 +6,8 @@ import itertools
 import socket
 import ssl
 import threading
+from contextlib import ExitStack
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -15,6 +17,8 @@ from cryptography.hazmat.primitives.serialization import (
     PrivateFormat,
 )
 
+from conformance.embedded import Embedded
+from emulator import Cluster
 from emulator.clock import ManualClock
 from gpustack_delivery.errors import (
     ApiFault,
@@ -24,7 +28,7 @@ from gpustack_delivery.errors import (
     NotFound,
     Unreachable,
 )
-from gpustack_delivery.httpd import Response, Server
+from gpustack_delivery.httpd import Response, Server, certificates
 from gpustack_delivery.httpd.certificates import Authority, hosts_of
 from gpustack_delivery.httpd.pem import read_key
 from gpustack_delivery.vocabulary.resources import SECRETS
@@ -35,9 +39,10 @@ from gpustack_delivery.worker.certificates import (
     SharedSecret,
     generate_identity,
 )
+from spec_tests.waiting import eventually
 from tests.unit.emulated_kube import EmulatedKube
 from tests.unit.worker.harness import NAMESPACE
-from tests.unit.worker.replica import tls_secret_data
+from tests.unit.worker.replica import Replica, tls_secret_data
 
 HOSTS = ["worker.gpustack-system.svc", "127.0.0.1"]
 
@@ -169,7 +174,7 @@ def test_mismatched_pair_is_refused(tmp_path: Path) -> None:
     write(tmp_path, generate_identity(HOSTS))
     (tmp_path / "tls.key").write_text(generate_identity(HOSTS).pair.key_pem)
     with pytest.raises(ConfigurationFault, match="cannot be used together"):
-        ServingCertificate(CertificateDirectory(tmp_path))
+        ServingCertificate(CertificateDirectory(tmp_path), ManualClock())
 
 
 def test_a_chain_is_put_in_order(tmp_path: Path) -> None:
@@ -212,7 +217,7 @@ def test_the_file_at_fault_is_named(
     if content is not None:
         (tmp_path / name).write_text(content)
     with pytest.raises(ConfigurationFault, match=expected):
-        ServingCertificate(CertificateDirectory(tmp_path))
+        ServingCertificate(CertificateDirectory(tmp_path), ManualClock())
 
 
 def test_expiry_and_a_missing_name_are_logged(
@@ -256,7 +261,7 @@ class RotatingSource:
 def test_replaced_without_a_restart(tmp_path: Path) -> None:
     """New connections see the new certificate; a bad replacement changes nothing."""
     write(tmp_path, generate_identity(HOSTS))
-    certificate = ServingCertificate(CertificateDirectory(tmp_path))
+    certificate = ServingCertificate(CertificateDirectory(tmp_path), ManualClock())
     with Server(lambda _: Response(), name="test", tls=certificate.context) as server:
         first = served_certificate(server, certificate.ca_pem)
         certificate.refresh()
@@ -271,6 +276,53 @@ def test_replaced_without_a_restart(tmp_path: Path) -> None:
         assert served_certificate(server, certificate.ca_pem) != first
 
 
+DAY = 86400
+
+
+def expiring(clock: ManualClock, leaf_days: int, ca_days: int = 3650) -> ServingIdentity:
+    """Return a certificate and its CA, which are valid from now on for so many days."""
+    now = datetime.fromtimestamp(clock.now(), UTC)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(certificates, "_NOT_BEFORE", now)
+        patch.setattr(certificates, "_NOT_AFTER", now + timedelta(days=ca_days))
+        authority = Authority("own")
+        patch.setattr(certificates, "_NOT_AFTER", now + timedelta(days=leaf_days))
+        return ServingIdentity(authority.issue("worker", HOSTS), authority.certificate_pem)
+
+
+@pytest.mark.parametrize(
+    ("leaf_days", "ca_days", "quiet_days"), [(365, 3650, 351), (8, 3650, 6), (365, 100, 86)]
+)
+def test_an_expiry_is_announced(
+    tmp_path: Path, leaf_days: int, ca_days: int, quiet_days: int
+) -> None:
+    """So is the CA's, but a short-lived certificate is not announced all its life."""
+    clock = ManualClock()
+    write(tmp_path, expiring(clock, leaf_days, ca_days))
+    certificate = ServingCertificate(CertificateDirectory(tmp_path), clock)
+    clock.advance(quiet_days * DAY - 1)
+    assert not certificate.needs_renewal
+    clock.advance(2)
+    assert certificate.needs_renewal
+
+
+@pytest.mark.slow
+def test_a_worker_replaces_an_expired_certificate_within_seconds(tmp_path: Path) -> None:
+    """Its metric for the alert follows."""
+    clock = ManualClock()
+    write(tmp_path, expiring(clock, 1))
+    clock.advance(2 * DAY)
+    with Cluster(clock=clock) as cluster, ExitStack() as stack:
+        Embedded(cluster).install()
+        worker = stack.enter_context(Replica(cluster, "one", certificates=tmp_path)).worker
+        cluster.settle()
+        assert b"gpustack_worker_certificate_expiring 1.0" in worker._metrics.render()
+        write(tmp_path, renewed := expiring(clock, 90))
+        clock.advance(5)
+        eventually(lambda: worker.ca_pem == renewed.ca_pem, "the renewed certificate is served")
+        assert b"gpustack_worker_certificate_expiring 0.0" in worker._metrics.render()
+
+
 def test_the_ca_is_published_before_the_certificate_is_served(tmp_path: Path) -> None:
     """One refresh publishes the CA, and the next one serves the certificate."""
     write(tmp_path, generate_identity(HOSTS))
@@ -282,7 +334,7 @@ def test_the_ca_is_published_before_the_certificate_is_served(tmp_path: Path) ->
             raise Unreachable("away")
         trusted.append(ca_pem)
 
-    certificate = ServingCertificate(CertificateDirectory(tmp_path), trust)
+    certificate = ServingCertificate(CertificateDirectory(tmp_path), ManualClock(), trust)
     assert trusted == [certificate.ca_pem]
     new = generate_identity(HOSTS)
     write(tmp_path, new)
@@ -301,7 +353,7 @@ def test_no_handshake_fails_during_rotation() -> None:
     identities = [generate_identity(HOSTS) for _ in range(2)]
     bundle = "".join(each.ca_pem for each in identities)
     source = RotatingSource(identities)
-    certificate = ServingCertificate(source)
+    certificate = ServingCertificate(source, ManualClock())
     over, seen = threading.Event(), set()
 
     def replace() -> None:
@@ -325,7 +377,7 @@ def test_no_handshake_fails_during_rotation() -> None:
 def test_an_outage_keeps_the_certificate(caplog: pytest.LogCaptureFixture) -> None:
     """A failed read is logged with its detail, and a later refresh recovers."""
     kube = EmulatedKube()
-    certificate = ServingCertificate(shared(kube))
+    certificate = ServingCertificate(shared(kube), ManualClock())
     before = certificate.ca_pem
     kube.next_errors = [
         Unreachable("down"),
