@@ -180,7 +180,8 @@ def in_force(
     values = effective(valid, environment)
     protecting = frozenset(name for name, one in PROTECTIONS.items() if values[name] != one.default)
     kept = KeptSettings(valid, stored.uid, frozenset(lost), protecting, exists=True)
-    invalid, blocked = {}, {}
+    invalid = {}
+    blocked: dict[HubKind, str] = {}
     for name, fault in faults.items():
         shown = ", ".join(f'{one}="{values[one]}"' for one in falls_back_with(name))
         effect = f"the last valid value stays in force: {shown}"

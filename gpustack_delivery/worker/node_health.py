@@ -43,7 +43,7 @@ class NodeJudge(Reconciler):
         self._judged: dict[str, NodeHealth] = {}
         self._started = False
         self._listeners: list[Callable[[str], None]] = []
-        self._plugins = KeyIndex(lambda _key, pod: {pod.node})
+        self._plugins: KeyIndex[PluginPod, str] = KeyIndex(lambda _key, pod: {pod.node})
         for informer in (informers.nodes, informers.csi_nodes, informers.node_stores):
             informer.subscribe(lambda key, _old, _new: self._node_changed(key[1]))
         informers.plugins.subscribe(self._plugin_changed)
