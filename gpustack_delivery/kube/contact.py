@@ -10,14 +10,16 @@ from __future__ import annotations
 import logging
 import random
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from http import HTTPStatus
 from math import inf
 from typing import Final
 
-from gpustack_delivery.errors import ApiFault
+from gpustack_delivery.errors import ApiFault, NotFound
 from gpustack_delivery.net.deadlines import deadline_in
-from gpustack_delivery.ports import Clock
+from gpustack_delivery.ports import Clock, Kube
 from gpustack_delivery.redaction import describe_defect
+from gpustack_delivery.vocabulary.resources import NODE_MODEL_STORES
 from gpustack_delivery.waiting import BackgroundThread, wait_until
 
 HEARTBEAT_SECONDS: Final = 60.0
@@ -29,7 +31,26 @@ The cluster must know within five minutes. That also has to cover the wait for t
 """
 _RETRY_SECONDS: Final = 20.0
 _RESPONSE_SECONDS: Final = 30.0
+_ABSENT_NAME: Final = "heartbeat-".ljust(700, "0")
+"""No object can have so long a name.
+
+The response quotes it twice and so fills a whole packet. A path that loses large packets, as with a
+wrong MTU, therefore fails the heartbeat as it fails a watch.
+"""
 _log = logging.getLogger(__name__)
+
+
+def send_heartbeat(kube: Kube) -> None:
+    """Ask for a NodeModelStore that does not exist.
+
+    That tests the plugin's credential and role, and costs the API server and etcd the same however
+    many models there are. Only an authorized caller is told that an object is missing.
+
+    Raises:
+        ApiFault: the request failed.
+    """
+    with suppress(NotFound):
+        kube.get(NODE_MODEL_STORES, _ABSENT_NAME)
 
 
 class Outage:
@@ -128,9 +149,8 @@ class Contact(BackgroundThread):
             with deadline_in(_RESPONSE_SECONDS):  # a crawling response evades the socket's timeout
                 self._heartbeat()
         except ApiFault as fault:
-            if fault.code != HTTPStatus.NOT_FOUND:  # which only an authorized caller is told
-                self._own.failed(fault)
-                return self._own.ended
+            self._own.failed(fault)
+            return self._own.ended
         except Exception as error:  # noqa: BLE001 - without this thread, no outage would end
             _log.error("heartbeat failed with an internal error: %s", describe_defect(error))
             return False

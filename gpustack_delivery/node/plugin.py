@@ -19,7 +19,7 @@ from gpustack_delivery.decisions.authorization import KubeletDirectory
 from gpustack_delivery.download.scheduler import Scheduler
 from gpustack_delivery.errors import ConfigurationFault
 from gpustack_delivery.host.paths import is_dir
-from gpustack_delivery.kube.contact import HEARTBEAT_SECONDS, Contact
+from gpustack_delivery.kube.contact import HEARTBEAT_SECONDS, Contact, send_heartbeat
 from gpustack_delivery.kube.informer import Informer
 from gpustack_delivery.node.attempts import Attempts
 from gpustack_delivery.node.collector import Collector
@@ -46,7 +46,7 @@ from gpustack_delivery.store.node_cache import CacheHealth, NodeCache
 from gpustack_delivery.store.owner.handler import Handler
 from gpustack_delivery.store.owner.server import RequestServer
 from gpustack_delivery.vocabulary.artifact import ModelArtifact
-from gpustack_delivery.vocabulary.resources import MODEL_ARTIFACTS, NODE_MODEL_STORES
+from gpustack_delivery.vocabulary.resources import MODEL_ARTIFACTS
 
 _log = logging.getLogger(__name__)
 
@@ -371,7 +371,7 @@ class Plugin:
     def _new_contact(self) -> Contact:
         return Contact(
             self._clock,
-            lambda: self._kube.get(NODE_MODEL_STORES, self._options.node_name),
+            lambda: send_heartbeat(self._kube),
             (self._artifacts.outage, self._reporter.outage),
             self._options.heartbeat_seconds,
         )

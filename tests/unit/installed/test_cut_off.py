@@ -293,13 +293,15 @@ def test_a_restarting_plugin_changes_no_status(warm: WarmNode) -> None:
 
 
 def test_a_quiet_node_stays_ready_for_a_request_a_minute(warm: WarmNode) -> None:
-    """Its watches get no events, and not even bookmarks."""
+    """Its watches get no events, and not even bookmarks. No request reads its list of models."""
     faults = warm.env.cluster.faults
     faults.silence_watches("modelartifacts")
+    reads = faults.add(Delay(0), user=ACCOUNT, verb="get", name="node-a")
     requests = faults.add(Delay(0), user=ACCOUNT)
     warm.env.clock.advance(600)
     assert warm.answers("/readyz")
     assert 10 <= requests.hits <= 12
+    assert reads.hits == 0
 
 
 @pytest.mark.parametrize(
