@@ -107,6 +107,11 @@ _STATUS_HINTS: Final = {
     **_STATUS_CAUSES,
 }
 AT_CONTENT_HOST: Final = "at the host that the hub redirects to"
+REPLACE_DAMAGED: Final = (
+    "recreate a Pod only once its node has an intact copy, because a new one may find no source: "
+    "first start another Pod or a prefetch of the model there, or else import the model"
+)
+"""The remedy for a Pod that reads a damaged model, wherever that is reported."""
 
 
 def cause_of_status(status: int) -> Cause | None:

@@ -14,7 +14,11 @@ from functools import cache, cached_property, partial
 from typing import Final
 
 from gpustack_delivery.decisions.pods.claims import claim_name, claimed
-from gpustack_delivery.decisions.pods.volumes import ATTRIBUTE_NAME, read_attributes
+from gpustack_delivery.decisions.pods.volumes import (
+    ATTRIBUTE_NAME,
+    VolumeAttributes,
+    read_attributes,
+)
 from gpustack_delivery.errors import Forbidden, NotFound
 from gpustack_delivery.kube.objects import get_or_none, list_all
 from gpustack_delivery.ports import Kube
@@ -72,19 +76,14 @@ class OtherVolumes:
             return Misfit(meant.artifact, why, remedy) if meant else None
         spec = claim["spec"]
         if found := self._volumes.get(spec.get("volumeName", "")):
-            artifact = read_attributes(found["spec"]["csi"].get("volumeAttributes") or {}).artifact
+            wanted = read_attributes(found["spec"]["csi"].get("volumeAttributes") or {})
             what = f"the PersistentVolume {spec['volumeName']}"
         elif spec.get("storageClassName") in self._classes:
-            artifact, what = "", f"the StorageClass {spec['storageClassName']}"
+            wanted, what = VolumeAttributes(""), f"the StorageClass {spec['storageClassName']}"
         else:
             return None
-        return Misfit(
-            artifact,
-            f"the claim {name} has {what}, but our driver mounts only inline volumes",
-            f"recreate the Pod with claimName: model-artifact.{artifact or 'NAME'}, a name for "
-            "which no claim must exist",
-            final=True,
-        )
+        why = f"the claim {name} has {what}, but our driver mounts only inline volumes"
+        return Misfit(wanted.artifact, why, _replace_claim(wanted), final=True)
 
     @cached_property
     def _volumes(self) -> dict[str, Json]:
@@ -99,6 +98,15 @@ class OtherVolumes:
             found = list_all(self._kube, kind)
             return {one["metadata"]["name"]: one for one in found if driver(one) == DRIVER_NAME}
         return {}
+
+
+def _replace_claim(wanted: VolumeAttributes) -> str:
+    if wanted.digest or wanted.layout:  # this claim name would drop them
+        return "recreate the Pod with an inline csi volume that has the same volumeAttributes"
+    return (
+        f"recreate the Pod with claimName: model-artifact.{wanted.artifact or 'NAME'}, a name for "
+        "which no claim must exist"
+    )
 
 
 def _other_driver(volume: Json) -> Misfit | None:

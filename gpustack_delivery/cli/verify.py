@@ -14,6 +14,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from gpustack_delivery.causes import REPLACE_DAMAGED
 from gpustack_delivery.cli.locations import add_cache_root
 from gpustack_delivery.decisions.node.reporting import format_size
 from gpustack_delivery.errors import ConfigurationFault, HostFault
@@ -32,7 +33,7 @@ EXAMPLES: Final = """\
   gpustack-delivery verify --repair        # and take the damaged ones out at once
   gpustack-delivery verify sha256:4f1c… -o json
 """
-_FIND_PODS: Final = "recreate those that have a ModelDamaged event"
+_FIND_PODS: Final = f"they get a ModelDamaged event; {REPLACE_DAMAGED}"
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -96,7 +97,10 @@ def _withdraw(owner: OwnerClient, report: TreeReport, *, at_once: bool) -> bool:
     except (ConfigurationFault, HostFault) as fault:
         sys.stderr.write(f"{digest}: not withdrawn, so it may be mounted again: {fault}\n")
         return False
-    sys.stderr.write(f"{digest}: withdrawn; the next mount downloads the damaged files again\n")
+    sys.stderr.write(
+        f"{digest}: withdrawn; if no source has the model, import it; otherwise the next "
+        "mount downloads the damaged files again\n"
+    )
     return True
 
 

@@ -37,7 +37,10 @@ def words_for_owner(fault: AttemptFault) -> str:
         return fault.for_owner
     words = f"the file {fault.path!a:.200} failed: {fault}"
     if fault.reason is FailureReason.INTEGRITY_MISMATCH:
-        words += "; have it repaired at the source, or leave it out with ignorePatterns"
+        words += (
+            "; have it repaired at the source or, only if the model works without it, leave it "
+            "out with ignorePatterns in a new artifact, which has another digest"
+        )
     return words
 
 

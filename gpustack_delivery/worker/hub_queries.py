@@ -41,8 +41,8 @@ _DIFFERENT: Final = _DELETED | {
 _GONE: Final = "the resolved model is no longer at its source"
 _CHANGED: Final = (
     "the bucket's objects or their metadata have changed: {}. Nodes that have the old model still "
-    "mount and share it. To withdraw it, delete the objects or this artifact; for the new content, "
-    "create another ModelArtifact"
+    "mount and share it. For the new content, create another ModelArtifact. Delete this one only "
+    "to withdraw the old model, which no new artifact can name"
 )
 
 

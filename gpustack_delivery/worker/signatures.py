@@ -158,7 +158,10 @@ def _difference(revision: ListedRevision, signed: Mapping[str, str]) -> str:
     if not kept:
         return "the patterns select no signed file"
     if added := [entry.path for entry in kept if entry.path not in wanted]:
-        return f"the signature leaves out {_name(added)}: sign anew, or use ignorePatterns"
+        return (
+            f"the signature leaves out {_name(added)}: sign anew, or use ignorePatterns for what "
+            "the model does not need"
+        )
     # The signing tool also covers hidden files, such as a download cache, which are usually not
     # uploaded. Their absence is no error.
     absent = filter(needs_checksum, wanted.keys() - listed)

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from gpustack_delivery.causes import OF_NODE, Cause, with_remedy
+from gpustack_delivery.causes import OF_NODE, REPLACE_DAMAGED, Cause, with_remedy
 from gpustack_delivery.decisions.messages import abbreviate
 from gpustack_delivery.decisions.node.capacity import DiskUsage
 from gpustack_delivery.errors import FailureReason
@@ -161,7 +161,7 @@ def other_data_note(usage: DiskUsage, stored_bytes: int, *, with_advice: bool = 
         "or reserved by the filesystem, which collection cannot free"
     )
     if with_advice and other_bytes > _RESERVED_PERCENT * step:
-        note += ": remove that data, or give the cache a disk of its own"
+        note += ": move what you can of that data elsewhere, or give the cache a disk of its own"
     return note
 
 
@@ -305,8 +305,8 @@ def _warnings(facts: ReportFacts) -> Iterator[Condition]:
         yield Condition(CACHE_MOVED, TRUE, "FilesystemChanged", facts.moved)
     if facts.damaged_mounts:
         message = (
-            f"volumes that show a damaged or removed model: {facts.damaged_mounts}; recreate the "
-            "Pods that have a ModelDamaged event"
+            f"volumes that show a damaged or removed model: {facts.damaged_mounts}, whose Pods "
+            f"have a ModelDamaged event; {REPLACE_DAMAGED}"
         )
         yield Condition(MODELS_DAMAGED, TRUE, "MountedByPods", message)
     elif facts.unreadable:

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final, Protocol
 
+from gpustack_delivery.causes import REPLACE_DAMAGED
 from gpustack_delivery.kube.events import WARNING, EventRecorder
 from gpustack_delivery.ports import Clock, Kube
 from gpustack_delivery.vocabulary.metadata import Metadata
@@ -67,14 +68,14 @@ class PodEvents(BackgroundThread):
 
     def damaged(self, of: OfPod) -> None:
         """Tell a Pod that the files which it has mounted are damaged or were removed."""
-        message = "this Pod's model is damaged or was removed; recreate the Pod to get intact files"
+        message = f"this Pod's model is damaged or was removed; {REPLACE_DAMAGED}"
         self.record(of, WARNING, "ModelDamaged", message)
 
     def out_of_reach(self, of: OfPod) -> None:
         """Tell a Pod that the filesystem of its files does not answer."""
         message = (
             "the node's cache is inaccessible, so reading this Pod's model may fail or hang; have "
-            "the node's disk repaired, or move the Pod to another node"
+            "the node's disk repaired, or start a Pod on another node before you delete this one"
         )
         self.record(of, WARNING, "CacheUnavailable", message)
 

@@ -321,8 +321,8 @@ class ArtifactSources:
             return  # the main request reports the hub's errors
         if not accepted:
             message = (
-                "the hub does not accept the token in the artifact's Secret; replace it, or remove "
-                "secretRef if the repository is public"
+                "the hub does not accept the token in the artifact's Secret; replace it or, if "
+                "the repository is public, create another artifact without secretRef"
             )
             self.events.record(MODEL_ARTIFACTS, about, WARNING, "InvalidToken", message)
 
