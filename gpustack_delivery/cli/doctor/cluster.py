@@ -12,6 +12,7 @@ from email.utils import parsedate_to_datetime
 from functools import partial
 from typing import Final
 
+from gpustack_delivery.cli.doctor.certificate import check_certificate
 from gpustack_delivery.cli.doctor.controllers import check_controllers
 from gpustack_delivery.cli.doctor.definitions import check_definitions
 from gpustack_delivery.cli.doctor.finding import Finding, Problem, check, check_each, lacks_a_right
@@ -21,6 +22,7 @@ from gpustack_delivery.cli.doctor.installation import (
     check_objects,
     describe_versions,
 )
+from gpustack_delivery.cli.doctor.node_conditions import check_node_conditions
 from gpustack_delivery.cli.doctor.objects import ClusterObjects
 from gpustack_delivery.cli.doctor.other_workers import check_other_workers, operator_and_ours
 from gpustack_delivery.cli.doctor.pods import check_pods
@@ -74,12 +76,13 @@ def check_cluster(kube: KubeClient, clock: Clock, namespace: str) -> Iterator[Fi
     now = clock.now()
     with suppress(ApiFault, ValueError):
         now = _server_time(kube) or now  # the ages of objects must not depend on our clock
+    installation, objects = Installation(kube), ClusterObjects(kube)
+    yield from check_each("node conditions", partial(check_node_conditions, objects))
     yield check("other workers", partial(check_other_workers, kube))
     # If the full gpustack-operator is installed, some checks are skipped, because their remedies
     # would overwrite its CRDs or install a second worker.
     operator, ours = operator_and_ours(kube)
     our_worker = ours or not operator
-    installation, objects = Installation(kube), ClusterObjects(kube)
     home = check("namespace", partial(check_namespace, installation))
     yield home
     if not operator:
@@ -90,7 +93,7 @@ def check_cluster(kube: KubeClient, clock: Clock, namespace: str) -> Iterator[Fi
         yield from check_each("objects", partial(check_objects, installation))
         if our_worker:
             yield from _check_worker(kube, installation, objects, namespace, now)
-        yield check("model-manager", partial(check_workload, installation, MODEL_MANAGER))
+        yield check("model-manager", partial(check_workload, installation, objects, MODEL_MANAGER))
         yield check("CSI driver", partial(check_driver, installation))
         yield check("roles", partial(check_roles, installation))
         yield from check_each("nodes", partial(check_nodes, objects, now))
@@ -108,11 +111,12 @@ def _check_worker(
     namespace: str,
     now: float,
 ) -> Iterator[Finding]:
-    yield check("worker", partial(check_workload, installation, WORKER))
+    yield check("worker", partial(check_workload, installation, objects, WORKER))
     if worker := installation.find(WORKER):
         yield check("leader", partial(check_leader, kube, worker, now))
         yield from check_each("controllers", partial(check_controllers, kube, worker, now))
         yield from check_each("Settings", partial(check_settings, installation, objects, worker))
+        yield check("certificate", partial(check_certificate, kube, worker, now))
         yield check("webhooks", partial(_webhooks, kube, installation, namespace))
     yield check("public API", partial(_public_api, installation))
 

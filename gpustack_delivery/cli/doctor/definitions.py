@@ -90,7 +90,8 @@ def _being_deleted(kube: Kube, kind: Resource) -> Problem:
     back = _FROM_CHECKOUT if kind in _REQUIRED else "upgrade or sync the release"
     return Problem(
         f"the CRD {name} is being deleted, so no {kind.kind} can be created{holders}",
-        f"let the deletion end, {back}, and then apply your {kind.kind} objects again",
+        f"save any {kind.kind} for which you have no manifest. Then let the deletion end, which "
+        f"skips the cleanup of any finalizer, {back}, and apply your objects again",
         *commands,
         command("kubectl wait --for=delete crd/{} --timeout=5m", name),
         *[_APPLY] * (kind in _REQUIRED),

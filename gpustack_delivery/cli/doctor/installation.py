@@ -107,7 +107,13 @@ class Installation:
             force = ["--force-conflicts"] * self.record.server_side  # Helm 3 has no such flag
             revision = str(self.record.revision)
             again = command("helm rollback {} {} -n {}", release, revision, [namespace, *force])
-            return kind(message, "have Helm apply the release again, as it is", *first, again)
+            remedy = "have Helm apply the release again, as it is"
+            if self.record.newest_status != DEPLOYED:
+                remedy = (
+                    f"once no Helm command is running, go back to revision {revision}, which "
+                    "undoes any later upgrade"
+                )
+            return kind(message, remedy, *first, again)
         then = "; before that" * bool(first)
         return kind(message, f"sync or apply the chart's manifests again{then}", *first)
 
@@ -180,7 +186,7 @@ def check_objects(installation: Installation) -> Iterator[Problem | str]:
         message = f"Helm's last operation is {record.newest_status}, unless it is still running"
         problems.append(installation.lost(message, kind=Notice))
     elif changed:
-        message = f"changed since Helm wrote them: {named(changed)}"
+        message = f"changed since Helm wrote them: {named(changed)}; the remedy undoes that"
         problems.append(installation.lost(message, kind=Notice))
     yield from problems
     if not problems and record:

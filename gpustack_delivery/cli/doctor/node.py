@@ -10,6 +10,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+from gpustack_delivery.causes import REPLACE_DAMAGED
 from gpustack_delivery.cli.doctor.cluster import check_clock
 from gpustack_delivery.cli.doctor.disk import check_speed
 from gpustack_delivery.cli.doctor.finding import Finding, Notice, Problem, check, named
@@ -139,7 +140,8 @@ def _cache(folder: Path) -> str:
     if facts.f_files and facts.f_favail * 100 < facts.f_files:
         raise Problem(
             f"the filesystem of {folder} has {facts.f_favail} inodes left",
-            "remove files outside the cache, or recreate it with more inodes (mkfs.ext4 -N)",
+            "move other files off it, or give the cache a new filesystem with more inodes; a model "
+            "that no source has must be exported first",
         )
     if foreign := find_foreign(folder / "published"):
         raise Notice(
@@ -164,7 +166,7 @@ def _mounts(kubelet: Path, cache: Path) -> str:
             lost.append(name or str(mount.target))
     if lost:
         message = f"the mounted files of these Pods are damaged or gone: {named(lost)}"
-        raise Problem(message, "recreate them, and they get intact files")
+        raise Problem(message, REPLACE_DAMAGED)
     return f"{len(ours)}, and none shows a damaged or removed tree"
 
 
@@ -180,8 +182,9 @@ def _api_server(kube: KubeClient, name: str) -> str:
         )
         if fault.code == 401:
             remedy = (
-                "if the plugin's ServiceAccount was recreated, delete the plugin's Pod so that it "
-                "gets a new token; outside that Pod, correct the kubeconfig"
+                "only if the plugin's ServiceAccount was recreated, delete the plugin's Pod so "
+                "that it gets a new token: a new plugin mounts nothing while it is cut off. "
+                "Outside that Pod, correct the kubeconfig"
             )
         if fault.code not in {403, 404}:
             raise Problem(f"this node is cut off: {fault}", remedy) from None
@@ -268,7 +271,7 @@ def _watermarks(store: NodeModelStore, kubelet: Path, cache: Path) -> str:
         other_data = other_data_note(usage, reported.stored_bytes) if reported.total_bytes else ""
         raise Problem(
             f"{full}; {other_data}" if other_data else full,
-            "delete other data from the disk, or give the cache its own disk; to see what is kept",
+            "move other data off the disk, or give the cache its own disk; to see what is kept",
             command("gpustack-delivery gc --dry-run"),
         )
     return f"{facts}, the high watermark is {marks.high_percent}%"

@@ -8,11 +8,19 @@ from functools import cached_property
 from typing import Final
 
 from gpustack_delivery.cli.shell import Command, command
+from gpustack_delivery.decisions.health import (
+    CACHE_FAILED,
+    NO_PLUGIN,
+    NODE_DOWN,
+    NodeHealth,
+    judge_nodes,
+)
 from gpustack_delivery.errors import ApiFault, NotFound
 from gpustack_delivery.kube.objects import list_all
 from gpustack_delivery.ports import Kube
 from gpustack_delivery.vocabulary.artifact import ModelArtifact
-from gpustack_delivery.vocabulary.node_store import NodeModelStore
+from gpustack_delivery.vocabulary.conditions import holds, read_conditions
+from gpustack_delivery.vocabulary.node_store import ModelEntry, NodeModelStore
 from gpustack_delivery.vocabulary.plugin_pods import PluginPod
 from gpustack_delivery.vocabulary.resources import (
     CSI_NODES,
@@ -26,6 +34,7 @@ from gpustack_delivery.vocabulary.resources import (
 )
 from gpustack_delivery.worker.informers import is_node_ready, lists_driver
 
+DISK_PRESSURE: Final = "the node has DiskPressure, so kubelet evicts Pods and admits few new ones"
 _NO_FINALIZERS: Final = '{"metadata":{"finalizers":null}}'
 _PLUGINS: Final = (
     "app.kubernetes.io/name=gpustack-delivery,app.kubernetes.io/component=model-manager"
@@ -64,6 +73,7 @@ class ClusterObjects:
 
     def __init__(self, kube: Kube) -> None:
         self.kube = kube
+        self._health: dict[float, dict[str, NodeHealth]] = {}
         self._lists: dict[Resource, list[Json]] = {}
         self._events: dict[tuple[str, str], dict[str, list[Json]]] = {}
 
@@ -95,6 +105,25 @@ class ClusterObjects:
                     return (command(ask, pod["metadata"]["namespace"], pod["metadata"]["name"]),)
         return ()
 
+    def entry(self, node: str, digest: str) -> ModelEntry | None:
+        """Return what a node last reported about a model."""
+        store = self.stores.get(node)
+        entries = store.status.models if store else ()
+        return next((entry for entry in entries if entry.digest == digest), None)
+
+    def health(self, now: float) -> dict[str, NodeHealth]:
+        """Return the health of each node that runs the plugin or once did."""
+        if now not in self._health:
+            judged = judge_nodes(self.stores, self.registered, self.down, self.plugins, now)
+            self._health[now] = judged
+        return self._health[now]
+
+    def plugin_outage(self, node: str, now: float) -> str:
+        """Return why no plugin can be relied on to mount and unmount on a node now, or ""."""
+        health = self.health(now).get(node)
+        outage = health.outage if health else NO_PLUGIN
+        return "" if outage == CACHE_FAILED else outage  # that plugin still answers for itself
+
     @cached_property
     def artifacts(self) -> dict[tuple[str, str], ModelArtifact]:
         """Return the artifacts by namespace and name."""
@@ -116,8 +145,18 @@ class ClusterObjects:
     @cached_property
     def down(self) -> set[str]:
         """Return the Nodes that are not ready."""
-        found = list_all(self.kube, NODES)
-        return {one["metadata"]["name"] for one in found if not is_node_ready(one)}
+        return {name for name, trouble in self.troubles.items() if trouble == NODE_DOWN}
+
+    @cached_property
+    def troubles(self) -> dict[str, str]:
+        """Return the Nodes that are down or short of disk, each with the words for that."""
+        found = {}
+        for node in list_all(self.kube, NODES):
+            if not is_node_ready(node):
+                found[node["metadata"]["name"]] = NODE_DOWN
+            elif holds(read_conditions(node.get("status") or {}), "DiskPressure"):
+                found[node["metadata"]["name"]] = DISK_PRESSURE
+        return found
 
     @cached_property
     def plugins(self) -> list[PluginPod]:

@@ -36,7 +36,8 @@ def check_other_workers(kube: Kube) -> str:
     if len(ours) > 1:
         raise Problem(
             f"{' and '.join(ours)} are both workers, and each refuses the other's status writes",
-            "keep one release of the chart",
+            "keep the release whose namespace has your Settings; before you uninstall the other, "
+            "read `Removing` in docs/installing.md",
         )
     if theirs:
         return f"only that of gpustack-operator ({theirs}); its CRDs and API are not checked"

@@ -12,14 +12,13 @@ from typing import Final
 from gpustack_delivery.cli.doctor.disk import SLOW_BYTES_PER_SECOND, slow_disk
 from gpustack_delivery.cli.doctor.finding import Notice, Problem, named
 from gpustack_delivery.cli.doctor.objects import ClusterObjects, full_name, stored
+from gpustack_delivery.cli.doctor.workloads import RESTART_OUTDATED, restart_commands
 from gpustack_delivery.cli.shell import Command, command
 from gpustack_delivery.decisions.health import (
-    NODE_DOWN,
     PLUGIN_UNREADY,
     NodeHealth,
     NodeState,
     is_stranded,
-    judge_nodes,
 )
 from gpustack_delivery.decisions.messages import abbreviate
 from gpustack_delivery.decisions.node.reporting import (
@@ -72,13 +71,18 @@ def check_nodes(objects: ClusterObjects, now: float) -> Iterator[Problem | str]:
             command("kubectl get csinodes"),
         )
     unready: dict[NodeHealth, list[str]] = {}
-    judged = judge_nodes(objects.stores, objects.registered, objects.down, objects.plugins, now)
-    for name, health in sorted(judged.items()):
-        if health.state is not NodeState.READY:
+    explained: dict[str, list[str]] = {}
+    for name, health in sorted(objects.health(now).items()):
+        if health.outage and name in objects.troubles:
+            explained.setdefault(health.why, []).append(name)
+        elif health.state is not NodeState.READY:
             unready.setdefault(health, []).append(name)
     problems: list[Problem | str] = [
-        _unready(objects, health, names) for health, names in unready.items()
+        Problem(f"{named(names)}: {why}", "see the line `node conditions`")
+        for why, names in explained.items()
     ]
+    problems += [_unready(objects, health, names) for health, names in unready.items()]
+    problems += _ahead_of_the_api_server(objects)
     problems += _other_conditions(objects)
     problems += _closed_ports(objects)
     problems += _being_deleted(objects, NODE_MODEL_STORES, now)
@@ -100,15 +104,24 @@ def _unready(objects: ClusterObjects, health: NodeHealth, names: list[str]) -> P
             "if such a node is to have no plugin",
             command("kubectl delete {} {}", stored(NODE_MODEL_STORES), names),
         )
-    if health.why == NODE_DOWN:
-        remedy = "bring it back or delete its Node; until then its models are not counted"
-        return Problem(message, remedy, command("kubectl describe node {}", names[0]))
     if health.why == PLUGIN_UNREADY:
         remedy = "if the plugin is running, it may be cut off from the API server; check the node"
         return Problem(message, remedy, *objects.ask_node(names[0]))
     if health.state is NodeState.FULL:
         return Problem(message, "see what fills it", _BY_NODE)
     return Problem(message, "correct that, or check the node", *objects.ask_node(names[0]))
+
+
+def _ahead_of_the_api_server(objects: ClusterObjects) -> Iterator[Problem]:
+    """Yield the plugins that report on a generation which their NodeModelStore has not reached."""
+    names = [
+        name
+        for name, store in objects.stores.items()
+        if store.status.observed_generation > store.metadata.generation
+    ]
+    if names:
+        message = f"{named(names)}: the plugin has a configuration that the API server lacks"
+        yield Problem(message, RESTART_OUTDATED, *restart_commands(objects.kube))
 
 
 def complaints(store: NodeModelStore) -> Iterator[str]:
@@ -145,13 +158,13 @@ def _closed_ports(objects: ClusterObjects) -> Iterator[Problem]:
 def closed_peer_port(who: str, peers: Collection[PluginPod], *commands: Command) -> Problem:
     """Return the problem of nodes that cannot connect to some peers."""
     port, names = min(pod.peer_port for pod in peers), sorted(pod.node for pod in peers)
+    to_test = "; to test the port" if commands else ""
     return Problem(
         f"{who} cannot connect to the peer port {port} of {named(names)}, so models that are "
         "there are downloaded again",
         f"allow TCP port {port} between the plugins' Pods in firewalls, NetworkPolicies and a "
-        "service mesh, or set the Setting model-store-peer-sync to false"
-        + "; to test the port"
-        * bool(commands),
+        "service mesh. Set the Setting model-store-peer-sync to false instead only if every node "
+        f"reaches a source of every model{to_test}",
         *commands,
     )
 
@@ -304,7 +317,11 @@ def _being_deleted(objects: ClusterObjects, kind: Resource, now: float) -> Itera
     for finalizers, group in groups.items():
         remedy = "check the controllers of those finalizers"
         if FINALIZER in finalizers:
-            remedy = "delete the ModelDeployments and Instances that use it; a worker must run"
+            remedy = (
+                "it stays usable while ModelDeployments or Instances name it. Point them at "
+                "another artifact that is ready and recreate their Pods one at a time, or delete "
+                "those that nobody needs; a worker must run"
+            )
         names = named(list(map(full_name, group)))
         message = f"{kind.kind} {names}: being deleted, and held by {', '.join(finalizers)}"
         yield Notice(message, f"{remedy}; for more", _describe(kind, group[0]))

@@ -7,7 +7,8 @@ from typing import Any, Final
 
 from gpustack_delivery.cli.doctor.finding import Problem
 from gpustack_delivery.cli.doctor.installation import Installation
-from gpustack_delivery.cli.shell import command
+from gpustack_delivery.cli.doctor.objects import ClusterObjects
+from gpustack_delivery.cli.shell import Command, command
 from gpustack_delivery.kube.objects import last_message, list_all
 from gpustack_delivery.ports import Kube, ListSelection
 from gpustack_delivery.vocabulary.resources import EVENTS, PODS, Json, Resource
@@ -15,6 +16,11 @@ from gpustack_delivery.vocabulary.resources import EVENTS, PODS, Json, Resource
 WORKER: Final = Resource("apps", "v1", "deployments", "Deployment")
 MODEL_MANAGER: Final = Resource("apps", "v1", "daemonsets", "DaemonSet")
 _COMPONENTS: Final = {WORKER: "worker", MODEL_MANAGER: "model-manager"}
+RESTART_OUTDATED: Final = (
+    "the plugins and the worker may be out of date, as after a restore of etcd. Restart them once "
+    "no plugin is cut off from the API server; running Pods keep their models"
+)
+"""The remedy that goes with `restart_commands`."""
 
 
 def labels_of(kind: Resource) -> str:
@@ -23,7 +29,20 @@ def labels_of(kind: Resource) -> str:
     return f"app.kubernetes.io/name=gpustack-delivery,app.kubernetes.io/component={component}"
 
 
-def check_workload(installation: Installation, kind: Resource) -> str:
+def restart_commands(kube: Kube) -> list[Command]:
+    """Return the commands that replace the Pods of the plugin and the worker, a few at a time."""
+    return [
+        command(
+            "kubectl rollout restart {} -n {}",
+            f"{kind.kind.lower()}/{workload['metadata']['name']}",
+            workload["metadata"]["namespace"],
+        )
+        for kind in (MODEL_MANAGER, WORKER)
+        for workload in list_all(kube, kind, label_selector=labels_of(kind))
+    ]
+
+
+def check_workload(installation: Installation, objects: ClusterObjects, kind: Resource) -> str:
     """Check that all Pods of the worker or the model-manager are ready."""
     kube, workload = installation.kube, installation.find(kind)
     if workload is None:
@@ -34,13 +53,17 @@ def check_workload(installation: Installation, kind: Resource) -> str:
         _check_count(kube, workload, kind, len(pods))
     unready = [(pod, why) for pod in pods if (why := _not_ready(pod))]
     if unready:
-        pod, why = unready[0]
+        # Prefer a Pod that its node does not explain, since no other line would name it.
+        pod, why = min(unready, key=lambda one: one[0]["spec"].get("nodeName") in objects.troubles)
         name, node = pod["metadata"]["name"], pod["spec"].get("nodeName", "no node")
+        message = f"{len(unready)} of {len(pods)} Pods are not ready, such as {name} on {node}"
+        if trouble := objects.troubles.get(node):
+            raise Problem(f"{message}: {trouble}", "see the line `node conditions`")
         about = f"involvedObject.uid={pod['metadata']['uid']},type=Warning"
         warning = last_message(list_all(kube, EVENTS, namespace, field_selector=about))
         why += f"; its last warning: {warning}" * bool(warning and warning not in why)
         raise Problem(
-            f"{len(unready)} of {len(pods)} Pods are not ready, such as {name} on {node}: {why}",
+            f"{message}: {why}",
             "correct that cause; for details",
             command("kubectl describe pod -n {} {}", namespace, name),
             command("kubectl logs -n {} {} --all-containers", namespace, name),
@@ -171,7 +194,7 @@ def _not_ready(pod: Json) -> str:
     if conditions.get("PodScheduled", {}).get("status") == "False":
         return str(conditions["PodScheduled"].get("message", "it is not scheduled"))
     containers = status.get("containerStatuses") or ()
-    why = _waiting(containers) or "its readiness probe fails"
+    why = _waiting(containers) or "its readiness probe has not passed"
     return "; ".join([why, *filter(None, map(_last_exit, containers))])
 
 

@@ -20,14 +20,18 @@ class MountEvent:
     is_progress: bool
     lacks_secret: bool
     lacks_access: bool
+    refuses_artifact: bool
 
     @classmethod
     def of(cls, message: str) -> Self:
         """Read a message; `volume` is "" if it names none."""
+        why = message.rpartition("desc = ")[2].rpartition('" : ')[2]
+        about_artifact = why.startswith(("the ModelArtifact", "a ModelArtifact"))
         return cls(
             volume=message.partition('volume "')[2].partition('"')[0],
-            why=message.rpartition("desc = ")[2].rpartition('" : ')[2],
+            why=why,
             is_progress="code = Aborted" in message,
             lacks_secret="rpc error" not in message and "secret" in message.lower(),
             lacks_access=REFUSAL_REMEDY in message,
+            refuses_artifact="code = PermissionDenied" in message and about_artifact,
         )

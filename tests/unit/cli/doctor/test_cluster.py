@@ -94,7 +94,7 @@ def test_a_healthy_cluster(env: Installation, capsys: pytest.CaptureFixture[str]
     given = arguments(f"--kubeconfig={env.cluster.kubeconfig()}")
     assert doctor.run(given, env.clock) == 0, capsys.readouterr().out
     lines = capsys.readouterr().out.splitlines()
-    assert [line[:3] for line in lines if line[0] != " "] == ["ok "] * 21
+    assert [line[:3] for line in lines if line[0] != " "] == ["ok "] * 23
     assert max(map(len, lines)) <= 100
     assert env.cluster.client.list(API, "ModelArtifact") == before
 
@@ -145,7 +145,7 @@ def test_a_user_without_permissions(env: Installation, capsys: pytest.CaptureFix
     output = run_doctor(env.cluster, capsys, f"--kubeconfig={env.cluster.kubeconfig('ann')}")
     assert not output["API server"] + output["clock"]
     refused = {name: text for name, text in output.items() if name not in ("API server", "clock")}
-    assert len(refused) == 7
+    assert len(refused) == 8
     for text in refused.values():
         assert 'is forbidden: User "ann" cannot' in text
         assert text.endswith("run doctor as a cluster administrator")
@@ -273,7 +273,7 @@ def half_ready() -> Iterator[Cluster]:
             {"conditions": [{"type": "PodScheduled", "status": "False", "message": "0/3 nodes"}]},
             "0/3 nodes",
         ),
-        ({"containerStatuses": [CONTAINER]}, "its readiness probe fails"),
+        ({"containerStatuses": [CONTAINER]}, "its readiness probe has not passed"),
         (
             {"containerStatuses": [CRASHING | {"lastState": {"terminated": KILLED}}]},
             "CrashLoopBackOff; main was killed at its memory limit (OOMKilled), so raise that",

@@ -127,7 +127,7 @@ def test_a_pod_on_a_dead_cache(
         env.clock.advance(300)
         line = run_doctor(env.cluster, capsys)["Pods"]
     assert line.startswith("1 Pod cannot rely on the model (team-a/reading on node-a): the node is")
-    assert line.endswith("move the Pods to another node")
+    assert line.endswith("until a new one has started on another node")
     env.clock.advance(20)
     assert not run_doctor(env.cluster, capsys)["Pods"]
 

@@ -1,0 +1,70 @@
+"""Reads the facts that several diagnoses need from a Pod and its artifacts."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from gpustack_delivery.cli.doctor.objects import ClusterObjects
+from gpustack_delivery.decisions.pods.volumes import VolumeAttributes
+from gpustack_delivery.vocabulary.artifact import RESOLVED, ModelArtifact
+from gpustack_delivery.vocabulary.conditions import find
+from gpustack_delivery.vocabulary.resources import DRIVER_NAME, Json
+from gpustack_delivery.vocabulary.wire import optional_time
+
+GRACE_SECONDS: Final = 60.0
+"""How long a Pod may take to start or terminate before that is reported.
+
+A new node gets Pods before it has its plugin, and a first mount call may come too early.
+"""
+_SANDBOX: Final = "PodReadyToStartContainers"
+
+
+def phase(pod: Json) -> str:
+    """Return a Pod's phase."""
+    return str((pod.get("status") or {}).get("phase", "Pending"))
+
+
+def has_ended(pod: Json) -> bool:
+    """Return whether no container of a Pod will run again."""
+    return phase(pod) in {"Succeeded", "Failed"}
+
+
+def condition(pod: Json, kind: str) -> Json:
+    """Return a Pod's condition of a type, or `{}`."""
+    conditions = (pod.get("status") or {}).get("conditions") or ()
+    return next((one for one in conditions if one["type"] == kind), {})
+
+
+def lost_its_sandbox(pod: Json) -> bool:
+    """Detect a rebooted node's Pod, whose phase is still Running while it waits for its volumes."""
+    return condition(pod, _SANDBOX).get("status") == "False"
+
+
+def scheduled_at(pod: Json) -> float:
+    """Return when a Pod was scheduled, or else created."""
+    scheduled = condition(pod, "PodScheduled").get("lastTransitionTime")
+    return optional_time(scheduled or pod["metadata"].get("creationTimestamp")) or 0.0
+
+
+def mounted_at(pod: Json) -> float:
+    """Return when kubelet finished mounting the volumes of a Pod that has them."""
+    return optional_time(condition(pod, _SANDBOX).get("lastTransitionTime")) or scheduled_at(pod)
+
+
+def model_volume_names(pod: Json) -> set[str]:
+    """Return the names of a Pod's volumes that have our driver."""
+    volumes = pod["spec"].get("volumes") or ()
+    return {one["name"] for one in volumes if one.get("csi", {}).get("driver") == DRIVER_NAME}
+
+
+def artifact_of(
+    objects: ClusterObjects, pod: Json, volume: VolumeAttributes
+) -> ModelArtifact | None:
+    """Return the artifact that has the name in a Pod's volume."""
+    return objects.artifacts.get((pod["metadata"]["namespace"], volume.artifact))
+
+
+def resolved_at(artifact: ModelArtifact | None) -> float:
+    """Return when an artifact's Resolved condition last changed, or 0."""
+    resolved = find(artifact.status.conditions, RESOLVED) if artifact else None
+    return (resolved.transition_time if resolved else None) or 0.0

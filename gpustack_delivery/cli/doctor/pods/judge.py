@@ -1,0 +1,305 @@
+"""Decides what is wrong with one Pod: first its node, then its volumes, then its containers."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
+from typing import Final
+
+from gpustack_delivery.cli.doctor.objects import ClusterObjects
+from gpustack_delivery.cli.doctor.pods.containers import (
+    KEEPS_FAILING,
+    diagnose_containers,
+    running_containers,
+)
+from gpustack_delivery.cli.doctor.pods.damage import diagnose_damage
+from gpustack_delivery.cli.doctor.pods.diagnosis import CANNOT_START, Diagnosis, Step
+from gpustack_delivery.cli.doctor.pods.facts import (
+    GRACE_SECONDS,
+    artifact_of,
+    condition,
+    has_ended,
+    lost_its_sandbox,
+    model_volume_names,
+    mounted_at,
+    phase,
+    resolved_at,
+    scheduled_at,
+)
+from gpustack_delivery.cli.doctor.workloads import RESTART_OUTDATED
+from gpustack_delivery.cli.other_volumes import OtherVolumes
+from gpustack_delivery.decisions.health import NO_PLUGIN, NODE_DOWN, is_stranded
+from gpustack_delivery.decisions.node.reporting import is_stalled
+from gpustack_delivery.decisions.pods.mount_events import MountEvent
+from gpustack_delivery.decisions.pods.volumes import (
+    VolumeAttributes,
+    used_model_volumes,
+    volumes_are_mounted,
+)
+from gpustack_delivery.decisions.readiness import never_mounts, refusal
+from gpustack_delivery.errors import FailureReason
+from gpustack_delivery.kube.objects import event_time, last_event
+from gpustack_delivery.vocabulary.artifact import ModelArtifact
+from gpustack_delivery.vocabulary.node_store import ModelState
+from gpustack_delivery.vocabulary.resources import Json
+from gpustack_delivery.vocabulary.sources import HubSource
+from gpustack_delivery.vocabulary.wire import optional_time
+
+_RETRY_SECONDS: Final = 200.0
+"""kubelet repeats a mount call within this time."""
+_WATCH_LAG_SECONDS: Final = 5.0
+"""A plugin may refuse an artifact for this long after it has resolved."""
+_LATELY_SECONDS: Final = 3600.0
+_NO_PLUGIN: Final = (
+    "let the plugin run there: check modelManager.nodeSelector, modelManager.tolerations and the "
+    "plugin's Pod on that node"
+)
+_FAILURES: Final[Mapping[str, str]] = {
+    FailureReason.ACCESS_DENIED: (
+        "give the volume a nodePublishSecretRef whose token may read the repository"
+    ),
+    FailureReason.INSUFFICIENT_CAPACITY: (
+        "see what fills the node with `models`, and `Full cache` in docs/troubleshooting.md"
+    ),
+    FailureReason.INVALID_REQUEST: "correct the Setting that the line `nodes` names",
+}
+_SEE_THE_NODE: Final = "see the line `node conditions`"
+_ASK_THE_NODE: Final = "check the node; its plugin's log names the file"
+_NOT_RELEASED: Final = Diagnosis(  # kubernetes/kubernetes#136591
+    "cannot end",
+    "kubelet has not released the volumes, perhaps because their mount was refused after a reboot",
+    "restart kubelet on the Pod's node, which leaves running Pods alone; if that does not help, "
+    "read its log and the plugin's",
+    step=Step.DESCRIBE,
+)
+
+
+class Judge:
+    """Finds what is wrong with one Pod at a time."""
+
+    def __init__(self, objects: ClusterObjects, now: float) -> None:
+        self._objects = objects
+        self._now = now
+        self._others = OtherVolumes(objects.kube)
+
+    def diagnose(self, pod: Json) -> list[Diagnosis]:
+        """Return a Pod's diagnoses; there is at least one if it has a model and is yet to run."""
+        volumes = list(used_model_volumes(pod))
+        if (due := optional_time(pod["metadata"].get("deletionTimestamp"))) is not None:
+            return [self._of_ending(pod)] if volumes and self._now - due > GRACE_SECONDS else []
+        if has_ended(pod):
+            never_ran = diagnose_containers(pod, self._now) if volumes else None
+            return [never_ran] if never_ran else []
+        if volumes and pod["spec"].get("nodeName") in self._objects.down:
+            # Nothing updates the Pod's status or its Events any more.
+            verb = "may have stopped" if phase(pod) == "Running" else CANNOT_START
+            return [_on_a_node_that_is_down(verb)]
+        if volumes_are_mounted(pod) and not lost_its_sandbox(pod):
+            return list(filter(None, self._of_mounted(pod, volumes))) if volumes else []
+        known = [Diagnosis(CANNOT_START, one.why, one.remedy) for one in self._others.of(pod)]
+        known += filter(None, (self._of_waiting(pod, volume) for volume in volumes))
+        if known or not volumes:
+            return known
+        # After a reboot, the containers' states are those from before it.
+        failing = diagnose_containers(pod, self._now) if phase(pod) == "Pending" else None
+        return [failing or self._of_events(pod, volumes, since=scheduled_at(pod))]
+
+    def _node_first(self, pod: Json, symptom: Diagnosis) -> Diagnosis:
+        """Put the trouble of a Pod's node, if it has any, before a symptom that it may cause."""
+        if trouble := self._objects.troubles.get(pod["spec"].get("nodeName", "")):
+            why = f"{trouble}; that may explain this: {symptom.why}"
+            return Diagnosis(symptom.verb, why, _SEE_THE_NODE, ours=True)
+        return symptom
+
+    def _of_plugin(self, pod: Json, verb: str) -> Diagnosis | None:
+        if not (why := self._objects.plugin_outage(pod["spec"].get("nodeName", ""), self._now)):
+            return None
+        remedy = _NO_PLUGIN if why == NO_PLUGIN else "see the lines `model-manager` and `nodes`"
+        return self._node_first(pod, Diagnosis(verb, why, remedy, ours=True))
+
+    def _of_ending(self, pod: Json) -> Diagnosis:
+        if pod["spec"].get("nodeName") in self._objects.down:
+            return _on_a_node_that_is_down("cannot end")
+        if finalizers := pod["metadata"].get("finalizers"):
+            why = f"held by the finalizers {', '.join(finalizers)}"
+            remedy = "check the controllers of those finalizers"
+            return Diagnosis("cannot end", why, remedy, step=Step.DESCRIBE)
+        if outage := self._of_plugin(pod, "cannot end"):
+            return outage
+        # A Pod whose sandbox is gone waits only for its volumes. Its last mount error is no help.
+        newest = last_event(self._events(pod))
+        if lost_its_sandbox(pod) or newest.get("reason") == "FailedMount":
+            return self._node_first(pod, _NOT_RELEASED)
+        remedy = "read the logs of the node's kubelet and of its plugin"
+        symptom = Diagnosis("cannot end", _words(newest), remedy, step=Step.DESCRIBE)
+        return self._node_first(pod, symptom)
+
+    def _of_mounted(
+        self, pod: Json, volumes: Sequence[VolumeAttributes]
+    ) -> Iterator[Diagnosis | None]:
+        yield diagnose_damage(self._objects, pod, volumes, self._now)
+        yield self._of_containers(pod, volumes)
+        for volume in volumes:
+            yield self._of_lost_access(pod, volume) or self._of_missing_secret(pod, volume)
+
+    def _of_containers(self, pod: Json, volumes: Sequence[VolumeAttributes]) -> Diagnosis | None:
+        if failing := diagnose_containers(pod, self._now):
+            hints = self._objects.events("reason=MountedAtClientHome").get(pod["metadata"]["uid"])
+            if hints and failing.verb == KEEPS_FAILING:
+                return replace(failing, why=f"{failing.why}; {last_event(hints)['message']}")
+            return failing
+        if phase(pod) != "Pending":
+            return None
+        if running := running_containers(pod):
+            return Diagnosis("may yet start", f"waiting for the container {running[-1]}")
+        return self._of_events(pod, volumes, since=mounted_at(pod))
+
+    def _of_missing_secret(self, pod: Json, volume: VolumeAttributes) -> Diagnosis | None:
+        """Warn of a volume without its artifact's Secret, which only a download needs."""
+        artifact = artifact_of(self._objects, pod, volume)
+        source = artifact.spec.source if artifact else None
+        if volume.has_secret or not (isinstance(source, HubSource) and source.secret_name):
+            return None
+        return Diagnosis(
+            "may not start on a node that lacks the model",
+            f"the ModelArtifact {volume.artifact} has a Secret, but the volume names none",
+            f"add nodePublishSecretRef: {{name: {source.secret_name}}} to the volume",
+        )
+
+    def _of_lost_access(self, pod: Json, volume: VolumeAttributes) -> Diagnosis | None:
+        """Warn of a mounted volume that would be refused now."""
+        artifact = artifact_of(self._objects, pod, volume)
+        if not (refused := refusal(volume, artifact)):
+            return None
+        remedy = f"{_end_refusal(volume, artifact)}; keep the Pods until a new one has started"
+        step = Step.NONE
+        # A deleted artifact leaves no time behind, so only the reader can know which came first.
+        if self._now - mounted_at(pod) < _LATELY_SECONDS:
+            remedy += f". If the volume should never have been mounted, {RESTART_OUTDATED}"
+            step = Step.RESTART
+        return Diagnosis("will not come back after a reboot", refused, remedy, step=step)
+
+    def _of_waiting(self, pod: Json, volume: VolumeAttributes) -> Diagnosis | None:
+        artifact, node = artifact_of(self._objects, pod, volume), pod["spec"].get("nodeName")
+        if refused := refusal(volume, artifact):
+            return Diagnosis(CANNOT_START, refused, _end_refusal(volume, artifact))
+        if not (artifact and node):
+            return None
+        outage = self._of_plugin(pod, CANNOT_START)
+        if outage and self._now - scheduled_at(pod) > GRACE_SECONDS:
+            return outage
+        if is_stranded(artifact.status):
+            why = "neither a hub nor a node has the model"
+            return Diagnosis(CANNOT_START, why, "see the line `artifacts`", ours=True)
+        return self._of_download(node, artifact.status.digest)
+
+    def _of_download(self, node: str, digest: str) -> Diagnosis | None:
+        entry = self._objects.entry(node, digest)
+        if entry and entry.state is ModelState.FAILED:
+            why = f"the download failed, {entry.reason}: {entry.message}"
+            ours = entry.reason != FailureReason.ACCESS_DENIED
+            if remedy := _FAILURES.get(entry.reason):
+                return Diagnosis(CANNOT_START, why, remedy, ours)
+            return Diagnosis(CANNOT_START, why, _ASK_THE_NODE, ours, Step.ASK_NODE)
+        if entry and is_stalled(self._objects.stores[node].status, digest):
+            why = "the download has made no progress for five minutes"
+            return Diagnosis(CANNOT_START, why, _ASK_THE_NODE, ours=True, step=Step.ASK_NODE)
+        return None
+
+    def _of_events(self, pod: Json, volumes: Sequence[VolumeAttributes], since: float) -> Diagnosis:
+        """Judge a Pod by its Events, for causes that no status shows, such as no Secret.
+
+        Args:
+            since: when the Pod's present wait began.
+        """
+        event, node = self._telling_event(pod), pod["spec"].get("nodeName")
+        harmless = self._is_harmless(event, pod, volumes)
+        if node and harmless:
+            if any(self._downloads(pod, volume) for volume in volumes):
+                return Diagnosis("will start", "the model is being downloaded")
+            if self._now - event_time(event) < _RETRY_SECONDS or event.get("reason") == "Pulling":
+                return Diagnosis("will start", "waiting for kubelet, or for the image")
+        if self._now - since <= GRACE_SECONDS:
+            return Diagnosis("may yet start", _words(event))
+        if not node:
+            why = condition(pod, "PodScheduled").get("message") or _words(event)
+            remedy = "correct what prevents scheduling"
+            return Diagnosis(CANNOT_START, why, remedy, step=Step.DESCRIBE)
+        return self._node_first(pod, _quote(event) if harmless else _of_event(pod, event))
+
+    def _telling_event(self, pod: Json) -> Json:
+        """Return the newest Event, unless a download's progress hides another volume's failure."""
+        events, ours = self._events(pod), model_volume_names(pod)
+        if volumes_are_mounted(pod) and not lost_its_sandbox(pod):
+            return last_event(events)
+        of_other_volumes = [
+            event
+            for event in events
+            if event.get("reason") == "FailedMount"
+            and MountEvent.of(event.get("message", "")).volume not in {"", *ours}
+            and self._now - event_time(event) < _RETRY_SECONDS
+        ]
+        return last_event(of_other_volumes or events)
+
+    def _is_harmless(self, event: Json, pod: Json, volumes: Sequence[VolumeAttributes]) -> bool:
+        """Say whether an Event is no warning, only reports progress, or predates a resolution."""
+        said = MountEvent.of(event.get("message", ""))
+        if event.get("type") != "Warning" or said.is_progress:
+            return True
+        resolved = max(resolved_at(artifact_of(self._objects, pod, one)) for one in volumes)
+        return said.refuses_artifact and event_time(event) <= resolved + _WATCH_LAG_SECONDS
+
+    def _downloads(self, pod: Json, volume: VolumeAttributes) -> bool:
+        artifact, node = artifact_of(self._objects, pod, volume), pod["spec"].get("nodeName", "")
+        entry = artifact and self._objects.entry(node, artifact.status.digest)
+        return bool(entry and entry.state is ModelState.DOWNLOADING)
+
+    def _events(self, pod: Json) -> list[Json]:
+        metadata = pod["metadata"]
+        events = self._objects.events("involvedObject.kind=Pod", metadata["namespace"])
+        return events.get(metadata["uid"], [])
+
+
+def _end_refusal(volume: VolumeAttributes, artifact: ModelArtifact | None) -> str:
+    """Return the remedy for a refused volume."""
+    by_name = (
+        "give new Pods a volume that has artifactName in place of artifact and artifactUID, and "
+        "the same other attributes"
+    )
+    if volume.fault:
+        return "correct the volume for new Pods"
+    if artifact is None:
+        create = "create the ModelArtifact, with an expectedDigest if its hub cannot be reached"
+        return create if volume.by_name else f"{create}; it gets a new UID, so {by_name}"
+    if never_mounts(volume, artifact):
+        return by_name
+    if artifact.status.is_resolved:
+        return "check that the volume names the intended artifact, and correct it for new Pods"
+    return "see the line `artifacts`"
+
+
+def _of_event(pod: Json, event: Json) -> Diagnosis:
+    """Explain the Event of a Pod whose volumes the API server's artifacts would allow."""
+    said = MountEvent.of(event.get("message", ""))
+    if said.volume not in model_volume_names(pod):
+        return _quote(event)
+    if said.lacks_secret:
+        return Diagnosis(CANNOT_START, said.why, "create the Secret of nodePublishSecretRef")
+    if said.refuses_artifact:
+        why = f"the API server has a matching, resolved artifact, but the plugin says: {said.why}"
+        return Diagnosis(CANNOT_START, why, RESTART_OUTDATED, ours=True, step=Step.RESTART)
+    remedy = "look that up under `Mount errors` in docs/troubleshooting.md, and check the node"
+    return Diagnosis(CANNOT_START, said.why, remedy, not said.lacks_access, Step.ASK_NODE)
+
+
+def _quote(event: Json) -> Diagnosis:
+    remedy = "this is what the Pod's Events say; for details"
+    return Diagnosis(CANNOT_START, _words(event), remedy, step=Step.DESCRIBE)
+
+
+def _on_a_node_that_is_down(verb: str) -> Diagnosis:
+    return Diagnosis(verb, NODE_DOWN, _SEE_THE_NODE, ours=True)
+
+
+def _words(event: Json) -> str:
+    return f"{event.get('reason')}: {event.get('message')}" if event else "no Event says why"

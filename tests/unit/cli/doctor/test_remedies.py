@@ -1,0 +1,264 @@
+"""Follows the advice that deletes, restarts or changes a selection, and checks what it promises.
+
+Unless a test says otherwise, the hub is down by then, so the node's copy is the only one.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from emulator.contracts import Json
+from emulator.hubs import Flip, Status
+from gpustack_delivery.__main__ import main
+from gpustack_delivery.causes import REPLACE_DAMAGED
+from tests.unit.cli.doctor.test_cluster import run_doctor
+from tests.unit.cli.team import add_pod, add_prefetch
+from tests.unit.installed.installation import API, FILES, NAMESPACE, Installation, installed
+
+pytestmark = pytest.mark.needs("kubectl")
+TINY = {"artifactName": "tiny"}
+
+
+class Operator:
+    """Someone whose Pod `serving` has the model `tiny` on node-a."""
+
+    def __init__(self, env: Installation, capsys: pytest.CaptureFixture[str]) -> None:
+        self.env, self.client, self.capsys = env, env.cluster.client, capsys
+        self.node = env.cluster.add_node("node-a")
+        self.plugin = env.embedded.start_plugin(self.node)
+        env.artifact("tiny", "team-a")
+        self.digest = env.resolved("tiny", "team-a")
+        self.serving = add_pod(env, "serving", TINY)
+        env.files(self.serving)
+
+    def told(self, check: str, words: str) -> str:
+        """Wait until doctor has a finding with these words, and return it."""
+
+        def lines() -> list[str]:
+            self.capsys.readouterr()
+            found = run_doctor(self.env.cluster, self.capsys)[check]
+            return [line for line in found.splitlines() if words in line]
+
+        self.env.until(lines, f"doctor says {words}", 60)
+        return lines()[0]
+
+    def follow(self, advice: str) -> None:
+        """Run the commands in a finding. None may wait, because the clock stands still."""
+        commands = re.findall(r"kubectl [^;]+", advice)
+        assert commands
+        cluster = self.env.cluster
+        variables = {"KUBECONFIG": str(cluster.kubeconfig()), "HOME": str(cluster.folder)}
+        for command in map(shlex.split, commands):
+            flags = ["--wait=false"] if "delete" in command else []
+            subprocess.run([*command, *flags], env=os.environ | variables, check=True)  # noqa: S603
+
+    def lose_the_hub(self) -> None:
+        self.env.hub.faults.add(Status(503), at="any")
+
+    def damage(self) -> None:
+        tree = self.node.cache_root / "published" / self.digest.removeprefix("sha256:") / "tree"
+        (tree / "model.safetensors").write_bytes(b"damage")
+
+    def restart_the_plugin(self) -> None:
+        self.plugin.stop()
+        self.plugin = self.env.embedded.start_plugin(self.node)
+
+    def until_gone(self, kind: str, name: str) -> None:
+        def exists() -> bool:
+            found = self.client.list("v1" if kind == "Pod" else API, kind)
+            return any(one["metadata"]["name"] == name for one in found)
+
+        self.env.until(lambda: not exists(), f"{name} is gone", 10)
+
+    def new_pod_gets(self, attributes: Json = TINY) -> dict[str, bytes]:
+        return self.env.files(add_pod(self.env, "new", attributes))
+
+    def event(self, reason: str) -> str:
+        def messages() -> list[str]:
+            events = self.client.list("v1", "Event", namespace="team-a")
+            return [one["message"] for one in events if one["reason"] == reason]
+
+        self.env.until(messages, reason, 20)
+        return messages()[0]
+
+
+@pytest.fixture
+def operator(capsys: pytest.CaptureFixture[str]) -> Iterator[Operator]:
+    with installed() as env:
+        yield Operator(env, capsys)
+
+
+@pytest.mark.parametrize("repair", ["another Pod", "a prefetch", "an import"])
+def test_a_damaged_pod_is_deleted_only_after_the_repair(
+    operator: Operator, repair: str, tmp_path: Path
+) -> None:
+    """The artifact looks healthy all along, whether or not the hub would answer."""
+    env, cache = operator.env, f"--cache-root={operator.node.cache_root}"
+    assert main(["export", cache, str(tmp_path / "export")]) == 0
+    if repair == "an import":
+        operator.lose_the_hub()
+    operator.damage()
+    advice = operator.told("Pods", "team-a/serving")
+    assert "kubectl" not in advice
+    assert REPLACE_DAMAGED in advice
+    assert REPLACE_DAMAGED in operator.event("ModelDamaged")
+    assert REPLACE_DAMAGED in operator.told("nodes", "ModelsDamaged")
+    if repair == "another Pod":
+        add_pod(env, "another", TINY)
+    elif repair == "a prefetch":
+        add_prefetch(env, "warm", "tiny", "node-a")
+    else:
+        assert main(["import", cache, str(tmp_path / "export")]) == 0
+    advice = operator.told("Pods", "kubectl delete")
+    assert "no controller" in advice
+    operator.lose_the_hub()
+    operator.follow(advice)
+    operator.until_gone("Pod", "serving")
+    assert operator.new_pod_gets() == FILES
+
+
+@pytest.mark.parametrize("obstacle", ["artifact", "plugin"])
+def test_a_damaged_pod_stays_while_no_new_one_would_start(
+    operator: Operator, obstacle: str
+) -> None:
+    """An intact copy is not enough."""
+    operator.damage()
+    operator.new_pod_gets()
+    operator.told("Pods", "kubectl delete")
+    if obstacle == "artifact":
+        operator.client.delete(API, "ModelArtifact", "tiny", namespace="team-a")
+        words = "a new one would be refused"
+    else:
+        operator.plugin.stop()
+        words = "keep the Pods until that is mended"
+    assert "kubectl" not in operator.told("Pods", words)
+
+
+def test_replicas_are_not_deleted_together(operator: Operator) -> None:
+    operator.env.files(add_pod(operator.env, "twin", TINY))
+    operator.damage()
+    operator.new_pod_gets()
+    advice = operator.told("Pods", "2 Pods cannot rely")
+    assert advice.endswith(": kubectl delete pod -n team-a serving")
+
+
+def test_a_volume_with_the_uid_of_a_deleted_artifact(operator: Operator) -> None:
+    """The new volume keeps the digest, and starts before the old Pod ends."""
+    env = operator.env
+    env.mounted("old", "tiny", "team-a")
+    operator.client.delete(API, "ModelArtifact", "tiny", namespace="team-a")
+    advice = operator.told("Pods", "team-a/old")
+    assert "create the ModelArtifact" in advice
+    assert "the same other attributes; keep the Pods until a new one has started" in advice
+    operator.lose_the_hub()
+    spec = {"source": {"huggingFace": {"repository": "acme/tiny"}}}
+    artifact = {"kind": "ModelArtifact", "metadata": {"name": "tiny", "namespace": "team-a"}}
+    assert "expectedDigest" in advice
+    spec["expectedDigest"] = operator.digest
+    operator.client.create({"apiVersion": API, "spec": spec, **artifact})
+    assert operator.new_pod_gets(TINY | {"manifestDigest": operator.digest}) == FILES
+
+
+def test_a_plugin_that_missed_a_restore_of_etcd(operator: Operator) -> None:
+    """The artifact comes back without a watch event, as it does if the revision is not raised."""
+    env, store = operator.env, operator.env.cluster.api.store
+    stored = next(one for key, one in store._collections.items() if "modelartifacts" in str(key))
+    backup = dict(stored.objects), list(stored.keys)
+    operator.client.delete(API, "ModelArtifact", "tiny", namespace="team-a")
+    operator.until_gone("ModelArtifact", "tiny")
+    env.cluster.settle()
+    with store.lock:
+        stored.objects, stored.keys = backup
+    operator.lose_the_hub()
+    waiting = add_pod(env, "waiting", TINY)
+    operator.follow(operator.told("Pods", "may be out of date"))
+    for kind in ("DaemonSet", "Deployment"):
+        (workload,) = operator.client.list("apps/v1", kind, namespace=NAMESPACE)
+        assert "restartedAt" in str(workload["spec"]["template"]["metadata"])
+    operator.restart_the_plugin()  # the emulator has no controllers for those
+    env.embedded.stop_worker()
+    env.embedded.start_worker()
+    assert env.files(waiting) == env.files(operator.serving) == FILES
+
+
+def test_restarting_kubelet_leaves_running_pods_alone(operator: Operator) -> None:
+    """That holds even for a Pod whose artifact is gone."""
+    operator.lose_the_hub()
+    operator.client.delete(API, "ModelArtifact", "tiny", namespace="team-a")
+    operator.until_gone("ModelArtifact", "tiny")
+    operator.node.restart_kubelet()
+    operator.env.cluster.settle()
+    assert operator.env.files(operator.serving) == FILES
+
+
+def test_deleting_the_store_of_a_node_without_a_plugin(operator: Operator) -> None:
+    """The cache stays, so it is no loss if the plugin returns after all."""
+    operator.lose_the_hub()
+    operator.plugin.stop()
+    operator.follow(operator.told("nodes", "kubectl delete"))
+    operator.until_gone("NodeModelStore", "node-a")
+    operator.env.embedded.start_plugin(operator.node)
+    assert operator.new_pod_gets() == FILES
+
+
+def test_replacing_a_csi_driver_that_cannot_work(operator: Operator) -> None:
+    """The worker removes the NodeModelStores meanwhile, but no model is lost."""
+    operator.lose_the_hub()
+    (driver,) = operator.client.list("storage.k8s.io/v1", "CSIDriver")
+    name = driver["metadata"]["name"]
+    broken = {"spec": {"podInfoOnMount": False}}
+    operator.client.patch("storage.k8s.io/v1", "CSIDriver", name, broken)
+    operator.follow(operator.told("CSI driver", "apply the chart's manifests again"))
+    operator.until_gone("NodeModelStore", "node-a")
+    operator.client.create(driver | {"metadata": {"name": name}})
+    assert operator.new_pod_gets() == operator.env.files(operator.serving) == FILES
+
+
+def test_a_deleted_artifact_that_a_deployment_holds(operator: Operator) -> None:
+    """The deployment has a running Pod afterwards, and the deletion ends."""
+    env, client = operator.env, operator.client
+    template = {"spec": {"containers": [{"name": "main", "image": "x"}]}}
+    role = {"name": "serve", "replicas": 1, "template": template}
+    spec = {"model": {"artifactRef": {"name": "tiny"}}, "roles": [role]}
+    body = {"apiVersion": API, "kind": "ModelDeployment", "metadata": {"name": "d"}, "spec": spec}
+    client.create(body, namespace="team-a")
+    env.artifact("next", "team-a")
+    env.resolved("next", "team-a")
+    operator.lose_the_hub()
+    client.delete(API, "ModelArtifact", "tiny", namespace="team-a")
+    assert "recreate their Pods" in operator.told("artifacts", "being deleted")
+    change = {"spec": {"model": {"artifactRef": {"name": "next"}}}}
+    client.patch(API, "ModelDeployment", "d", change, namespace="team-a")
+    operator.until_gone("ModelArtifact", "tiny")
+    client.delete("v1", "Pod", "d-serve-0", namespace="team-a")
+
+    def replacements() -> list[Json]:
+        pods = client.list("v1", "Pod", namespace="team-a")
+        return [pod for pod in pods if "'next'" in str(pod["spec"]) and pod["spec"].get("nodeName")]
+
+    env.until(replacements, "a new Pod", 10)
+    assert env.files(replacements()[0]) == FILES
+
+
+def test_leaving_out_a_file_that_the_source_sends_wrongly(operator: Operator) -> None:
+    """The hub is up. The advice says what that costs."""
+    env = operator.env
+    env.hub.add_repository("acme/other", {"weights.bin": b"weights", "README.md": b"hello"})
+    env.hub.faults.add(Flip(0), path="README.md")
+    env.artifact("whole", "team-a", "acme/other")
+    add_pod(env, "waiting", {"artifactName": "whole"})
+    advice = operator.event("ModelFailed")
+    assert "only if the model works without it" in advice
+    assert "another digest" in advice
+    ignored = re.findall(r"the file '(.+?)' failed", advice)
+    spec = {"source": {"huggingFace": {"repository": "acme/other"}}, "ignorePatterns": ignored}
+    artifact = {"kind": "ModelArtifact", "metadata": {"name": "less", "namespace": "team-a"}}
+    operator.client.create({"apiVersion": API, "spec": spec, **artifact})
+    assert operator.new_pod_gets({"artifactName": "less"}) == {"weights.bin": b"weights"}
