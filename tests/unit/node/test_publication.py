@@ -148,7 +148,7 @@ def test_a_waiting_mount_call_goes_on(node, monkeypatch):
 
 
 @pytest.mark.parametrize("moment", ["during the import", "before the download has stopped"])
-def test_a_model_that_arrives_twice_gets_no_other_model_collected(node, moment):
+def test_a_model_that_arrives_twice_gets_no_other_model_collected(node, monkeypatch, moment):
     """Either copy fits under the high watermark beside the other model, but not both."""
     files, other = {"weights": b"w" * 40_000}, {"other": b"o" * 20_000}
     digest = node.add_artifact(files=files)
@@ -172,7 +172,10 @@ def test_a_model_that_arrives_twice_gets_no_other_model_collected(node, moment):
             (node.cache / "imported" / f"{hex_of(digest)}.part").mkdir()
         else:
             import_into(node.cache, node, files)
-        node.disk.used_bytes += 40_000 + node.plugin._cache.partials.sizes()[digest]
+            # So small a download is still in memory, where a real one would be on the disk.
+            monkeypatch.setattr(node.plugin._cache.partials, "sizes", lambda: {digest: 20_000})
+            node.disk.used_bytes += 20_000
+        node.disk.used_bytes += 40_000
         assert node.collect().skipped == ""
         assert node.tree(manifest_of(other).digest).is_dir()
     finally:
