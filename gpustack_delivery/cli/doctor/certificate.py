@@ -11,6 +11,7 @@ from typing import Final
 from cryptography import x509
 
 from gpustack_delivery.cli.doctor.finding import Notice, Problem
+from gpustack_delivery.httpd.certificates import validity_of
 from gpustack_delivery.httpd.pem import read_certificates
 from gpustack_delivery.kube.objects import get_or_none
 from gpustack_delivery.ports import Kube
@@ -36,34 +37,24 @@ def check_certificate(kube: Kube, worker: Json, now: float) -> str:
         message = f"the Secret {name} does not exist, so no new worker starts"
         raise Problem(message, "create it, or correct the chart's value worker.certificateSecret")
     try:
-        first = min(_chain(secret), key=lambda one: one.not_valid_after_utc)
+        validity = validity_of(_read(secret, "tls.crt"), _read(secret, "ca.crt"))
     except (ValueError, x509.InvalidVersion) as error:
         message = f"a certificate in the Secret {name} cannot be read: {error}"
         raise Problem(message, "see `Your own certificate` in docs/installing.md") from None
-    ends = first.not_valid_after_utc.timestamp()
-    what = f"the certificate {first.subject.rfc4514_string()!r} in the Secret {name}"
+    begins, ends = (time.timestamp() for time in validity)
+    what = f"the certificate chain in the Secret {name}"
     if ends <= now:
         raise Problem(f"{what} expired at {format_time(ends)}", _RENEW)
     margin = _WARNING_SECONDS
     if _CERT_MANAGER in (secret["metadata"].get("annotations") or {}):
         # By default, cert-manager renews a certificate when a third of its life is left.
-        margin = min(margin, (ends - first.not_valid_before_utc.timestamp()) / 4)
+        margin = min(margin, (ends - begins) / 4)
     if ends - now < margin:
         raise Notice(f"{what} expires at {format_time(ends)}", _RENEW)
     return f"{what} is valid until {format_time(ends)}"
 
 
-def _chain(secret: Json) -> list[x509.Certificate]:
-    """Return the served certificates and their CAs, without the other CAs of a bundle."""
-    data = secret.get("data") or {}
-    served = _read(data.get("tls.crt", ""))
-    bundle = _read(data["ca.crt"]) if data.get("ca.crt") else []
-    # After a renewal, a bundle may hold a CA twice. The later one suffices.
-    bundle.sort(key=lambda one: one.not_valid_after_utc)
-    authorities = {one.subject: one for one in bundle}
-    return served + [authorities[one.issuer] for one in served if one.issuer in authorities]
-
-
-def _read(encoded: str) -> list[x509.Certificate]:
-    pems = read_certificates(b64decode(encoded))
-    return [x509.load_pem_x509_certificate(pem.encode()) for pem in pems]
+def _read(secret: Json, key: str) -> str:
+    """Return the certificates of a key as PEM, whatever their format; "" if it is empty."""
+    content = b64decode((secret.get("data") or {}).get(key, ""))
+    return "".join(read_certificates(content)) if content.strip() else ""

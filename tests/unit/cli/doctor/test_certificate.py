@@ -19,6 +19,7 @@ from tests.unit.cli.doctor.test_cluster import run_doctor
 from tests.unit.installed.installation import NAMESPACE
 
 KEY = ec.generate_private_key(ec.SECP256R1())
+SOON = "warning: the certificate chain in the Secret own expires at "
 MANAGED = {"cert-manager.io/certificate-name": "own"}
 
 
@@ -42,11 +43,11 @@ def cluster() -> Iterator[Cluster]:
     ("served", "bundle", "annotations", "expected"),
     [
         (issue("web", 60), issue("ca", 999) + issue("ca", -1) + issue("other", -1), {}, ""),
-        (issue("web", 5), b"", {}, "warning: the certificate 'CN=web' in the Secret own expires"),
-        (issue("web", 60), issue("ca", 5), {}, "warning: the certificate 'CN=ca' in the Secret"),
-        (issue("web", -1), b"", {}, "the certificate 'CN=web' in the Secret own expired at "),
+        (issue("web", 5), b"", {}, SOON),
+        (issue("web", 60), issue("ca", 5), {}, SOON),
+        (issue("web", -1), b"", {}, "the certificate chain in the Secret own expired at "),
         (issue("web", 3, days_old=4), b"", MANAGED, ""),
-        (issue("web", 1, days_old=6), b"", MANAGED, "warning: the certificate 'CN=web'"),
+        (issue("web", 1, days_old=6), b"", MANAGED, SOON),
         (b"text", b"", {}, "a certificate in the Secret own cannot be read"),
     ],
     ids=["valid", "soon", "its CA", "expired", "not yet renewed", "renewal missed", "no PEM"],
