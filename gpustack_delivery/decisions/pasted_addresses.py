@@ -28,12 +28,14 @@ _TYPOGRAPHY: Final = str.maketrans(
 )
 _COMMAND: Final = re.compile(r"(?:git|hf|huggingface-cli|ollama|modelscope|vllm)\s")
 _REVISION_FLAG: Final = re.compile(r"\s(?:--revision|--branch|-b)[\s=]+['\"]?([^\s'\"]+)['\"]?")
+_PUBLIC_HOST: Final = "|".join(map(re.escape, PUBLIC_HUBS))
 _SITE: Final = re.compile(
     # https://HOST/ and git@HOST: have a host, hf:// has none.
-    r"(?:git\+)?(?:(?P<web>https?):?/+|ssh://|git://|(?=git@))(?:(?P<login>[^/]*)@)?"
-    r"(?P<host>[^/:]*(?::\d+)?)[/:]"
+    rf"(?:git\+)?(?:(?P<web>https?):?/++|ssh://|git://|(?=git@|[^/]*@(?:{_PUBLIC_HOST})[/:]))"
+    # After a web server's name, a colon without a port would begin a password.
+    r"(?:(?P<login>[^/]*)@)?(?P<host>[^/:]*(?::\d+)?)(?(web)/|[/:])"
     r"|(?P<scheme>hf|huggingface|ms|modelscope):/*"
-    rf"|(?P<bare>{'|'.join(map(re.escape, PUBLIC_HUBS))}|[\w-]+\.[\w.-]+(?=/[^/]+/[^/]))/",
+    rf"|(?P<bare>{_PUBLIC_HOST}|[\w-]+\.[\w.-]+(?=/[^/]+/[^/]))/",
     re.IGNORECASE,
 )
 _CACHE: Final = re.compile(
@@ -93,6 +95,8 @@ class PastedAddress:
         if self.pattern:
             advice += f" --allow={shlex.quote(self.pattern)}"
             advice += f"; the pattern selects the {self.selected}"
+        if self.server and self.hub is None:
+            advice += "; that server gets your token, so it must be a mirror that you trust"
         return advice + _describe_left_out(self.left_out)
 
 
@@ -122,6 +126,8 @@ def _read_words(address: PastedAddress, text: str) -> str:
     words = text.split()
     if _COMMAND.match(text):
         before = next((at for at, word in enumerate(words) if "/" in word), len(words))
+        if words[before - 1].endswith("-dir"):  # a local folder, as after --local-dir
+            return ""
         has_more = len(words) > before + 1 or any(word[0] == "-" for word in words[:before])
         text = words[before].strip(PUNCTUATION) if words[before:] else ""
     else:

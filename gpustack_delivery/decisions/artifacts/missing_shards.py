@@ -7,11 +7,9 @@ a series that no index covers, such as a split GGUF file, and that warning is wo
 
 from __future__ import annotations
 
-import json
 import re
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence, Set
-from itertools import islice
 from typing import Final
 
 from gpustack_delivery.decisions.messages import abbreviate, quoted
@@ -24,10 +22,12 @@ SHARD: Final = re.compile(
 )
 # A variant's index is named like model.safetensors.index.fp16.json.
 _INDEX: Final = re.compile(r".*\.(?P<format>safetensors|bin|h5|msgpack)\.index(\.\w+)?\.json")
+_WEIGHT_MAP: Final = re.compile(rb'"weight_map"\s*+:\s*+\{([^{}]*+)\}')
+_VALUE: Final = re.compile(rb'"\s*+:\s*+"([^"\\]{1,255})"')
 _WEIGHTS: Final = (".safetensors", ".bin", ".h5", ".msgpack", ".gguf", ".pt", ".pth")
 _MAX_INDEXES: Final = 8  # each costs a request
 _MAX_INDEX_BYTES: Final = 16 << 20
-_MAX_SHARDS: Final = 10_000
+_MAX_SHARDS: Final = 1_000
 _MAX_NAME_LENGTH: Final = 200
 _REMEDY: Final = "check that its upload has finished"
 
@@ -112,12 +112,20 @@ def first_gap(paths: Iterable[str]) -> str:
 
 
 def _named_by(index: str, content: bytes) -> Set[str]:
-    """Return the paths that an index names; none if it is malformed."""
-    try:
-        names = dict.fromkeys(json.loads(content)["weight_map"].values())
-        return {_folder_of(index) + name.removeprefix("./") for name in islice(names, _MAX_SHARDS)}
-    except (ValueError, RecursionError, KeyError, TypeError, AttributeError):
+    """Return the paths that an index names, except those that are written with JSON's escapes.
+
+    The index is searched and not parsed, because parsed JSON can take over thirty times its size,
+    which is more memory than the worker has.
+    """
+    weight_map = _WEIGHT_MAP.search(content)
+    if weight_map is None:
         return set()
+    names: set[bytes] = set()
+    for value in _VALUE.finditer(content, *weight_map.span(1)):
+        names.add(value[1])
+        if len(names) == _MAX_SHARDS:
+            break
+    return {_folder_of(index) + name.decode(errors="replace").removeprefix("./") for name in names}
 
 
 def _folder_of(path: str) -> str:

@@ -89,6 +89,7 @@ def test_following_the_advice_on_an_address(hub, capsys, tmp_path, pasted, revis
         ("acme/m:latest", "leaves out the tag latest"),
         ("hf download acme/m a.gguf --token canary", "leaves out the command's other arguments"),
         ("https://me:canary@huggingface.co/gpt2", "write gpt2; that leaves out the login"),
+        ("canary@huggingface.co/acme/m", "write acme/m; that leaves out the login"),
         ("https://huggingface.co/acme/m?token=canary", "leaves out the query"),
         ("https://huggingface.co/acme/m/discussions/5", "leaves out what follows /discussions/"),
         ("https://mirror.example/acme/m", "leaves out the server"),
@@ -104,6 +105,32 @@ def test_every_other_part_of_an_address_is_named(pasted, said):
     """What may be a credential is not quoted."""
     assert said in denial(pasted)
     assert "canary" not in denial(pasted)
+
+
+@pytest.mark.parametrize(
+    "pasted",
+    [
+        "https://me:pass/word@mirror.example/acme/m",
+        "https://me:pass#word@mirror.example/acme/m",
+        "hf download --local-dir weights/m acme/m",
+        "hf download gpt2 --cache-dir ./cache",
+    ],
+)
+def test_a_password_or_a_local_folder_is_not_taken_for_the_repository(pasted):
+    """No advice is better than advice that names another model."""
+    assert "perhaps" not in denial(pasted)
+
+
+@pytest.mark.parametrize(
+    ("pasted", "is_unknown"),
+    [("registry.example/acme/m:v1", True), ("https://modelscope.ai/models/acme/m", False)],
+)
+def test_the_advice_says_that_an_unknown_server_gets_the_token(capsys, pasted, is_unknown):
+    """Any address with two names in it looks like that of a mirror."""
+    assert main(["manifest", pasted]) == 2
+    said = capsys.readouterr().err
+    assert "--endpoint" in said
+    assert ("gets your token" in said) is is_unknown
 
 
 def test_following_the_advice_on_copies(hub, capsys, tmp_path):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import tracemalloc
 from unittest.mock import Mock
 
 import pytest
@@ -89,6 +90,34 @@ def test_a_shard_that_the_patterns_drop_is_not_blamed_on_the_source():
 def test_a_malformed_index_is_no_evidence(content):
     """Nothing is said, and nothing fails."""
     assert not warnings([INDEX, shard(1)], lambda _: content)
+
+
+@pytest.mark.parametrize(
+    "content",
+    [
+        b'{"metadata": [' + b"[[]]," * 100_000 + b'0], "weight_map": {}}',
+        index_of(["a"] * 100_000),
+        index_of(map(str, range(100_000))),
+    ],
+    ids=["metadata", "tensors", "shards"],
+)
+def test_an_index_takes_little_memory(content):
+    """A tenant chooses its content, and the worker that reads it serves all tenants."""
+    tracemalloc.start()
+    try:
+        warnings([INDEX], lambda _: content)
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak_bytes < len(content)
+
+
+@pytest.mark.parametrize("indent", [None, 2])
+def test_only_the_weight_map_names_shards(indent):
+    """TensorFlow's tensors have a colon in their names."""
+    index = {"a": "a.bin", "weight_map": {"kernel:0": shard(1)}, "metadata": {"b": "b.bin"}}
+    said = warnings([INDEX], lambda _: json.dumps(index, indent=indent).encode())
+    assert re.findall(r'"([^"]+)"', said) == [shard(1)]
 
 
 def test_a_failed_request_is_not_repeated_for_other_indexes():
