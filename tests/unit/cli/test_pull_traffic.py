@@ -137,9 +137,10 @@ def test_the_bandwidth_limit_reaches_the_scheduler(monkeypatch):
 def test_the_suggested_flags_can_be_pasted(hub, capsys):
     """Without them, every file is still downloaded."""
     weights = dict.fromkeys(["model.safetensors", "pytorch_model.bin"], bytes(1 << 20))
-    hub.add_repository("acme/twice", weights)
+    hub.add_repository("acme/twice", weights | {"config.json": b"{}"})
     assert main(["pull", "acme/twice", "all"]) == 0
     assert Path("all/pytorch_model.bin").exists()
-    flags = shlex.split(capsys.readouterr().err.partition("save 1.0 MiB of 2.0 MiB, add ")[2])
+    flags = shlex.split(capsys.readouterr().err.partition(": add ")[2])
     assert main(["pull", "acme/twice", "out", *flags]) == 0
-    assert (list(files()), capsys.readouterr().err) == (["model.safetensors"], "")
+    assert sorted(files()) == ["config.json", "model.safetensors"]
+    assert not capsys.readouterr().err
