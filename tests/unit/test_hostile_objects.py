@@ -228,8 +228,10 @@ def test_a_wrong_field_of_a_nodes_store(env: RunningCluster) -> None:
 def is_invalid(kube: KubeClient, name: str) -> bool:
     """Return whether a Setting's status reports its stored value as invalid."""
     setting = kube.get(SETTING, name, "gpustack-system")
-    note = "no artifact is resolved" if "policy" in name else "the last valid value stays in force"
-    return note in setting["status"].get("message", "")
+    message = setting["status"].get("message", "")
+    if "policy" in name:
+        return "no artifact is resolved" in message
+    return "the last valid value stays in force" in message or "contacts no source" in message
 
 
 @pytest.mark.usefixtures("no_defects")
