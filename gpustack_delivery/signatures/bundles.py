@@ -6,7 +6,6 @@ Nothing is taken from the payload before its signature has been verified.
 from __future__ import annotations
 
 import base64
-import json
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
@@ -18,6 +17,7 @@ from cryptography.hazmat.primitives.asymmetric.ec import ECDSA, EllipticCurvePub
 from gpustack_delivery.errors import HubFault, ResolutionReason
 from gpustack_delivery.signatures.chains import MOST_CERTIFICATES, chain_problem
 from gpustack_delivery.signatures.policy import CURVE_HASHES, CertifiedSubject, TrustedSigner
+from gpustack_delivery.vocabulary.wire import parse_untrusted
 
 SIGN_AGAIN: Final = (
     "verify it with its own tool, and then sign the model with a key that this namespace trusts, "
@@ -64,7 +64,7 @@ def verify_bundle(content: bytes, signers: Iterable[TrustedSigner], now: float) 
         HubFault: `NotSigned` unless one of the signers has made it.
     """
     try:
-        bundle = json.loads(content)
+        bundle = parse_untrusted(content)
         chain = _certificates(bundle.get("verificationMaterial") or {})
         envelope = bundle["dsseEnvelope"]
         payload = base64.b64decode(envelope["payload"])
@@ -84,7 +84,7 @@ def verify_bundle(content: bytes, signers: Iterable[TrustedSigner], now: float) 
                     continue
                 key = chain[0].public_key()
             if any(_verifies(key, signature, signed) for signature in signatures):
-                return _statement(signer.label, json.loads(payload))
+                return _statement(signer.label, parse_untrusted(payload))
     except _MALFORMED:
         why = "it is half written, or no bundle of model-signing 1 or cosign 3"
     raise not_signed(f"the signature is refused: {why}")

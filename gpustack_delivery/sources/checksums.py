@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import base64
 import codecs
-import json
 import re
 from collections.abc import Container, Iterable, Iterator, Mapping
 from typing import Final
@@ -19,6 +18,7 @@ from gpustack_delivery.errors import HubFault
 from gpustack_delivery.file_kinds import describe_content
 from gpustack_delivery.sources.hub_api import invalid
 from gpustack_delivery.vocabulary.patterns import EVERYTHING, Patterns
+from gpustack_delivery.vocabulary.wire import parse_untrusted
 
 SUMS: Final = "SHA256SUMS"
 SIGNATURE: Final = "model.sig"
@@ -149,8 +149,8 @@ def _summed(content: bytes) -> Iterator[tuple[str, str]]:
 
 def _signed(content: bytes) -> Iterable[tuple[str, str]]:
     try:
-        payload = base64.b64decode(json.loads(content)["dsseEnvelope"]["payload"])
-        predicate = json.loads(payload)["predicate"]
+        payload = base64.b64decode(parse_untrusted(content)["dsseEnvelope"]["payload"])
+        predicate = parse_untrusted(payload)["predicate"]
         whole = predicate["serialization"]["method"] == "files"
         files = [(one["name"], one["algorithm"], one["digest"]) for one in predicate["resources"]]
         usable = all(

@@ -8,10 +8,30 @@ Times are seconds since the epoch, UTC, and travel as RFC 3339.
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping
 from datetime import UTC, datetime
+from typing import Any, Final
 
 from gpustack_delivery.vocabulary.resources import Json
+
+_MAX_VALUES: Final = 600_000
+"""The signature of a model with the most files has about 400,000 values."""
+
+
+def parse_untrusted(content: bytes) -> Any:
+    """Parse JSON that a tenant has written, in bounded memory.
+
+    An empty object takes 3 bytes as text and over 70 in memory, so a limit on size is not enough.
+
+    Raises:
+        ValueError: it is no JSON, or has too many values.
+        RecursionError: it is nested too deeply.
+    """
+    values = sum(content.count(mark) for mark in (b",", b"[", b"{"))
+    if values > _MAX_VALUES:
+        raise ValueError(f"it has more than {_MAX_VALUES:,} values")
+    return json.loads(content)
 
 
 def present(fields: Mapping[str, object]) -> Json:
