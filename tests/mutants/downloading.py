@@ -232,6 +232,7 @@ def downloads_once_per_artifact(patch: Patch) -> None:
 
     def delivered(attempt: Any, *rest: Any) -> None:
         for _ in attempt.sources():
+            attempt.restart()  # the previous publication has canceled it
             deliver(attempt, *rest)
 
     patch.setattr(attempts, "deliver", delivered)
