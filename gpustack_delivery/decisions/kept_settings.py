@@ -244,7 +244,7 @@ def _lost(
     if _NO_PROXY in vanished:
         proxy = effective({**lost, **stored.values}, environment)[_PROXY]
         earlier_proxy = effective(copy.values, environment)[_PROXY]
-        if proxy != earlier_proxy and proxy == otherwise[_PROXY]:
+        if proxy != earlier_proxy and proxy in {otherwise[_PROXY], settings.HTTPS_PROXY.default}:
             lost.pop(_NO_PROXY, None)  # the proxy that these exceptions were for has ended
         elif proxy:
             lost[_NO_PROXY] = vanished[_NO_PROXY]

@@ -135,6 +135,13 @@ def test_exceptions_stay_and_end_with_their_proxy(later, lost):
     assert after(StoredSettings("uid", PROXIED), *later).lost_values == lost
 
 
+def test_exceptions_end_when_a_seeded_proxy_is_switched_off():
+    """Otherwise the alert for a lost Setting would go on without any proxy."""
+    seeds = {settings.HTTPS_PROXY.seed_variable: "http://seed.example"}
+    history = [StoredSettings("uid", one) for one in (PROXIED, {}, {PROXY: ""})]
+    assert not after(*history, environment=seeds).lost
+
+
 # For each group of Settings that belong together: the values to try, and seeds.
 GROUPS = {
     "watermarks": ({HIGH: ("60", "95"), LOW: ("50", "90", "x")}, {HIGH: "92"}),
