@@ -26,7 +26,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from gpustack_delivery.httpd.pem import key_pem, read_certificates, read_key
 
-_DESCRIPTORS = Path("/proc/self/fd")
+_WARNING_SECONDS = 14 * 86400.0
 _NOT_BEFORE = datetime(2020, 1, 1, tzinfo=UTC)
 _NOT_AFTER = datetime(2099, 12, 31, tzinfo=UTC)
 
@@ -160,8 +160,22 @@ def _is_issued_by(certificate: x509.Certificate, authority: x509.Certificate) ->
     return True
 
 
-def validity_of(chain_pem: str, ca_pem: str = "") -> tuple[datetime, datetime]:
-    """Return the validity period that ends first, among a chain and its issuers in a bundle."""
+@dataclass(frozen=True, slots=True)
+class Expiry:
+    """When a chain of certificates ends, in seconds since the epoch.
+
+    Attributes:
+        ends_at: when the first of them expires.
+        overdue_at: when the first of them should have been renewed. The worker's alert and `doctor`
+            both warn from then on.
+    """
+
+    ends_at: float
+    overdue_at: float
+
+
+def expiry_of(chain_pem: str, ca_pem: str = "") -> Expiry:
+    """Return the expiry of a chain together with its issuers in a bundle."""
     chain = x509.load_pem_x509_certificates(chain_pem.encode())
     bundle = []
     for pem in read_certificates(ca_pem) if ca_pem else ():
@@ -172,8 +186,15 @@ def validity_of(chain_pem: str, ca_pem: str = "") -> tuple[datetime, datetime]:
         # A bundle may hold a renewed CA beside the old one, and either suffices.
         if issuers := [one for one in bundle if _is_issued_by(certificate, one)]:
             needed.append(max(issuers, key=lambda one: one.not_valid_after_utc))
-    first = min(needed, key=lambda one: one.not_valid_after_utc)
-    return first.not_valid_before_utc, first.not_valid_after_utc
+    ends_at = min(one.not_valid_after_utc for one in needed).timestamp()
+    return Expiry(ends_at, min(map(_overdue_at, needed)))
+
+
+def _overdue_at(certificate: x509.Certificate) -> float:
+    begins = certificate.not_valid_before_utc.timestamp()
+    ends = certificate.not_valid_after_utc.timestamp()
+    # By default, cert-manager renews a certificate when a third of its life is left.
+    return ends - min(_WARNING_SECONDS, (ends - begins) / 4)
 
 
 def hosts_of(certificate_pem: str) -> frozenset[str]:
@@ -227,16 +248,17 @@ def server_context(pair: KeyPair, client_ca: str | None = None) -> ssl.SSLContex
 
 @contextmanager
 def _private_file(text: str) -> Iterator[str]:
-    """Yield the path of a file that only this user can read. On Linux it is in memory."""
+    """Yield the path of a file that only this user can read. If possible, it is in memory."""
     with ExitStack() as stack:
-        if hasattr(os, "memfd_create") and os.access(_DESCRIPTORS, os.X_OK):
+        try:
             descriptor = os.memfd_create("gpustack-tls")
             stack.callback(os.close, descriptor)
-            path = _DESCRIPTORS / str(descriptor)
-        else:
+            path = Path(f"/proc/self/fd/{descriptor}")
+            path.write_text(text)
+        except (AttributeError, OSError):  # not Linux, no /proc, or a security policy forbids it
             folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="gpustack-tls-"))
             path = Path(folder, "tls.pem")
-        path.write_text(text)
+            path.write_text(text)
         yield str(path)
 
 

@@ -21,6 +21,7 @@ import re
 import ssl
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final, Protocol
 
@@ -35,13 +36,14 @@ from gpustack_delivery.errors import (
 from gpustack_delivery.host.paths import exists, glob, is_dir
 from gpustack_delivery.httpd.certificates import (
     Authority,
+    Expiry,
     KeyPair,
+    expiry_of,
     hosts_of,
     is_trusted_by,
     issuer_of,
     read_pair,
     server_context,
-    validity_of,
 )
 from gpustack_delivery.httpd.pem import read_certificates
 from gpustack_delivery.kube.objects import get_or_none
@@ -58,7 +60,6 @@ _PEM: Final = re.compile(r"-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-
 # Old CAs stay in a bundle for replicas that are a few rotations behind.
 _OLD_CAS_KEPT: Final = 3
 _ATTEMPTS: Final = 5
-_WARNING_SECONDS: Final = 14 * 86400.0
 
 _log = logging.getLogger(__name__)
 
@@ -128,8 +129,9 @@ class CertificateDirectory:
 
     def _warn(self, pem: str) -> None:
         file, names = self._path / _CERTIFICATE, hosts_of(pem)
-        if self._clock and (expiry := validity_of(pem)[1]).timestamp() < self._clock.now():
-            _log.warning("%s expired on %s: renew it", file, expiry.date())
+        if self._clock and (ends_at := expiry_of(pem).ends_at) < self._clock.now():
+            day = datetime.fromtimestamp(ends_at, UTC).date()
+            _log.warning("%s expired on %s: renew it", file, day)
         missing = [host for host in self._hosts if not {host, _wildcard(host)} & names]
         if missing:
             _log.warning("%s lacks %s: reissue it with these names", file, ", ".join(missing))
@@ -330,19 +332,16 @@ class ServingCertificate:
     @property
     def seconds_left(self) -> float:
         """The time until the served certificate or one of its issuers expires; negative after."""
-        return self._validity()[1] - self._clock.now()
+        return self._expiry().ends_at - self._clock.now()
 
     @property
     def needs_renewal(self) -> bool:
         """Whether the served certificate expires soon, or has expired."""
-        begins, ends = self._validity()
-        # By default, cert-manager renews a certificate when a third of its life is left.
-        return self.seconds_left < min(_WARNING_SECONDS, (ends - begins) / 4)
+        return self._clock.now() > self._expiry().overdue_at
 
-    def _validity(self) -> tuple[float, float]:
+    def _expiry(self) -> Expiry:
         identity = self._identity
-        begins, ends = validity_of(identity.pair.certificate_pem, identity.ca_pem)
-        return begins.timestamp(), ends.timestamp()
+        return expiry_of(identity.pair.certificate_pem, identity.ca_pem)
 
     def refresh(self) -> None:
         """Reload the certificate; keep the current one if the new one is unusable."""

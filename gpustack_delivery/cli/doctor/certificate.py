@@ -11,18 +11,16 @@ from typing import Final
 from cryptography import x509
 
 from gpustack_delivery.cli.doctor.finding import Notice, Problem
-from gpustack_delivery.httpd.certificates import validity_of
+from gpustack_delivery.httpd.certificates import expiry_of
 from gpustack_delivery.httpd.pem import read_certificates
 from gpustack_delivery.kube.objects import get_or_none
 from gpustack_delivery.ports import Kube
 from gpustack_delivery.vocabulary.resources import SECRETS, Json
 from gpustack_delivery.vocabulary.wire import format_time
 
-_WARNING_SECONDS: Final = 14 * 86400.0
-_CERT_MANAGER: Final = "cert-manager.io/certificate-name"
 _RENEW: Final = (
-    "renew it in that Secret, or the API server cannot call the webhooks and the public API; the "
-    "worker needs no restart"
+    "renew it in that Secret, with any CA that ends soon, or the API server cannot call the "
+    "webhooks and the public API; the worker needs no restart"
 )
 
 
@@ -37,21 +35,16 @@ def check_certificate(kube: Kube, worker: Json, now: float) -> str:
         message = f"the Secret {name} does not exist, so no new worker starts"
         raise Problem(message, "create it, or correct the chart's value worker.certificateSecret")
     try:
-        validity = validity_of(_read(secret, "tls.crt"), _read(secret, "ca.crt"))
+        expiry = expiry_of(_read(secret, "tls.crt"), _read(secret, "ca.crt"))
     except (ValueError, x509.InvalidVersion) as error:
         message = f"a certificate in the Secret {name} cannot be read: {error}"
         raise Problem(message, "see `Your own certificate` in docs/installing.md") from None
-    begins, ends = (time.timestamp() for time in validity)
-    what = f"the certificate chain in the Secret {name}"
-    if ends <= now:
-        raise Problem(f"{what} expired at {format_time(ends)}", _RENEW)
-    margin = _WARNING_SECONDS
-    if _CERT_MANAGER in (secret["metadata"].get("annotations") or {}):
-        # By default, cert-manager renews a certificate when a third of its life is left.
-        margin = min(margin, (ends - begins) / 4)
-    if ends - now < margin:
-        raise Notice(f"{what} expires at {format_time(ends)}", _RENEW)
-    return f"{what} is valid until {format_time(ends)}"
+    what, end = f"the certificate chain in the Secret {name}", format_time(expiry.ends_at)
+    if now >= expiry.ends_at:
+        raise Problem(f"{what} expired at {end}", _RENEW)
+    if now > expiry.overdue_at:
+        raise Notice(f"{what} expires at {end}", _RENEW)
+    return f"{what} is valid until {end}"
 
 
 def _read(secret: Json, key: str) -> str:

@@ -125,8 +125,12 @@ def test_subject_alternative_names_have_the_right_type(authority: Authority) -> 
 def test_keys_leave_no_trace(
     authority: Authority, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The key is not in the repr, and without memory files its temporary file is removed."""
-    monkeypatch.delattr(os, "memfd_create")
+    """The key is not in the repr, and if seccomp forbids memory files, its file is removed."""
+
+    def forbidden(_name: str) -> int:
+        raise PermissionError
+
+    monkeypatch.setattr(os, "memfd_create", forbidden)
     pair = authority.issue("server", ["localhost"])
     assert "PRIVATE" not in repr(pair)
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))

@@ -306,6 +306,19 @@ def test_an_expiry_is_announced(
     assert certificate.needs_renewal
 
 
+def test_a_short_lived_certificate_does_not_hide_its_cas_expiry(tmp_path: Path) -> None:
+    clock = ManualClock()
+    now = datetime.fromtimestamp(clock.now(), UTC)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(certificates, "_NOT_AFTER", now + timedelta(days=10))
+        authority = Authority("own")
+        patch.setattr(certificates, "_NOT_BEFORE", now)
+        patch.setattr(certificates, "_NOT_AFTER", now + timedelta(days=1))
+        pair = authority.issue("worker", HOSTS)
+    write(tmp_path, ServingIdentity(pair, authority.certificate_pem))
+    assert ServingCertificate(CertificateDirectory(tmp_path), clock).needs_renewal
+
+
 @pytest.mark.slow
 def test_a_worker_replaces_an_expired_certificate_within_seconds(tmp_path: Path) -> None:
     """Its metric for the alert follows."""

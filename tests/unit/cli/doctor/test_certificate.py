@@ -20,7 +20,6 @@ from tests.unit.installed.installation import NAMESPACE
 
 KEY = ec.generate_private_key(ec.SECP256R1())
 SOON = "warning: the certificate chain in the Secret own expires at "
-MANAGED = {"cert-manager.io/certificate-name": "own"}
 
 
 def issue(name: str, days_left: float, days_old: float = 90) -> bytes:
@@ -40,21 +39,22 @@ def cluster() -> Iterator[Cluster]:
 
 
 @pytest.mark.parametrize(
-    ("served", "bundle", "annotations", "expected"),
+    ("served", "bundle", "expected"),
     [
-        (issue("web", 60), issue("ca", 999) + issue("ca", -1) + issue("other", -1), {}, ""),
-        (issue("web", 5), b"", {}, SOON),
-        (issue("web", 60), issue("ca", 5), {}, SOON),
-        (issue("web", -1), b"", {}, "the certificate chain in the Secret own expired at "),
-        (issue("web", 3, days_old=4), b"", MANAGED, ""),
-        (issue("web", 1, days_old=6), b"", MANAGED, SOON),
-        (b"text", b"", {}, "a certificate in the Secret own cannot be read"),
+        (issue("web", 60), issue("ca", 999) + issue("ca", -1) + issue("other", -1), ""),
+        (issue("web", 5), b"", SOON),
+        (issue("web", 60), issue("ca", 5), SOON),
+        (issue("web", -1), b"", "the certificate chain in the Secret own expired at "),
+        (issue("web", 3, days_old=4), b"", ""),
+        (issue("web", 1, days_old=6), b"", SOON),
+        (issue("web", 3, days_old=1), issue("ca", 10), SOON),
+        (b"text", b"", "a certificate in the Secret own cannot be read"),
     ],
-    ids=["valid", "soon", "its CA", "expired", "not yet renewed", "renewal missed", "no PEM"],
+    ids=["valid", "soon", "its CA", "expired", "not due", "overdue", "a later CA", "no PEM"],
 )
-def test_the_dates(cluster, capsys, served, bundle, annotations, expected):
+def test_the_dates(cluster, capsys, served, bundle, expected):
     data = {"tls.crt": b64encode(served).decode(), "ca.crt": b64encode(bundle).decode()}
-    metadata = {"name": "own", "namespace": NAMESPACE, "annotations": annotations}
+    metadata = {"name": "own", "namespace": NAMESPACE}
     secret = {"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": data}
     cluster.client.create(secret)
     found = run_doctor(cluster, capsys)["certificate"]
