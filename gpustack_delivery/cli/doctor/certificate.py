@@ -1,4 +1,4 @@
-"""Warns before the certificate in the chart's `worker.certificateSecret` expires.
+"""Warns before the worker's certificate expires, if an administrator has supplied it in a Secret.
 
 The certificate that the worker generates for itself does not expire.
 """
