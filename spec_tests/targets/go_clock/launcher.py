@@ -21,6 +21,7 @@ from typing import Any, Final
 from spec_tests.targets.go_clock.elf import symbol_value_position
 
 _PAGE_NAME: Final = "suite-clock"
+_MFD_CLOEXEC: Final = 1
 _OFFSET_AT: Final = 0x100
 _CLOCK_GETTIME: Final = bytes.fromhex(
     "b8 e4000000"  # mov eax, 228             Ask the kernel: clock_gettime(edi, rsi).
@@ -64,7 +65,10 @@ class SharedOffset:
 
     def __init__(self) -> None:
         """Create the page with an offset of zero. Raises OSError."""
-        self.descriptor = os.memfd_create(_PAGE_NAME)
+        # Pythons that were built for an old C library, as conda's are, lack `os.memfd_create`.
+        self.descriptor: int = _LIBC.memfd_create(_PAGE_NAME.encode(), _MFD_CLOEXEC)
+        if self.descriptor < 0:
+            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
         os.write(self.descriptor, _CLOCK_GETTIME.ljust(mmap.PAGESIZE, b"\0"))
         self._page = mmap.mmap(self.descriptor, mmap.PAGESIZE)
 

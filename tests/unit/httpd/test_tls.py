@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ctypes
 import http.client
 import ipaddress
 import os
@@ -130,7 +131,7 @@ def test_keys_leave_no_trace(
     def forbidden(_name: str) -> int:
         raise PermissionError
 
-    monkeypatch.setattr(os, "memfd_create", forbidden)
+    monkeypatch.setattr(os, "memfd_create", forbidden, raising=False)
     pair = authority.issue("server", ["localhost"])
     assert "PRIVATE" not in repr(pair)
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
@@ -138,10 +139,16 @@ def test_keys_leave_no_trace(
     assert list(tmp_path.iterdir()) == []
 
 
+def memory_file(name: str) -> int:
+    """Do what `os.memfd_create` does, which the image's Python has and conda's lacks."""
+    return ctypes.CDLL(None).memfd_create(name.encode(), 0)
+
+
 def test_a_server_starts_without_a_usable_disk(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """No temporary file can be made, as when kubelet's disk is full."""
+    monkeypatch.setattr(os, "memfd_create", memory_file, raising=False)
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / "absent"))
     pair = self_signed(["127.0.0.1"])
     trusting = ssl.create_default_context(cadata=pair.certificate_pem)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import tempfile
 import threading
 from typing import Any
 
@@ -112,7 +113,8 @@ def test_only_the_node_that_sends_wrong_bytes_is_blamed(
         served = liar.sync._downloads.of(MANIFEST.digest)
         if entry.path != "a.bin" or not served or served.ingest() is not ingest:
             return honest(ingest, entry)
-        copy = os.memfd_create("copy")
+        with tempfile.TemporaryFile() as file:
+            copy = os.dup(file.fileno())
         os.write(copy, b"wrong" + FILES["a.bin"][5:])
         return copy
 
