@@ -1,4 +1,4 @@
-"""Finds the containers that cannot start although their Pod has its volumes.
+"""Finds the containers that cannot start for another reason than a missing volume.
 
 A model is read-only, so neither kubelet nor the runtime can create a path in it, as they do in
 other volumes. A `subPath` or a mount point that the model lacks therefore stops the container.
@@ -13,13 +13,14 @@ from pathlib import PurePosixPath
 from typing import Final
 
 from gpustack_delivery.cli.doctor.pods.diagnosis import CANNOT_START, Diagnosis, Step
-from gpustack_delivery.cli.doctor.pods.facts import has_ended, model_volume_names
+from gpustack_delivery.cli.doctor.pods.facts import has_ended, model_volume_names, scheduled_at
 from gpustack_delivery.vocabulary.resources import Json
 from gpustack_delivery.vocabulary.wire import optional_time
 
 _STARTING: Final = frozenset({"", "ContainerCreating", "PodInitializing"})
 _BACKING_OFF: Final = "CrashLoopBackOff"
 _NEVER_RAN: Final = frozenset({"StartError", "ContainerCannotRun"})  # containerd's, and Docker's
+_REJECTED: Final = "Pod was rejected"
 _NO_SUB_PATH: Final = re.compile(r'failed to create subPath directory for volumeMount "([^"]+)"')
 _RECENT_SECONDS: Final = 900.0
 """How long an exit counts. kubelet restarts a container after five minutes at the latest."""
@@ -41,6 +42,16 @@ def diagnose_containers(pod: Json, now: float) -> Diagnosis | None:
             )
             return Diagnosis(KEEPS_FAILING, why, "read its log; for details", step=Step.DESCRIBE)
     return None
+
+
+def diagnose_rejection(pod: Json, now: float) -> Diagnosis | None:
+    """Return the diagnosis if kubelet has lately refused a Pod, as it does if a GPU is missing."""
+    status = pod.get("status") or {}
+    age = now - (optional_time(status.get("startTime")) or scheduled_at(pod))
+    if not status.get("message", "").startswith(_REJECTED) or age > _RECENT_SECONDS:
+        return None
+    remedy = "kubelet does not try such a Pod again, so correct that for new ones; for details"
+    return Diagnosis(CANNOT_START, _words(status), remedy, step=Step.DESCRIBE)
 
 
 def running_containers(pod: Json) -> list[str]:

@@ -12,7 +12,7 @@ from gpustack_delivery.vocabulary.resources import DRIVER_NAME, Json
 from gpustack_delivery.vocabulary.wire import optional_time
 
 GRACE_SECONDS: Final = 60.0
-"""How long a Pod may take to start or terminate before that is reported.
+"""How long a Pod may take to start or terminate before that can be a problem.
 
 A new node gets Pods before it has its plugin, and a first mount call may come too early.
 """

@@ -10,10 +10,12 @@ from gpustack_delivery.cli.doctor.objects import ClusterObjects
 from gpustack_delivery.cli.doctor.pods.containers import (
     KEEPS_FAILING,
     diagnose_containers,
+    diagnose_rejection,
     running_containers,
 )
 from gpustack_delivery.cli.doctor.pods.damage import diagnose_damage
 from gpustack_delivery.cli.doctor.pods.diagnosis import CANNOT_START, Diagnosis, Step
+from gpustack_delivery.cli.doctor.pods.events import RETRY_SECONDS, telling_event
 from gpustack_delivery.cli.doctor.pods.facts import (
     GRACE_SECONDS,
     artifact_of,
@@ -45,8 +47,6 @@ from gpustack_delivery.vocabulary.resources import Json
 from gpustack_delivery.vocabulary.sources import HubSource
 from gpustack_delivery.vocabulary.wire import optional_time
 
-_RETRY_SECONDS: Final = 200.0
-"""kubelet repeats a mount call within this time."""
 _WATCH_LAG_SECONDS: Final = 5.0
 """A plugin may refuse an artifact for this long after it has resolved."""
 _LATELY_SECONDS: Final = 3600.0
@@ -88,8 +88,7 @@ class Judge:
         if (due := optional_time(pod["metadata"].get("deletionTimestamp"))) is not None:
             return [self._of_ending(pod)] if volumes and self._now - due > GRACE_SECONDS else []
         if has_ended(pod):
-            never_ran = diagnose_containers(pod, self._now) if volumes else None
-            return [never_ran] if never_ran else []
+            return self._of_ended(pod) if volumes else []
         if volumes and pod["spec"].get("nodeName") in self._objects.down:
             # Nothing updates the Pod's status or its Events any more.
             verb = "may have stopped" if phase(pod) == "Running" else CANNOT_START
@@ -133,6 +132,10 @@ class Judge:
         remedy = "read the logs of the node's kubelet and of its plugin"
         symptom = Diagnosis("cannot end", _words(newest), remedy, step=Step.DESCRIBE)
         return self._node_first(pod, symptom)
+
+    def _of_ended(self, pod: Json) -> list[Diagnosis]:
+        never_ran = diagnose_rejection(pod, self._now) or diagnose_containers(pod, self._now)
+        return [never_ran] if never_ran else []
 
     def _of_mounted(
         self, pod: Json, volumes: Sequence[VolumeAttributes]
@@ -212,34 +215,26 @@ class Judge:
         Args:
             since: when the Pod's present wait began.
         """
-        event, node = self._telling_event(pod), pod["spec"].get("nodeName")
+        event, node = telling_event(pod, self._events(pod), self._now), pod["spec"].get("nodeName")
         harmless = self._is_harmless(event, pod, volumes)
         if node and harmless:
             if any(self._downloads(pod, volume) for volume in volumes):
                 return Diagnosis("will start", "the model is being downloaded")
-            if self._now - event_time(event) < _RETRY_SECONDS or event.get("reason") == "Pulling":
+            if self._now - event_time(event) < RETRY_SECONDS or event.get("reason") == "Pulling":
                 return Diagnosis("will start", "waiting for kubelet, or for the image")
-        if self._now - since <= GRACE_SECONDS:
+        is_new = self._now - since <= GRACE_SECONDS
+        scheduled = condition(pod, "PodScheduled")
+        if is_new and harmless and scheduled.get("status") != "False":
             return Diagnosis("may yet start", _words(event))
         if not node:
-            why = condition(pod, "PodScheduled").get("message") or _words(event)
-            remedy = "correct what prevents scheduling"
+            why = scheduled.get("message") or _words(event)
+            remedy = "unless a node is being added or freed for it, correct that; for details"
             return Diagnosis(CANNOT_START, why, remedy, step=Step.DESCRIBE)
-        return self._node_first(pod, _quote(event) if harmless else _of_event(pod, event))
-
-    def _telling_event(self, pod: Json) -> Json:
-        """Return the newest Event, unless a download's progress hides another volume's failure."""
-        events, ours = self._events(pod), model_volume_names(pod)
-        if volumes_are_mounted(pod) and not lost_its_sandbox(pod):
-            return last_event(events)
-        of_other_volumes = [
-            event
-            for event in events
-            if event.get("reason") == "FailedMount"
-            and MountEvent.of(event.get("message", "")).volume not in {"", *ours}
-            and self._now - event_time(event) < _RETRY_SECONDS
-        ]
-        return last_event(of_other_volumes or events)
+        found = self._node_first(pod, _quote(event) if harmless else _of_event(pod, event))
+        if is_new and found.ours:
+            remedy = "that may pass by itself, so look again in a minute"
+            return Diagnosis(f"{CANNOT_START} yet", _words(event), remedy)
+        return found
 
     def _is_harmless(self, event: Json, pod: Json, volumes: Sequence[VolumeAttributes]) -> bool:
         """Say whether an Event is no warning, only reports progress, or predates a resolution."""

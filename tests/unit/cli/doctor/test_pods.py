@@ -18,6 +18,8 @@ from tests.unit.installed.installation import API
 Json = dict[str, Any]
 DIGEST = f"sha256:{'0' * 64}"
 MODEL = {"name": "model", "mountPath": "/model"}
+CSI = {"driver": "model.csi.gpustack.ai", "volumeAttributes": {"artifactName": "m"}}
+VOLUME = {"name": "model", "csi": CSI}
 INSIDE = {"name": "extra", "mountPath": "/model/adapter"}
 NO_SUB_PATH = 'failed to create subPath directory for volumeMount "{}" of container "c"'
 NO_MOUNT_POINT = (
@@ -50,8 +52,8 @@ class Scene:
     def ago(self, seconds: float) -> str:
         return format_time(self.cluster.clock.now() - seconds)
 
-    def condition(self, kind: str, status: str = "True") -> Json:
-        since = {"lastTransitionTime": self.ago(600), "reason": "Why", "message": ""}
+    def condition(self, kind: str, status: str = "True", age: float = 600) -> Json:
+        since = {"lastTransitionTime": self.ago(age), "reason": "Why", "message": ""}
         return {"type": kind, "status": status, **since}
 
     def set_node(self, kind: str, status: str) -> None:
@@ -70,8 +72,7 @@ class Scene:
     ) -> None:
         """Create the Pod, scheduled ten minutes ago, whose container `c` has this status."""
         container = {"name": "c", "image": "x", "volumeMounts": list(mounts)}
-        csi = {"driver": "model.csi.gpustack.ai", "volumeAttributes": {"artifactName": "m"}}
-        volumes = [{"name": "model", "csi": csi}, {"name": "extra", "emptyDir": {}}]
+        volumes = [VOLUME, {"name": "extra", "emptyDir": {}}]
         spec: Json = {"nodeName": "a", "containers": [container], "volumes": volumes}
         if init:
             spec |= {"initContainers": [container], "containers": [{"name": "d", "image": "x"}]}
@@ -84,8 +85,19 @@ class Scene:
             ],
             "initContainerStatuses" if init else "containerStatuses": [known | status],
         }
+        self._create_pod(spec, whole)
+
+    def add_pod_with_status(self, status: Json, node: str = "a") -> None:
+        """Create the Pod with this whole status, as before kubelet has begun to run it."""
+        container = {"name": "c", "image": "x", "volumeMounts": [MODEL]}
+        spec: Json = {"containers": [container], "volumes": [VOLUME]}
+        # Another scheduler's Pod is left alone by the emulator.
+        spec |= {"nodeName": node} if node else {"schedulerName": "another"}
+        self._create_pod(spec, status)
+
+    def _create_pod(self, spec: Json, status: Json) -> None:
         pod = {"kind": "Pod", "metadata": {"name": "p", "namespace": "default"}, "spec": spec}
-        create(self.cluster, {"apiVersion": "v1", **pod}, whole)
+        create(self.cluster, {"apiVersion": "v1", **pod}, status)
 
     def add_event(self, reason: str, message: str, age: float = 0, kind: str = "Warning") -> None:
         pod = self.cluster.client.get("v1", "Pod", "p", namespace="default")
@@ -173,6 +185,58 @@ def test_progress_does_not_hide_another_volume(scene: Scene) -> None:
     scene.add_event("FailedMount", failure, age=30)
     scene.add_event("ModelDownloading", "m: 1 B of 2 B", kind="Normal")
     assert failure in scene.findings()["Pods"]
+
+
+@pytest.mark.parametrize(
+    ("reason", "later"),
+    [("FailedCreatePodSandBox", "SandboxChanged"), ("FailedAttachVolume", "ModelDownloading")],
+)
+def test_a_normal_event_does_not_hide_a_failure(scene: Scene, reason: str, later: str) -> None:
+    """Kubernetes may report these failures only once, however long they last."""
+    scene.add_pod(waiting("ContainerCreating"), mounted=False)
+    scene.add_event(reason, "no", age=500)
+    scene.add_event(later, "again", kind="Normal")
+    assert f"cannot start (default/p): {reason}: no;" in scene.findings()["Pods"]
+
+
+@pytest.mark.parametrize(
+    ("reason", "later"),
+    [("FailedMount", "Pulling"), ("FailedAttachVolume", "SuccessfulAttachVolume")],
+)
+def test_another_volumes_failure_that_has_ended(scene: Scene, reason: str, later: str) -> None:
+    """While it pulls the image, kubelet may not have reported the sandbox yet."""
+    scene.add_pod(waiting("ContainerCreating"), mounted=False)
+    scene.add_event(reason, 'it failed for volume "extra" : timed out', age=30)
+    scene.add_event(later, "it goes on", kind="Normal")
+    assert scene.findings()["Pods"] == ""
+
+
+@pytest.mark.parametrize("reason", ["Unschedulable", "SchedulingGated"])
+def test_a_new_pod_that_gets_no_node(scene: Scene, reason: str) -> None:
+    unscheduled = scene.condition("PodScheduled", "False", age=1)
+    conditions = [unscheduled | {"reason": reason, "message": "0/1 nodes"}]
+    scene.add_pod_with_status({"phase": "Pending", "conditions": conditions}, node="")
+    assert scene.findings()["Pods"].startswith("warning: 1 Pod cannot start (default/p): 0/1 nodes")
+
+
+def test_a_new_pod_with_a_warning(scene: Scene) -> None:
+    """It is not ok, but neither is it a problem yet: a new node gets Pods before its plugin."""
+    conditions = [scene.condition("PodScheduled", age=5)]
+    scene.add_pod_with_status({"phase": "Pending", "conditions": conditions})
+    assert scene.findings()["Pods"] == ""
+    failure = 'MountVolume.SetUp failed for volume "model" : driver name not found'
+    scene.add_event("FailedMount", failure)
+    found = scene.findings()["Pods"]
+    assert found.startswith(f"warning: 1 Pod cannot start yet (default/p): FailedMount: {failure}")
+
+
+@pytest.mark.parametrize(("age", "reported"), [(5, True), (3600, False)])
+def test_a_pod_that_kubelet_rejected(scene: Scene, age: float, *, reported: bool) -> None:
+    """Such a Pod has failed without any container's status, and stays until it is collected."""
+    message = "Pod was rejected: Allocate failed due to no healthy devices present"
+    status = {"phase": "Failed", "reason": "UnexpectedAdmissionError", "message": message}
+    scene.add_pod_with_status(status | {"startTime": scene.ago(age)})
+    assert (f"UnexpectedAdmissionError: {message}" in scene.findings()["Pods"]) == reported
 
 
 @pytest.mark.parametrize(
