@@ -36,8 +36,9 @@ def check_other_workers(kube: Kube) -> str:
     if len(ours) > 1:
         raise Problem(
             f"{' and '.join(ours)} are both workers, and each refuses the other's status writes",
-            "keep the release whose namespace has your Settings; before you uninstall the other, "
-            "read `Removing` in docs/installing.md",
+            "keep the release that runs the model-manager, and give it the Settings that you need. "
+            "Remove the other with `helm uninstall` alone: the other commands under `Removing` in "
+            "docs/installing.md would delete every artifact",
         )
     if theirs:
         return f"only that of gpustack-operator ({theirs}); its CRDs and API are not checked"

@@ -151,9 +151,10 @@ class CachePlace:
             self._tell(change)
         elif moved:
             self.moved = (
-                f"{change}: if its disk is missing, delete what is in the cache now, mount the "
-                "disk, restart the plugin, and set modelManager.requiredMount; if the move is "
-                f"intended, remove {self._file} on the node"
+                f"{change}: if its disk is missing, drain the node, move what is in the cache now "
+                "out of the mount point, mount the disk, restart the plugin, and set "
+                f"modelManager.requiredMount; if the move is intended, remove {self._file} on the "
+                "node"
             )
             if self.moved != before:
                 self._tell(self.moved)

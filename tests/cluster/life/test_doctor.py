@@ -162,12 +162,15 @@ def test_a_pod_that_reads_damage(cluster: Cluster, operator: Operator, team: str
     operator.shell(f"{inside} gpustack-delivery verify")
     cluster.apply(named_pod("new", team, "model", "node-2", READ))
     hashes(cluster, "new", team)
-    (complaint,) = operator.told(f"PROBLEM Pods: .*{team}/old on node-2.* damaged")
+    # The command appears only once the node has reported the repair.
+    (complaint,) = operator.told(f"PROBLEM Pods: .*{team}/old on node-2.* damaged.* delete pod")
     assert f"{team}/new" not in complaint
     on_node = operator.shell(f"{inside} gpustack-delivery doctor").stdout
     assert f"{team}/old" in on_node
     assert re.search(r"disk speed: the cache's disk writes [0-9.]+ .iB/s", on_node)
-    operator.follow(complaint)
+    # It deletes one Pod at a time, and other tests may have left Pods with this model here.
+    while deleting := [one for one in operator.complaints() if "kubectl delete pod" in one]:
+        operator.follow(deleting[0])
     operator.until_healthy()
 
 

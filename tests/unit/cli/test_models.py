@@ -148,3 +148,4 @@ def test_an_unused_model_comes_with_the_command_that_removes_it(capsys):
         one.cluster.client.delete("v1", "Pod", "pod", namespace="team-a")
         flags = f"--kubeconfig={one.cluster.kubeconfig()}", "-A"
         one.until(lambda: "gc --remove DIGEST" in table(capsys, *flags)[1], "the note")
+        assert "export it first" in table(capsys, *flags)[1]

@@ -34,6 +34,8 @@ def test_a_move_is_named_until_the_cache_is_back(node):
         eventually(lambda count=count: len(node.events("CacheMoved")) == count, "the Event")
     message = eventually(lambda: node.condition("CacheMoved"), "the condition")["message"]
     assert "was /models on a filesystem of 953.6 MiB, and is now /var/lib/" in message
+    assert "drain the node, move what is in the cache now out of the mount point" in message
+    assert message.endswith("cache-place.json on the node")
     assert node.metric("gpustack_model_manager_cache_moved") == 1
     node.stop()
     node.cache.rename(node.root / "beneath")

@@ -142,7 +142,7 @@ def test_the_caches_disk(
     monkeypatch.setattr(os, "statvfs", lambda _path: facts)
     assert "is read-only; see the kernel's log" in doctor_on_node.findings(capsys)["cache"]
     facts.f_flag, facts.f_favail = 0, 9
-    assert "has 9 inodes left; remove files" in doctor_on_node.findings(capsys)["cache"]
+    assert "has 9 inodes left; move other files" in doctor_on_node.findings(capsys)["cache"]
     monkeypatch.setattr(KernelDisk, "usage", lambda _self, _path: FilesystemUsage(1000, 900))
     assert doctor_on_node.findings(capsys)["watermarks"].startswith(
         "90.0% of 1000 B used, above the high watermark of 80%; about 900 B of the 1000 B are other"

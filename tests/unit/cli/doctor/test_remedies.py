@@ -5,21 +5,29 @@ Unless a test says otherwise, the hub is down by then, so the node's copy is the
 
 from __future__ import annotations
 
+import errno
 import os
 import re
 import shlex
+import shutil
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
+from conformance.embedded import PLUGIN_ACCOUNT
 from emulator.contracts import Json
 from emulator.hubs import Flip, Status
 from gpustack_delivery.__main__ import main
 from gpustack_delivery.causes import REPLACE_DAMAGED
+from gpustack_delivery.errors import HostFault
+from gpustack_delivery.store.layout import CacheRoot
+from tests.house.charts import ours
 from tests.unit.cli.doctor.test_cluster import run_doctor
 from tests.unit.cli.team import add_pod, add_prefetch
+from tests.unit.fakes import secret_data
 from tests.unit.installed.installation import API, FILES, NAMESPACE, Installation, installed
 
 pytestmark = pytest.mark.needs("kubectl")
@@ -262,3 +270,127 @@ def test_leaving_out_a_file_that_the_source_sends_wrongly(operator: Operator) ->
     artifact = {"kind": "ModelArtifact", "metadata": {"name": "less", "namespace": "team-a"}}
     operator.client.create({"apiVersion": API, "spec": spec, **artifact})
     assert operator.new_pod_gets({"artifactName": "less"}) == {"weights.bin": b"weights"}
+
+
+def test_deleting_a_node_that_is_gone_for_good(operator: Operator) -> None:
+    """Its findings end, and the other node keeps its model."""
+    env = operator.env
+    lost = env.cluster.add_node("node-b")
+    plugin = env.embedded.start_plugin(lost)
+    env.files(add_pod(env, "lost", TINY, "node-b"))
+    operator.lose_the_hub()
+    lost.stop_kubelet()
+    plugin.stop()
+    assert "delete its Node only if" in operator.told("node conditions", "node-b")
+    operator.client.delete("v1", "Node", "node-b")
+    operator.until_gone("NodeModelStore", "node-b")
+    found = run_doctor(env.cluster, operator.capsys)
+    assert found["node conditions"] == found["nodes"] == ""
+    assert operator.new_pod_gets() == FILES
+
+
+def test_uninstalling_a_second_release(operator: Operator) -> None:
+    """Helm deletes its objects and runs its Job. The first release goes on working."""
+    env, client = operator.env, operator.client
+    # Helm installs a second release only without the objects whose names the first one has.
+    second = ours({"modelManager": {"enabled": False}}, release="again").values()
+    own = [one for one in second if "again" in one["metadata"]["name"]]
+    applied = env.cluster.apply(own)
+    assert "`helm uninstall` alone" in operator.told("other workers", "are both workers")
+    for one in applied:
+        name, namespace = one["metadata"]["name"], one["metadata"].get("namespace", "")
+        client.delete(one["apiVersion"], one["kind"], name, namespace=namespace)
+    assert main(["free-artifacts", f"--kubeconfig={env.cluster.kubeconfig()}"]) == 0
+    operator.capsys.readouterr()
+    assert run_doctor(env.cluster, operator.capsys)["other workers"] == ""
+    env.artifact("next", "team-a")
+    env.resolved("next", "team-a")
+    operator.lose_the_hub()
+    assert operator.new_pod_gets({"artifactName": "next"}) == env.files(operator.serving) == FILES
+
+
+def test_a_new_filesystem_after_an_export(operator: Operator, tmp_path: Path) -> None:
+    """That is the advice when inodes run out. An empty folder stands for the new filesystem."""
+    cache, export = operator.node.cache_root, str(tmp_path / "export")
+    operator.lose_the_hub()
+    assert main(["export", f"--cache-root={cache}", export]) == 0
+    operator.client.delete("v1", "Pod", "serving", namespace="team-a")
+    operator.until_gone("Pod", "serving")
+    operator.plugin.stop()
+    shutil.move(cache, cache.with_name("old"))
+    cache.mkdir()
+    operator.env.embedded.start_plugin(operator.node)
+    operator.env.cluster.settle()
+    assert main(["import", f"--cache-root={cache}", export]) == 0
+    assert operator.new_pod_gets() == FILES
+
+
+def test_moving_other_data_off_the_disk(operator: Operator) -> None:
+    """The hub is up. The waiting Pod starts by itself."""
+    env, files = operator.env, {"weights.bin": b"weights"}
+    env.hub.add_repository("acme/other", files)
+    env.artifact("other", "team-a", "acme/other")
+    env.resolved("other", "team-a")
+    operator.node.disk.fill(95)
+    waiting = add_pod(env, "waiting", {"artifactName": "other"})
+    operator.told("nodes", "move what you can of that data")
+    operator.node.disk.fill(50)
+    assert env.files(waiting) == files
+    assert env.files(operator.serving) == FILES
+
+
+def test_a_plugin_whose_service_account_was_recreated(
+    operator: Operator, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The new plugin knows an artifact that was created while the old one got 401."""
+    env, client = operator.env, operator.client
+    old_token = env.cluster.kubeconfig(f"system:serviceaccount:{NAMESPACE}:{PLUGIN_ACCOUNT}")
+    account = client.get("v1", "ServiceAccount", PLUGIN_ACCOUNT, namespace=NAMESPACE)
+    client.delete("v1", "ServiceAccount", PLUGIN_ACCOUNT, namespace=NAMESPACE)
+    client.create(account | {"metadata": {"name": PLUGIN_ACCOUNT, "namespace": NAMESPACE}})
+    env.clock.advance(60)
+    env.artifact("next", "team-a")
+    env.resolved("next", "team-a")
+    operator.lose_the_hub()
+    monkeypatch.setattr("gpustack_delivery.cli.doctor.check_machine", lambda *_: ())
+    flags = f"--kubeconfig={old_token}", "--node-name=node-a"
+    advice = run_doctor(env.cluster, operator.capsys, *flags)["API server"]
+    assert "ServiceAccount was recreated, delete the plugin's Pod" in advice
+    operator.restart_the_plugin()
+    assert operator.new_pod_gets({"artifactName": "next"}) == env.files(operator.serving) == FILES
+
+
+def test_an_artifact_without_the_refused_token(operator: Operator) -> None:
+    """The hub is up, and the repository is public."""
+    metadata = {"name": "locked", "namespace": "team-a"}
+    secret = {"apiVersion": "v1", "kind": "Secret", "data": secret_data({"token": "expired"})}
+    operator.client.create(secret | {"metadata": metadata})
+    source = {"huggingFace": {"repository": "acme/tiny", "secretRef": {"name": "locked"}}}
+    artifact = {"apiVersion": API, "kind": "ModelArtifact", "spec": {"source": source}}
+    operator.client.create(artifact | {"metadata": metadata})
+    assert "create another artifact without secretRef" in operator.event("InvalidToken")
+    operator.env.artifact("open", "team-a")
+    assert operator.new_pod_gets({"artifactName": "open"}) == FILES
+
+
+def test_leaving_a_node_whose_cache_is_unavailable(
+    operator: Operator, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """While no source answers, the new Pod waits. The old one ends although its cache is dead."""
+    env, probe = operator.env, CacheRoot.probe
+
+    def fail_on_node_a(root: CacheRoot, *args: Any, **kwargs: Any) -> Any:
+        if root.trash.is_relative_to(operator.node.cache_root):
+            raise HostFault("it does not answer") from OSError(errno.EIO, "")
+        return probe(root, *args, **kwargs)
+
+    env.embedded.start_plugin(env.cluster.add_node("node-b"))
+    operator.lose_the_hub()
+    monkeypatch.setattr(CacheRoot, "probe", fail_on_node_a)
+    assert "start a Pod on another node before you delete" in operator.event("CacheUnavailable")
+    new = add_pod(env, "new", TINY, "node-b")
+    operator.told("Pods", "cannot start (team-a/new")
+    env.hub.faults.clear()
+    assert env.files(new) == FILES
+    operator.client.delete("v1", "Pod", "serving", namespace="team-a")
+    operator.until_gone("Pod", "serving")

@@ -15,6 +15,7 @@ from gpustack_delivery.net.rate_limits import RateLimits
 from gpustack_delivery.sources.s3 import Buckets
 from gpustack_delivery.vocabulary.resources import (
     EVENTS,
+    MODEL_ARTIFACTS,
     ROLE_BINDINGS,
     ROLES,
     SECRETS,
@@ -148,6 +149,24 @@ def test_changed_content_degrades_and_hides_no_refusal(change):
         bucket.objects = whole
         run.advance(600)
         assert run.condition_summary == HEALTHY
+
+
+def test_another_artifact_gets_the_changed_content():
+    """That is what the condition advises. The first artifact keeps the old model."""
+    bucket = Bucket()
+    with ArtifactHarness(hub=bucket) as run:
+        put_secret(run, token="t")
+        run.create(SOURCE)
+        old = run.resolved["manifestDigest"]
+        bucket.objects = {"part-0000": b"new", "SHA256SUMS": sums({"part-0000": b"new"})}
+        run.advance(DAY)
+        assert "create another ModelArtifact" in said(run)
+        metadata = {"name": "another", "namespace": "team"}
+        run.kube.put(MODEL_ARTIFACTS, {"metadata": metadata, "spec": {"source": SOURCE}})
+        run.settle()
+        new = run.kube.stored(MODEL_ARTIFACTS, "another", "team")["status"]["resolved"]
+        assert new["manifestDigest"] != old == run.resolved["manifestDigest"]
+        assert run.condition_summary == "True/Resolved True/SourceChanged"
 
 
 def test_an_object_that_cannot_be_used_hides_no_refusal():
