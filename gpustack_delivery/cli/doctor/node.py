@@ -171,7 +171,7 @@ def _mounts(kubelet: Path, cache: Path) -> str:
 
 
 def _api_server(kube: KubeClient, name: str) -> str:
-    """Send the request that is the plugin's heartbeat. Later checks explain a 403 or a 404."""
+    """Read the node's NodeModelStore, as the plugin does. Later checks explain a 403 or a 404."""
     try:
         with deadline_in(_API_SECONDS):
             kube.within(_API_SECONDS).get(NODE_MODEL_STORES, name)

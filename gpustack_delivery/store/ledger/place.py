@@ -146,7 +146,10 @@ class CachePlace:
         change = f"the cache {self._root} was {home}, and is now {here}"
         before, self.moved = self.moved, ""
         if away is not None and not moved:
-            self._tell(f"the cache is back on its disk; delete what is left in {away}")
+            self._tell(
+                f"the cache is back on its disk; delete what is left in {away}, "
+                "unless a Pod still mounts it or it has a model that no source has"
+            )
         elif moved and self._required:
             self._tell(change)
         elif moved:
