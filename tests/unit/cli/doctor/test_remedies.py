@@ -11,6 +11,7 @@ import re
 import shlex
 import shutil
 import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -287,6 +288,37 @@ def test_deleting_a_node_that_is_gone_for_good(operator: Operator) -> None:
     found = run_doctor(env.cluster, operator.capsys)
     assert found["node conditions"] == found["nodes"] == ""
     assert operator.new_pod_gets() == FILES
+
+
+@pytest.mark.parametrize("node_is_gone", [False, True])
+def test_ending_a_pod_whose_node_has_no_plugin(operator: Operator, *, node_is_gone: bool) -> None:
+    """The plugin's return ends it and keeps the model. Without a machine, force does."""
+    operator.lose_the_hub()
+    operator.plugin.stop()
+    operator.client.delete("v1", "Pod", "serving", namespace="team-a")
+    advice = operator.event("PluginMissing")
+    assert "run there again; only if the node is gone, delete the Pod with --force" in advice
+    if node_is_gone:
+        operator.node.stop_kubelet()
+        operator.follow("kubectl delete pod serving -n team-a --force")
+        operator.until_gone("Pod", "serving")
+    else:
+        operator.plugin = operator.env.embedded.start_plugin(operator.node)
+        operator.until_gone("Pod", "serving")
+        assert operator.new_pod_gets() == FILES
+
+
+@pytest.mark.needs("kernel-mounts")
+def test_making_kubelets_directory_a_shared_mount(tmp_path: Path) -> None:
+    """The command runs in a mount namespace of its own, in which nothing is shared before."""
+    program = (
+        "from pathlib import Path; from gpustack_delivery.host.linux import KernelMounts; "
+        f"print(KernelMounts().is_shared(Path({str(tmp_path)!r})))"
+    )
+    check = shlex.join([sys.executable, "-c", program])
+    script = f"{check} && mount --make-rshared / && {check}"
+    command = ["unshare", "--mount", "--propagation=private", "sh", "-c", script]
+    assert subprocess.check_output(command, text=True).split() == ["False", "True"]  # noqa: S603
 
 
 def test_uninstalling_a_second_release(operator: Operator) -> None:
