@@ -64,5 +64,7 @@ def clean_commit() -> str:
 
 
 def _git(*arguments: str) -> str:
-    done = subprocess.run(["git", *arguments], capture_output=True, check=True)  # noqa: S603, S607 - fixed words
+    command = ["git", *arguments]
+    # In a group of its own git does not get Ctrl-C, after which the gate still prints its table.
+    done = subprocess.run(command, capture_output=True, check=True, process_group=0)  # noqa: S603 - fixed words
     return os.fsdecode(done.stdout).strip()

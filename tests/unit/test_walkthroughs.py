@@ -60,7 +60,7 @@ def _as_dry_run(command: str) -> str:
         return f"{command} --dry-run=server"
     if command.startswith("kubectl drain"):
         return f"{command} --force --dry-run=client"
-    if command.startswith("kubectl rollout"):
+    if command.startswith("kubectl rollout status"):  # a restart only sets an annotation
         return f"{command} --watch=false"
     return command.replace(" --all", " nobody") if command.startswith("kubectl wait") else command
 
