@@ -28,12 +28,13 @@ from gpustack_delivery.sources.git_attributes import ATTRIBUTES
 from gpustack_delivery.vocabulary.sources import HubKind
 
 _FLAGS: Final = {HubKind.HUGGING_FACE: "huggingface", HubKind.MODEL_SCOPE: "modelscope"}
+_UNFINISHED_DOWNLOAD: Final = "an unfinished download"
 _STRAYS: Final = {
     "left by a file manager or another tool": (
         ".DS_Store", "._[!_]*", "__MACOSX", "Thumbs.db", "desktop.ini", "*:Zone.Identifier",
         ".ipynb_checkpoints", "__pycache__", ".huggingface", ".hfd", ".git", ".nfs0*",
     ),
-    "an unfinished download": ("*.incomplete", "*.aria2", "*.part", "*.crdownload"),
+    _UNFINISHED_DOWNLOAD: ("*.incomplete", "*.aria2", "*.part", "*.crdownload"),
 }  # fmt: skip
 _UNFINISHED: Final = (".cache/huggingface/download/**/*.incomplete", "._____temp/**/*.*")
 _SHOWN: Final = 3
@@ -200,7 +201,11 @@ def _strays(paths: Sequence[str]) -> Iterator[str]:
     for what in _STRAYS:
         if found := [path for path in paths if _stray(path) == what]:
             more = f", like {len(found) - 1} more" if len(found) > 1 else ""
-            yield f"{found[0]!r} is {what}{more}: delete it or pass --ignore, unless the hub has it"
+            remedy = "delete it or pass --ignore"
+            if what == _UNFINISHED_DOWNLOAD:
+                # Deleting it would lose the progress, and the only sign that a file is incomplete.
+                remedy = "finish the download first"
+            yield f"{found[0]!r} is {what}{more}: {remedy}, unless the hub has it"
 
 
 def _head(file: Path) -> bytes:

@@ -75,7 +75,7 @@ def test_the_wrong_level_is_pointed_out(tmp_path: Path) -> None:
         ("onnx/.DS_Store", b"", "'onnx/.DS_Store' is left by a file manager"),
         ("._config.json", b"", "'._config.json' is left by"),
         ("config.json:Zone.Identifier", b"", "is left by"),
-        ("b.bin.aria2", b"", "'b.bin.aria2' is an unfinished download"),
+        ("b.bin.aria2", b"", "'b.bin.aria2' is an unfinished download: finish the download first"),
         (".cache/huggingface/download/b.1.incomplete", b"", "files may be missing"),
         (".gitattributes", b"", "'.gitattributes' is empty"),
         (".msc", b"", "pass --hub modelscope"),
@@ -91,3 +91,28 @@ def test_what_a_hub_hardly_has_is_pointed_out(
     write(tmp_path, MODEL | {path: content})
     (doubt,) = doubted(tmp_path)
     assert expected in doubt
+
+
+@pytest.mark.parametrize("remedy", ["delete it", "pass --ignore"])
+def test_following_the_advice_on_a_stray_file_gives_the_hubs_digest(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], remedy: str
+) -> None:
+    write(tmp_path, MODEL)
+    assert main(["manifest", "-q", str(tmp_path)]) == 0
+    of_the_hub = capsys.readouterr().out
+    write(tmp_path, {"onnx/.DS_Store": b"icons"})
+    assert main(["manifest", "-q", str(tmp_path)]) == 0
+    digest, advice = capsys.readouterr()
+    assert digest != of_the_hub
+    assert remedy in advice
+
+    stray = advice.split("'")[1]
+    flags = []
+    if remedy == "delete it":
+        (tmp_path / stray).unlink()
+    else:
+        flags = ["--ignore", stray]
+    assert main(["manifest", "-q", str(tmp_path), *flags]) == 0
+    digest, advice = capsys.readouterr()
+    assert digest == of_the_hub
+    assert remedy not in advice

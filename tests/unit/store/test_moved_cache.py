@@ -5,6 +5,7 @@ from dataclasses import replace
 
 import pytest
 
+from gpustack_delivery.__main__ import main
 from gpustack_delivery.ports import Mount
 from gpustack_delivery.store.ledger.place import CachePlace, RequiredMount
 from gpustack_delivery.store.markers import Marker
@@ -44,6 +45,37 @@ def test_a_move_is_named_until_the_cache_is_back(node):
     eventually(lambda: not node.condition("CacheMoved"), "the end of the condition")
     left = "what is left in /var/lib/gpustack/models"
     eventually(lambda: any(left in one["message"] for one in node.events("CacheMoved")))
+
+
+def test_following_the_advice_on_a_missing_disk_loses_no_model(node):
+    """One model is on the disk, another beneath its mount point, and the hub has neither."""
+    on_the_disk = node.add_artifact()
+    beneath = node.add_artifact("later", repository="org/later", files={"later.bin": b"later"})
+    start_on(node, "/models")
+    node.mount(on_the_disk)
+    node.unpublish()
+    record = node.socket.with_name("cache-place.json")
+    eventually(lambda: record.exists() and on_the_disk in record.read_text(), "the record")
+    node.stop()
+    disk = node.cache.rename(node.root / "disk")
+    start_on(node, "/var/lib/gpustack/models")
+    node.mount(beneath, "u2", name="later")
+    advice = eventually(lambda: node.condition("CacheMoved"), "the condition")["message"]
+    assert "drain the node, move what is in the cache now out of the mount point" in advice
+    node.hub.repositories.clear()
+
+    assert node.unpublish("u2") == ("OK", "")
+    node.stop()
+    moved_out = node.cache.rename(node.root / "moved-out")
+    disk.rename(node.cache)
+    start_on(node, "/models")
+
+    eventually(lambda: not node.condition("CacheMoved"), "the end of the condition")
+    node.mount(on_the_disk, "u3")
+    medium = str(node.root / "medium")
+    assert main(["export", f"--cache-root={moved_out}", medium]) == 0
+    assert main(["import", f"--cache-root={node.cache}", medium]) == 0
+    assert (node.tree(beneath) / "later.bin").read_bytes() == b"later"
 
 
 TREE = Marker("sha256:" + "0" * 64, 1, 1, published_at=1000.5)
