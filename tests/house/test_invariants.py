@@ -2,10 +2,21 @@
 
 from __future__ import annotations
 
+from contextlib import ExitStack, nullcontext
+from types import SimpleNamespace
+from unittest.mock import Mock
+
 import pytest
 
+from spec_tests.conftest import WorldFactory
 from spec_tests.history import StoredWrite
 from spec_tests.invariants import violations
+from spec_tests.levels import LEVELS, level_of
+from spec_tests.targets.in_process import InProcess
+from tests.house.test_suite import ALL, run, suite
+from tests.house.tree import ROOT
+
+__all__ = ["suite"]
 
 DIGEST = "sha256:" + "ab" * 32
 READY = {"digest": DIGEST, "state": "Ready"}
@@ -85,3 +96,38 @@ def test_a_pin_may_leave_only_after_something_could_have_withdrawn_it():
     assert list(violations([created, pinned, unpinned, deleted])) == ["MP-PIN-02"]
     assert violations([created, deleted, pinned, unpinned]) == {}
     assert violations([expiring, pinned, unpinned]) == {}
+
+
+@pytest.mark.parametrize(
+    ("options", "counts"),
+    [
+        ({}, True),
+        ({"--rule": ["NS-RES"]}, True),
+        ({"--rule": ["NS-DL-01"]}, False),
+        ({"--level": [level_of("NS-RES-07")]}, True),
+        ({"--level": ["prefetch"]}, False),
+    ],
+)
+def test_a_violation_counts_only_for_a_selected_rule(options, counts):
+    writes = versions("nodemodelstores", {}, listing(READY, READY))
+    world = SimpleNamespace(history=SimpleNamespace(writes=lambda: writes))
+    target = Mock(InProcess, levels=LEVELS, world=lambda _: nullcontext(world))
+    test = SimpleNamespace(config=SimpleNamespace(getoption=lambda name: options.get(name, [])))
+    with ExitStack() as stack:
+        worlds = WorldFactory(target, stack, test)
+        worlds()
+        assert list(worlds.violations()) == (["NS-RES-07"] if counts else [])
+
+
+def test_a_passed_rule_is_printed_again_when_a_later_test_fails_it(suite, monkeypatch):
+    monkeypatch.setattr("spec_tests.plugin.level_of", lambda _: "core")
+    suite.makepyfile(
+        f"{ALL}def test_all(): pass\n"
+        '@pytest.mark.rule("XX-ONE-01")\n'
+        "def test_later(request):\n"
+        "    request.node.user_properties.append(('violations', {'XX-ONE-02': ['it is wrong']}))\n"
+    )
+    manifest = ROOT / "conformance" / "gpustack-delivery.toml"
+    ended = run(suite, "--target=processes", f"--manifest={manifest}", "--no-trial")
+    ended.stdout.fnmatch_lines(["passed * XX-ONE-02 *", "failed * XX-ONE-02 *", "*it is wrong*"])
+    assert ended.ret == pytest.ExitCode.TESTS_FAILED
