@@ -51,23 +51,23 @@
   seen: [api]
   text: >-
     status.nodes counts the nodes whose NodeModelStore lists the digest Ready, Downloading or Failed, and the
-    downloading nodes' mean in steps of 5; only numbers cross namespaces.
+    downloading nodes' mean in steps of 5; only numbers cross namespaces. The mean is rounded down.
 
 - id: AR-RES-08
   doc: artifact#the-resource
   seen: [api]
   text: >-
-    The finalizer worker.gpustack.ai/model-artifact-protection holds a referenced artifact in Terminating until
-    no ModelDeployment or Instance in the namespace names it.
+    The finalizer worker.gpustack.ai/model-artifact-protection holds a referenced artifact in Terminating until no
+    ModelDeployment or Instance in the namespace names it. A ModelPrefetch does not hold it.
 
 - id: AR-DIG-01
   doc: artifact#the-manifest-digest
   seen: [api, render]
   text: >-
-    The digest is the SHA-256 of the canonical manifest: header line gpustack-manifest v1, then
-    '<algorithm>:<hex> <size> <path>' per file sorted by the path's UTF-8 bytes, every line ending in LF; sha256
-    for LFS, gitsha1 for any other; ModelScope all sha256. status.resolved has it with fileCount, sizeBytes and
-    digestSource Hub.
+    The digest is the SHA-256 of the canonical manifest: header line gpustack-manifest v1, then '<algorithm>:<hex>
+    <size> <path>' per file sorted by the path's UTF-8 bytes, every line ending in LF; sha256 for LFS, gitsha1 for
+    any other; ModelScope all sha256. status.resolved has it with fileCount, sizeBytes and digestSource Hub. Paths
+    keep their Unicode form.
 
 - id: AR-DIG-02
   doc: artifact#the-manifest-digest

@@ -20,8 +20,9 @@
   seen: [api]
   text: >-
     spec holds the node's effective configuration: watermarks (highPercent, lowPercent), download (concurrency,
-    bytesPerSecond with 0 meaning unlimited), hub (huggingFaceEndpoint, httpsProxy, noProxy, caBundleConfigMap)
-    and kubelet (nodefsAvailable, imagefsAvailable, imageGCHighThresholdPercent).
+    bytesPerSecond with 0 meaning unlimited), hub (huggingFaceEndpoint, httpsProxy, noProxy, caBundleConfigMap) and
+    kubelet (nodefsAvailable, imagefsAvailable, imageGCHighThresholdPercent). The first two thresholds are
+    nodefs.available and imagefs.available of kubelet's evictionHard.
 
 - id: NS-RES-04
   doc: node-store#the-resource
@@ -59,8 +60,8 @@
   doc: node-store#the-resource
   seen: [api]
   text: >-
-    A Downloading entry has sizeBytes as soon as the manifest is listed, and downloadedBytes counts what the
-    attempt holds, checkpoints of a resume included.
+    A Downloading entry has sizeBytes as soon as the manifest is listed, and downloadedBytes counts what the attempt
+    holds, checkpoints of a resume included. The entry keeps its sizeBytes when it becomes Ready.
   adds: >-
     A stalled download is listed with every byte that has arrived.
 
@@ -68,7 +69,8 @@
   doc: node-store#the-resource
   seen: [api]
   text: >-
-    A Failed entry carries reason, message and retryTime (the earliest next attempt).
+    A Failed entry carries reason, message and retryTime (the earliest next attempt). They describe the latest
+    failure, and a Ready entry has neither a reason nor a retryTime.
 
 - id: NS-RES-11
   doc: node-store#the-resource
@@ -154,7 +156,10 @@
   seen: [api, csi, hub]
   text: >-
     Ready=False, reason InvalidConfiguration: spec or its CA ConfigMap fails the plugin's own check; no download
-    starts and nothing is collected, not under the previous spec either.
+    starts and nothing is collected, not under the previous spec either. The check wants the CA ConfigMap in the
+    operator namespace, with a certificate under the key ca.crt. It also rejects a low watermark that is not below
+    the high one, a high one above 95, a concurrency above 64, a negative bytesPerSecond, and an endpoint or proxy
+    that is no http or https URL with a host.
 
 - id: NS-RES-23
   doc: node-store#the-resource
@@ -199,7 +204,9 @@
   clock: true
   text: >-
     The worker writes spec as the merge of the configuration layers and rewrites it within a minute of a Setting
-    change; a spec that would not change is not written.
+    change; a spec that would not change is not written. The Settings are the keys of the Secret gpustack-settings
+    in the operator namespace, and also fill hub.modelScopeEndpoint and peerSyncEnabled. Where no layer has a value,
+    the watermarks are 80 and 70, the concurrency is 8 and the bandwidth is unlimited.
 
 - id: NS-OWN-05
   doc: node-store#configuration-ownership
@@ -212,7 +219,8 @@
   seen: [api]
   clock: true
   text: >-
-    spec.kubelet comes from kubelet's configz endpoint, read when the object is written and every 30 minutes.
+    spec.kubelet comes from kubelet's configz endpoint, read when the object is written and every 30 minutes. A
+    threshold that kubelet does not set is empty there.
 
 - id: NS-OWN-07
   doc: node-store#configuration-ownership
@@ -455,8 +463,8 @@
   doc: node-store#download-and-verification
   seen: [hub]
   text: >-
-    The manifest is listed at status.resolved.revision with the mount's credential and filtered by the
-    artifact's patterns.
+    The manifest is listed at status.resolved.revision with the mount's credential and filtered by the artifact's
+    patterns. A ModelScope artifact is listed and fetched at hub.modelScopeEndpoint.
 
 - id: NS-DL-04
   doc: node-store#download-and-verification
@@ -597,7 +605,8 @@
   seen: [hub, disk]
   text: >-
     A credential is used only for the repository of the artifact that presented it, is kept in memory for the
-    attempt and is never written anywhere.
+    attempt and is never written anywhere. If the hub refuses it, another artifact that waits for the digest still
+    gets the tree from its own repository.
 
 - id: NS-DL-23
   doc: node-store#download-and-verification
@@ -653,7 +662,7 @@
   seen: [csi]
   clock: true
   text: >-
-    After a download completes a Pod starts at kubelet's next retry.
+    After a download completes a Pod starts at kubelet's next retry. That is at most about two minutes later.
 
 - id: NS-FR-01
   doc: node-store#failure-reasons
@@ -780,7 +789,8 @@
   seen: [disk]
   clock: true
   text: >-
-    A partial download is a candidate only when no attempt runs and no mount has asked for it in 24 hours.
+    A partial download is a candidate only when no attempt runs and no mount has asked for it in 24 hours. A
+    collection on a full disk then removes it.
 
 - id: NS-GC-05
   doc: node-store#references-restart-and-collection
@@ -803,7 +813,8 @@
   doc: node-store#references-restart-and-collection
   seen: [disk]
   text: >-
-    A digest in spec.pinned is never a candidate, and still counts toward usage.
+    A digest in spec.pinned is never a candidate, and still counts toward usage. Once the pin is withdrawn, the tree
+    is collected like any other.
 
 - id: NS-GC-08
   doc: node-store#references-restart-and-collection

@@ -32,7 +32,11 @@
   text: >-
     The Settings (delivery mode, hub endpoints, proxy, no-proxy, CA bundle, revalidation interval, watermarks,
     download concurrency and bandwidth, peer sync, warm-up image) are edited as spec.value of gpustack.ai/v1
-    settings in the operator namespace; an edit that fails a documented check is refused at admission.
+    settings in the operator namespace; an edit that fails a documented check is refused at admission. The checks
+    are: the mode is Engine, or Node while the CSIDriver exists; endpoints and the proxy are http or https URLs with
+    a host, and the proxy has no credentials; the interval is at least a minute; 1 <= low < high <= 95 for the
+    watermarks; the concurrency is 1 to 64; the bandwidth is a quantity that is not negative; peer sync is a
+    boolean.
   adds: >-
     The name of the CA bundle is checked too, and a refusal names the check. status.value shows the value or its
     documented default, which null restores.

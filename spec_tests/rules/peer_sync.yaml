@@ -8,6 +8,8 @@
   text: >-
     GET /peer/v1/trees/{hex} answers a published tree's manifest; GET /peer/v1/trees/{hex}/files/{path} answers one
     file by byte range; at most maxServingStreams file answers run at once. Further ones wait, and listings do not.
+    The manifest is JSON with the tree's digest and its entries, each with path, size and digest. A range gets 206
+    with Content-Range, one beyond the end 416, and a request without a range the whole file.
   adds: >-
     A Range header that is malformed or has several ranges gets the whole file. A malformed digest is answered 400
     and anything unknown 404, each with a JSON error.
@@ -37,7 +39,7 @@
     A cold node prefers ready peers holding the digest; a forged or truncated listing is refused and the next
     candidate takes over; once one node is ready, the hub delivers no further copy for any number of nodes. A
     resolved artifact is delivered from a peer while the hub is unreachable, but not while the hub refuses its
-    credential. Peers are reached without the hub's proxy.
+    credential. Peers are reached without the hub's proxy. A peer's wrong bytes are never mounted.
   adds: >-
     Nodes that start together also cost the hub one copy. A peer that failed is asked once, and then skipped for a
     minute.
@@ -63,6 +65,7 @@
   doc: peer-sync#the-switch-and-the-port
   seen: [http, hub]
   text: >-
-    Port 0 switches it off; model-store-peer-sync=false keeps the listener and pulls from the hub only.
+    Port 0 switches it off; model-store-peer-sync=false keeps the listener and pulls from the hub only. The plugin
+    reads that Setting as spec.peerSyncEnabled, and takes an absent field for true.
   adds: >-
     With port 0 the plugin's account may not list Pods.

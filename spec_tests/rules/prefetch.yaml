@@ -29,13 +29,14 @@
   seen: [api]
   text: >-
     Creating a ModelStoreBinding in a namespace grants it quota.bytes and, with allowPinned, the right to pin, over
-    the stores it names, which must exist; there is no default grant. A quota is more than zero.
+    the stores it names, which must exist; there is no default grant. A quota is more than zero. A binding names at
+    least one store.
 
 - id: MP-RES-05
   doc: prefetch#cache-resources
   seen: [api]
   text: >-
-    A binding's storeRefs cannot change; the edit is refused at admission.
+    A binding's storeRefs cannot change; the edit is refused at admission. Another order counts as a change.
 
 - id: MP-RES-06
   doc: prefetch#cache-resources
@@ -116,7 +117,7 @@
   seen: [render]
   text: >-
     It mounts the same CSI volume as a consumer: the same artifact, UID and digest attributes, and the artifact's
-    Secret if it has one.
+    Secret if it has one. The volume is read-only, and there is no pod until the artifact has a digest.
 
 - id: MP-POD-03
   doc: prefetch#the-warm-up-pod
@@ -173,38 +174,41 @@
   doc: prefetch#budgets-and-admission
   seen: [api]
   text: >-
-    OverQuota is True when the footprint passed the grant and Unknown when it could not be counted.
+    OverQuota is True when the footprint passed the grant and Unknown when it could not be counted. Otherwise it is
+    False, also when the footprint equals the grant.
 
 - id: MP-BUD-05
   doc: prefetch#budgets-and-admission
   seen: [api]
   text: >-
-    Admission refuses a missing artifact.
+    Admission refuses a missing artifact. An update is judged like a creation.
 
 - id: MP-BUD-06
   doc: prefetch#budgets-and-admission
   seen: [api]
   text: >-
-    Admission refuses a missing grant.
+    Admission refuses a missing grant. An update is judged like a creation.
 
 - id: MP-BUD-07
   doc: prefetch#budgets-and-admission
   seen: [api]
   text: >-
-    Admission refuses a target set outside every store the grant names, even if only one of its nodes is outside.
+    Admission refuses a target set outside every store the grant names, even if only one of its nodes is outside. An
+    update is judged like a creation.
 
 - id: MP-BUD-08
   doc: prefetch#budgets-and-admission
   seen: [api]
   text: >-
-    Admission refuses pinning without the grant's permission.
+    Admission refuses pinning without the grant's permission. An update is judged like a creation.
 
 - id: MP-BUD-09
   doc: prefetch#budgets-and-admission
   seen: [api]
   text: >-
     Admission refuses a projection past the budget: per distinct digest, the resolved size times the widest node
-    count asked of it. Every prefetch of the namespace counts, whichever binding it names.
+    count asked of it. Every prefetch of the namespace counts, whichever binding it names. An update is judged like
+    a creation.
 
 - id: MP-BUD-10
   doc: prefetch#budgets-and-admission

@@ -9,7 +9,7 @@
     GET .../modelartifacts/<name>/progress answers ModelArtifactProgress computed on request and stores nothing:
     digest, size, ready, downloading, failed, downloadingPercent, downloadingBytes, live, failureReasons, timestamp.
     The percentage is the downloading nodes' mean, rounded down, and absent while none downloads; failureReasons is
-    sorted by reason.
+    sorted by reason. It cannot be written, and a missing artifact gets 404.
 
 - id: VW-PRG-02
   doc: views#the-progress-subresource
