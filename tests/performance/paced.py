@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Final
 
 _SO_MAX_PACING_RATE: Final = 47
+_SYS_PIDFD_OPEN: Final = 434  # conda's Pythons lack os.pidfd_open
 _SYS_PIDFD_GETFD: Final = 438
 _SEGMENT_BYTES: Final = 8960  # the first ten are not paced, and on loopback each would have 64 KiB
 
@@ -44,7 +45,10 @@ def _family(pid: int) -> Iterator[int]:
 
 def _sockets(pid: int) -> Iterator[socket.socket]:
     """Yield a duplicate of each socket of a process."""
-    process, syscall = os.pidfd_open(pid), ctypes.CDLL(None).syscall
+    syscall = ctypes.CDLL(None).syscall
+    process = syscall(_SYS_PIDFD_OPEN, pid, 0)
+    if process < 0:
+        return
     try:
         for link in Path(f"/proc/{pid}/fd").iterdir():
             if not link.is_socket():
