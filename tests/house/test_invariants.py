@@ -119,6 +119,7 @@ def test_a_violation_counts_only_for_a_selected_rule(options, counts):
         assert list(worlds.violations()) == (["NS-RES-07"] if counts else [])
 
 
+@pytest.mark.needs("kernel-mounts")
 def test_a_passed_rule_is_printed_again_when_a_later_test_fails_it(suite, monkeypatch):
     monkeypatch.setattr("spec_tests.plugin.level_of", lambda _: "core")
     suite.makepyfile(
