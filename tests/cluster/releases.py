@@ -9,7 +9,7 @@ from subprocess import run
 
 from tests.cluster.config import ClusterUnavailable
 
-RELEASES = ("f282205", "7af8f4f", "8b65e76", "c6f4093", "d8739b4")
+RELEASES = ("f282205", "7af8f4f", "8b65e76", "c6f4093", "d8739b4", "6a2849a")
 
 
 def released(checkout: Path, folder: Path, commit: str) -> Path:
