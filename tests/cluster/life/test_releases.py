@@ -9,7 +9,7 @@ import pytest
 
 from tests.cluster import side_effects
 from tests.cluster.cluster import NAMESPACE, RELEASE, Cluster, install, resolved
-from tests.cluster.conftest import ROOT
+from tests.cluster.conftest import ROOT, images
 from tests.cluster.images import build
 from tests.cluster.pods import hashes, pod, wait_for_more_reads
 from tests.cluster.releases import RELEASES, released
@@ -24,18 +24,16 @@ def test_upgrade_and_rollback(empty_cluster: Cluster, tmp_path: Path, commit: st
     """Objects and caches survive an upgrade from a release and a rollback."""
     cluster = empty_cluster
     old = released(ROOT, tmp_path, commit)
-    images = build(cluster.config, old)
-    cluster.load(images)
-    install(cluster, old, images)
+    old_images = build(cluster.config, old)
+    cluster.load(old_images)
+    install(cluster, old, old_images)
     cluster.serve_models()
     cluster.kubectl("create", "namespace", "team")
     artifact = resolved(cluster, "team", "model", "demo/model")
     cluster.apply(pod("before", artifact, "node-1", _READ))
     hashes(cluster, "before", "team")
 
-    images = build(cluster.config, ROOT)
-    cluster.load(images)
-    install(cluster, ROOT, images)
+    install(cluster, ROOT, images(cluster.config))
     wait_for_more_reads(cluster, "before", "team")
     cluster.apply(pod("after", artifact, "node-1", _READ))
     hashes(cluster, "after", "team")
@@ -57,12 +55,11 @@ def test_removal(cluster: Cluster) -> None:
     artifact = resolved(cluster, namespace, "model", "demo/model")
     cluster.apply(pod("reader", artifact, "node-1", _READ))
     hashes(cluster, "reader", namespace)
-    images = build(cluster.config, ROOT)
 
     cluster.helm("uninstall", RELEASE, "-n", NAMESPACE, "--wait", "--timeout=10m")
     cluster.kubectl("delete", "pod", "reader", "-n", namespace, "--wait=false")
     assert cluster.get("pod", "reader", namespace)
-    install(cluster, ROOT, images)
+    install(cluster, ROOT, images(cluster.config))
     eventually(
         lambda: not cluster.get("pod", "reader", namespace),
         "the Pod ends when the plugin is back",
