@@ -149,7 +149,8 @@ def test_versions_serve_each_other(
     assert fleet.sent_bytes() <= 1.01 * sum(SIZES.values())
 
 
-@pytest.mark.parametrize("old", RELEASES[1:])  # the first release has no `import`
+# The first release has no `import`, and since 0.4.0 it leaves nothing for a plugin that is down.
+@pytest.mark.parametrize("old", RELEASES[1:5])
 def test_a_waiting_import_is_adopted(fleet: Fleet, old: str) -> None:
     """An earlier release left it for its plugin, which was upgraded first."""
     export = fleet.export()
