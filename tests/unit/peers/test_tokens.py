@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from gpustack_delivery.errors import Unreachable
+from gpustack_delivery.peers import tokens
 from gpustack_delivery.peers.tokens import AUDIENCE, CACHE_TTL_SECONDS, TokenAuthenticator
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.vocabulary.resources import Json, Resource
@@ -164,3 +165,19 @@ def test_a_malformed_token_is_not_reviewed(
     assert not authenticator.admits(Token(""))
     assert not authenticator.admits(Token("x" * (17 << 10)))
     assert kube.asked == []
+
+
+def test_a_full_cache_takes_a_token_only_in_place_of_an_expired_one(
+    authenticator: TokenAuthenticator,
+    kube: Reviewer,
+    clock: ManualClock,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Until then the new token is admitted too, but reviewed every time."""
+    monkeypatch.setattr(tokens, "_MAX_CACHED_TOKENS", 2)
+    short, long, new = (jwt({"exp": clock.now() + seconds}) for seconds in (10, 3600, 3601))
+    assert all(map(authenticator.admits, (short, long, new, new, short, long)))
+    assert len(kube.asked) == 4
+    clock.advance(10)
+    assert all(map(authenticator.admits, (new, new, long)))
+    assert len(kube.asked) == 5

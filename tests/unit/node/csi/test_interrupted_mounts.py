@@ -1,0 +1,74 @@
+"""A mount call that loses its caller, its tree or its thread halfway mounts nothing."""
+
+from __future__ import annotations
+
+from unittest.mock import Mock, PropertyMock
+
+import pytest
+
+from gpustack_delivery.errors import HostFault
+from gpustack_delivery.node.csi import service
+from gpustack_delivery.node.csi.call_threads import CallThreads
+from gpustack_delivery.node.csi.mounting import Mounter
+
+
+@pytest.fixture
+def digest(node):
+    """Return the digest of a published tree, which the Pod u1 mounts."""
+    digest = node.start_with_mount()
+    node.wait_for_attempts()
+    return digest
+
+
+def assert_not_mounted(node):
+    assert [mount.target for mount in node.mounts.table()] == [node.target("u1")]
+    assert len(node.reference_files()) == 1
+
+
+@pytest.mark.parametrize("cancelled", [[True], [False, True]], ids=["at once", "after the check"])
+def test_a_cancelled_call_mounts_nothing(node, digest, monkeypatch, cancelled):
+    """The Pod may be gone by then, and nobody would unmount its volume."""
+    monkeypatch.setattr(service._Caller, "cancelled", PropertyMock(side_effect=cancelled))
+    assert node.publish(digest, "u2") == ("ABORTED", "the mount call was cancelled")
+    assert_not_mounted(node)
+
+
+def test_a_target_that_is_a_symlink_is_refused(node, digest):
+    """The kernel would follow it, and mount the tree outside the kubelet directory."""
+    (node.root / "outside").mkdir()
+    node.target("u2").symlink_to(node.root / "outside")
+    code, message = node.publish(digest, "u2")
+    assert (code, "itself a symlink" in message) == ("PERMISSION_DENIED", True)
+    assert_not_mounted(node)
+
+
+def test_a_tree_that_is_discarded_after_its_check_gets_no_view(node, digest, monkeypatch):
+    """The call can be repeated, and then downloads the tree again."""
+    trees, view = node.plugin._cache.trees, Mounter._view
+
+    def discard_first(*arguments):
+        trees.discard_damaged(trees.marker(digest), "wrong")
+        return view(*arguments)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Mounter, "_view", discard_first)
+        code, message = node.publish(digest, "u2", layout="HuggingFaceCache")
+    assert (code, "was damaged" in message) == ("UNAVAILABLE", True)
+    assert_not_mounted(node)
+    node.mount(digest, "u2", layout="HuggingFaceCache")
+
+
+def test_a_published_tree_that_never_passes_its_check_ends_the_call(node, digest, monkeypatch):
+    """The call does not loop, and kubelet repeats it."""
+    monkeypatch.setattr(node.plugin._cache.trees.checker, "check", Mock(return_value=False))
+    code, message = node.publish(digest, "u2")
+    assert (code, "was damaged" in message) == ("UNAVAILABLE", True)
+    assert_not_mounted(node)
+
+
+def test_a_call_without_a_spare_thread_answers_with_the_progress(node, monkeypatch, caplog):
+    """The download goes on, so this is no failure."""
+    digest, node.call_seconds = node.start_blocked_download(), 120
+    monkeypatch.setattr(CallThreads, "extra_thread", Mock(side_effect=HostFault("no thread")))
+    assert node.publish(digest)[0] == "ABORTED"
+    assert "answered without waiting: no thread" in caplog.text
