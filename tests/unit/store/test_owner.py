@@ -4,18 +4,27 @@ import errno
 import os
 import shutil
 import socket
+import threading
 from contextlib import ExitStack
 from unittest.mock import Mock
 
 import pytest
 
-from gpustack_delivery.errors import ConfigurationFault, HostFault
+from gpustack_delivery.errors import ConfigurationFault, HostFault, NotReady
 from gpustack_delivery.store import layout, node_cache
 from gpustack_delivery.store.files import try_lock
 from gpustack_delivery.store.markers import copy_id
-from gpustack_delivery.store.owner import server, sockets
+from gpustack_delivery.store.owner import client, server, sockets
 from gpustack_delivery.store.owner.client import OwnerClient
-from gpustack_delivery.store.owner.requests import Confirm, RemoveTree, ReportDamage
+from gpustack_delivery.store.owner.handler import Handler
+from gpustack_delivery.store.owner.requests import (
+    Confirm,
+    MakeRoom,
+    Publish,
+    RemoveTree,
+    ReportDamage,
+    RestorePermissions,
+)
 from gpustack_delivery.store.selecting import select_among
 from spec_tests.waiting import eventually
 
@@ -111,6 +120,96 @@ def test_a_request_that_is_not_understood_is_refused(node):
         with pytest.raises(HostFault, match="of another release"):
             owner.ask(request)
     assert owner.ask(Confirm(digest)).mountable
+
+
+def test_nothing_is_removed_while_the_pins_are_unknown(node, monkeypatch):
+    """The command repeats its request until its time is up, and then says why."""
+    digest = unused_model(node)
+    node.stop()
+    monkeypatch.setattr(client, "lock_tries", lambda: range(2))
+    with pytest.raises(HostFault, match="the pins are unknown"):
+        OwnerClient(node.cache).ask(RemoveTree(digest))
+    assert node.tree(digest).exists()
+    assert OwnerClient(node.cache, Mock(side_effect=[None, ()])).ask(RemoveTree(digest)).verdicts
+    assert not node.tree(digest).exists()
+
+
+def test_a_removal_whose_files_stay_is_no_success(node, monkeypatch):
+    """The administrator expects the space to be free."""
+    digest = unused_model(node)
+    monkeypatch.setattr("gpustack_delivery.store.trees.try_delete_tree", Mock(return_value=False))
+    with pytest.raises(HostFault, match=f"files of {digest} are still in"):
+        OwnerClient(node.cache).ask(RemoveTree(digest))
+
+
+def test_a_stopping_plugin_calls_no_tree_unmountable(node):
+    """Its checks are cut short, so the command must ask the next owner."""
+    digest = unused_model(node)
+    node.plugin._cache.trees.checker.stop()
+    with pytest.raises(NotReady, match="is stopping"):
+        client._ask_plugin(sockets.connect(node.plugin._cache.root), Confirm(digest))
+
+
+def test_a_repeated_or_outdated_request_changes_nothing(node):
+    """The import has been published already, or the tree has been removed."""
+    digest, owner = unused_model(node), OwnerClient(node.cache)
+    copy = copy_id(node.tree(digest).parent)
+    assert owner.ask(Publish(digest, copy)).mountable
+    assert not owner.ask(RestorePermissions(f"sha256:{'0' * 64}")).error
+    assert copy_id(node.tree(digest).parent) == copy
+
+
+def test_a_request_is_repeated_if_the_plugin_hangs_up(node, monkeypatch):
+    """That is how a plugin appears that is killed during a request."""
+    digest = unused_model(node)
+    monkeypatch.setattr(server, "is_trusted", Mock(side_effect=[False, True]))
+    assert OwnerClient(node.cache).ask(Confirm(digest)).mountable
+
+
+def test_the_plugin_serves_on_after_an_internal_error(node, monkeypatch):
+    """The exception's text may hold a secret, so the command does not get it."""
+    digest, owner = unused_model(node), OwnerClient(node.cache)
+    with monkeypatch.context() as patch:
+        patch.setattr(Handler, "handle", Mock(side_effect=KeyError("secret")))
+        with pytest.raises(HostFault, match=r"^the plugin had an internal error: see its log$"):
+            owner.ask(MakeRoom())
+    assert owner.ask(Confirm(digest)).mountable
+
+
+def test_a_plugin_whose_cache_has_a_problem_changes_nothing(node, monkeypatch):
+    digest = unused_model(node)
+    monkeypatch.setattr(node.plugin._requests, "_problem", lambda: "the disk is missing")
+    with pytest.raises(HostFault, match="the disk is missing"):
+        OwnerClient(node.cache).ask(RemoveTree(digest))
+    assert node.tree(digest).exists()
+
+
+def test_a_command_says_that_it_waits_for_a_slow_plugin(node, monkeypatch):
+    """It does not give up, because deleting can take minutes."""
+    digest, warned = unused_model(node), threading.Event()
+    monkeypatch.setattr(client, "LOCK_WAIT_SECONDS", 0.01)
+    monkeypatch.setattr(client._log, "warning", lambda _: warned.set())
+    monkeypatch.setattr(node.plugin._requests, "_problem", lambda: "" if warned.wait(60) else "no")
+    assert OwnerClient(node.cache).ask(Confirm(digest)).mountable
+
+
+def test_a_user_who_may_not_write_the_cache_is_told(node, monkeypatch, caplog):
+    """A command that only reads goes on without the imports of an earlier release."""
+    digest, owner = unused_model(node), OwnerClient(node.cache)
+    node.stop()
+    monkeypatch.setattr(os, "access", Mock(return_value=False))
+    with pytest.raises(ConfigurationFault, match="run this as root"):
+        owner.ask(RemoveTree(digest))
+    monkeypatch.setattr(client, "earlier_imports", lambda _: [digest])
+    owner.adopt_imports()
+    assert "are not published" in caplog.text
+
+
+def test_a_command_does_not_ask_another_users_socket(node, monkeypatch):
+    node.start()
+    assert sockets.plugin_listens(node.plugin._cache.root)
+    monkeypatch.setattr(sockets, "is_trusted", Mock(return_value=False))
+    assert sockets.connect(node.plugin._cache.root) is None
 
 
 @pytest.mark.needs("root")
