@@ -73,6 +73,19 @@ def test_a_damaged_record_blocks_no_mount(node: NodeHarness, record: str, damage
     assert len(node.mounts.mounts) == len(node.reference_files()) == 2
 
 
+@pytest.mark.parametrize("record", [{}, {"hex": "0", "targetPath": "/a"}])
+def test_a_record_with_wrong_fields_is_ignored(node: NodeHarness, record: dict[str, str]) -> None:
+    """It protects no tree, and no download is resumed for it."""
+    digest = node.start_with_mount()
+    node.stop()
+    root = CacheRoot(node.cache, node.disk)
+    for folder in (node.cache / "ledger/refs", root.digests, root.waiting):
+        (folder / "other.json").write_text(json.dumps(record))
+    node.start()
+    assert node.plugin._cache.references.digests() == {digest}
+    assert not (root.waiting / "other.json").exists()
+
+
 @pytest.mark.parametrize("where", ["refs", "digests"])
 def test_a_directory_with_a_records_name_is_ignored(node: NodeHarness, where: str) -> None:
     """The plugin starts and mounts."""

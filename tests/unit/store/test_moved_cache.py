@@ -1,13 +1,17 @@
 """The cache's disk is unmounted, late, or another one."""
 
+import errno
 import os
 from dataclasses import replace
+from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from gpustack_delivery.__main__ import main
+from gpustack_delivery.errors import RestartNeeded
 from gpustack_delivery.ports import Mount
-from gpustack_delivery.store.ledger.place import CachePlace, RequiredMount
+from gpustack_delivery.store.ledger.place import CachePlace, DiskMissing, RequiredMount
 from gpustack_delivery.store.markers import Marker
 from spec_tests.waiting import eventually
 from tests.unit.fakes import FakeDisk
@@ -120,3 +124,28 @@ def test_the_plugin_waits_for_a_required_mount(node):
     assert node.unpublish() == ("OK", "")
     assert not os.path.lexists(node.cache)
     assert not node.restarts
+
+
+def test_a_required_mount_must_be_the_one_that_the_plugin_sees(tmp_path, monkeypatch):
+    """A container keeps the directory that it was started with."""
+    disk, host = tmp_path / "disk", tmp_path / "host"
+    point, required = host / disk.relative_to("/"), RequiredMount(disk, host)
+    (disk / "cache").mkdir(parents=True)
+    point.mkdir(parents=True)
+    with pytest.raises(DiskMissing):
+        required.check(disk / "cache")
+    monkeypatch.setattr(Path, "lstat", Mock(return_value=Mock(st_dev=-1)))
+    with pytest.raises(RestartNeeded):
+        required.check(disk / "cache")
+    (point / "cache").mkdir()
+    with pytest.raises(RestartNeeded):
+        required.check(disk / "cache")
+    (point / "cache").rmdir()
+    (point / "cache").symlink_to(disk / "cache")
+    required.check(disk / "cache")
+
+
+def test_a_required_mount_that_fails_is_not_called_missing(tmp_path, monkeypatch):
+    """The probe of the cache reports the real error."""
+    monkeypatch.setattr(Path, "lstat", Mock(side_effect=OSError(errno.EIO, "")))
+    RequiredMount(tmp_path).check(tmp_path)

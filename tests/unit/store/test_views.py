@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import errno
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from huggingface_hub import hf_hub_download, snapshot_download
 from huggingface_hub.errors import LocalEntryNotFoundError
 
 from gpustack_delivery.__main__ import main
-from gpustack_delivery.store.views import HubCacheView
+from gpustack_delivery.store import views
+from gpustack_delivery.store.views import HubCacheView, view_damage
 from gpustack_delivery.vocabulary.resources import MODEL_ARTIFACTS
 from gpustack_delivery.vocabulary.sources import HubKind, HubSource
 from spec_tests.waiting import eventually
@@ -105,6 +108,39 @@ def test_a_modified_view_is_rebuilt(node: NodeHarness) -> None:
     mount_view(node, digest, "u2")
     assert next(mount_source(node, "u2").rglob("config.json")).read_bytes() == FILES["config.json"]
     assert len(list((node.tree(digest).parent / "views").iterdir())) == 2
+
+
+@pytest.mark.parametrize("change", ["another commit", "no commit", "symlink"])
+def test_a_view_whose_ref_has_changed_is_rebuilt(node: NodeHarness, change: str) -> None:
+    """The ref decides which folder the hub's client loads."""
+    digest = node.add_artifact()
+    node.start()
+    cache = mount_view(node, digest)
+    ref = cache / "models--org--name/refs/main"
+    moved = ref.rename(node.root / "moved")
+    if change == "symlink":
+        ref.symlink_to(moved)
+    else:
+        ref.write_text("d" * 40 if change == "another commit" else "..")
+    if change == "no commit":
+        assert view_damage(cache, manifest_of(FILES)) == "its ref names no commit"
+    ref = mount_view(node, digest, "u2") / "models--org--name/refs/main"
+    assert (ref.is_symlink(), ref.read_text()) == (False, COMMIT)
+
+
+def test_an_intact_view_is_never_rebuilt(
+    node: NodeHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Neither after a read error, nor for a large model, which is checked as part of the build."""
+    digest = node.add_artifact()
+    node.start()
+    before = mount_view(node, digest).stat().st_ino
+    with monkeypatch.context() as patch:
+        patch.setattr(views, "compare_folder", Mock(side_effect=OSError(errno.EIO, "failed")))
+        code, message = node.publish(digest, "u2", layout="HuggingFaceCache")
+    assert (code, "cannot be read: failed" in message) == ("INTERNAL", True)
+    monkeypatch.setattr("gpustack_delivery.node.csi.mounting.MANY_FILES", 0)
+    assert mount_view(node, digest, "u2").stat().st_ino == before
 
 
 def test_only_known_layouts_are_mounted(node: NodeHarness) -> None:

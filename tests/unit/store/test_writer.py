@@ -8,6 +8,7 @@ import os
 import re
 from collections.abc import Callable
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -15,6 +16,7 @@ from gpustack_delivery.errors import DiskFault, FailureReason
 from gpustack_delivery.host import kernel
 from gpustack_delivery.store.incoming import writer
 from spec_tests.waiting import eventually
+from tests.unit.fakes import open_files
 from tests.unit.store.ingesting import CHECKPOINT, PIECE, Folder, noise
 
 PAGE = os.sysconf("SC_PAGE_SIZE")
@@ -175,6 +177,46 @@ def test_a_filesystem_that_refuses_direct_writes_is_written_buffered(
     folder.disk.direct_writes = True
     assert folder.complete() == {"f": CONTENT}
     assert not direct
+
+
+def test_a_direct_write_that_fails_is_not_repeated_buffered(
+    folder: Folder, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Only a refusal of the flag is harmless."""
+    monkeypatch.setattr(fcntl, "fcntl", Mock())
+    once = [True]
+    monkeypatch.setattr(os, "write", failing(os.write, errno.EIO, lambda *_: once and once.pop()))
+    folder.disk.direct_writes = True
+    with pytest.raises(DiskFault, match="EIO"):
+        folder.complete()
+
+
+def test_a_disk_that_takes_no_bytes_fails(folder: Folder, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The write would otherwise be repeated forever."""
+    monkeypatch.setattr(os, "write", lambda *_: 0)
+    with pytest.raises(DiskFault, match="EIO"):
+        folder.complete()
+
+
+def test_a_closed_file_is_left_alone(tmp_path: Path) -> None:
+    """A file may be discarded while another thread still works on it."""
+    file = writer.AppendOnlyFile(tmp_path / "f", 0, direct=False, grew=Mock())
+    file.append(memoryview(b"first"))
+    file.close()
+    file.append(memoryview(b"second"))
+    file.shorten(0)
+    file.check_length()
+    assert (tmp_path / "f").read_bytes() == b"first"
+
+
+def test_a_file_whose_mode_cannot_be_set_is_closed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Each attempt would otherwise cost a descriptor."""
+    monkeypatch.setattr(writer, "set_mode", Mock(side_effect=OSError(errno.EIO, "failed")))
+    with pytest.raises(OSError, match="failed"):
+        writer.AppendOnlyFile(tmp_path / "f", 0, direct=False, grew=Mock())
+    assert str(tmp_path / "f") not in open_files().values()
 
 
 def test_two_names_that_the_filesystem_confuses_are_not_sealed(
