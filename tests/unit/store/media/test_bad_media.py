@@ -19,12 +19,18 @@ from unittest import mock
 import pytest
 
 from gpustack_delivery.__main__ import main
+from gpustack_delivery.errors import HostFault
 from gpustack_delivery.host.hashing import Hashing
 from gpustack_delivery.host.linux import KernelDisk
 from gpustack_delivery.ports import FilesystemUsage
 from gpustack_delivery.store import partials
+from gpustack_delivery.store.files import try_lock
 from gpustack_delivery.store.layout import LAYOUT, hex_of
+from gpustack_delivery.store.owner.handler import Handler
+from gpustack_delivery.store.trees import Trees
+from tests.unit.node.fake_hub import manifest_of
 from tests.unit.node.harness import NodeHarness, read_files
+from tests.unit.store.media.exports import DAMAGES, write_export
 
 SIZE = 3 << 20
 Capture = pytest.CaptureFixture[str]
@@ -249,3 +255,72 @@ def test_a_tree_that_is_collected_during_an_export(
         patch.setattr(Hashing, "start", collect)
         assert run("export", node.cache, tmp_path / "m.tar", *(digests if named else ())) == status
     assert f"{digests[index]} was removed from the cache" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("why", ["another import", "do not fit", "as soon as it was written"])
+def test_an_import_that_cannot_succeed_says_why(
+    cache: Path, tmp_path: Path, capsys: Capture, monkeypatch: pytest.MonkeyPatch, why: str
+) -> None:
+    """The folder of a running import stays."""
+    files = {"a": b"content"}
+    part = cache / "imported" / f"{hex_of(manifest_of(files).digest)}.part"
+    part.mkdir(parents=True)
+    if why == "do not fit":
+        monkeypatch.setattr(KernelDisk, "usage", lambda *_: FilesystemUsage(100, 99))
+    elif why == "as soon as it was written":
+        monkeypatch.setattr(Handler, "_confirm", lambda *_: False)
+    with try_lock(part if why == "another import" else tmp_path):
+        assert run("import", cache, write_export(tmp_path / "m", files)) == 1
+    assert why in capsys.readouterr().out
+    assert part.exists() == (why == "another import")
+
+
+@pytest.mark.parametrize("medium", ["m", "m.tar"])
+def test_only_a_folder_that_is_named_after_a_digest_is_a_model(
+    cache: Path, tmp_path: Path, medium: str
+) -> None:
+    """Neither a stray listing is, on the medium or in the cache, nor an export inside a model."""
+    inner = {"a": b"inner"}
+    files = read_files(write_export(tmp_path / "inner", inner))
+    for folder in (write_export(tmp_path / "m", files) / "notes", cache / "published/notes"):
+        folder.mkdir(parents=True)
+        (folder / "manifest.json").write_text("{}")
+    with tarfile.open(tmp_path / "m.tar", "w") as archive:
+        archive.add(tmp_path / "m", ".")
+    assert run("import", cache, tmp_path / medium) == 0
+    published = {path.parent.name for path in cache.glob("published/*/marker")}
+    assert published == {hex_of(manifest_of(files).digest)}
+
+
+@pytest.mark.parametrize("damage", ["listing", "content"])
+def test_a_damaged_tree_that_shares_a_file_spoils_no_import(
+    cache: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, damage: str
+) -> None:
+    """Not even if that tree cannot be discarded."""
+    first, second = {"d/a": b"1" * SIZE}, {"d/a": b"1" * SIZE, "b": b"2"}
+    assert run("import", cache, write_export(tmp_path / "first", first)) == 0
+    directory = cache / "published" / hex_of(manifest_of(first).digest)
+    DAMAGES[damage](directory / "tree/d/a")
+    monkeypatch.setattr(Trees, "report_damage", mock.Mock(side_effect=HostFault("failed")))
+    assert run("import", cache, write_export(tmp_path / "second", second)) == 0
+    assert read_files(cache / "published" / hex_of(manifest_of(second).digest) / "tree") == second
+
+
+def test_a_tree_without_a_marker_is_not_exported(
+    cache: Path, tmp_path: Path, capsys: Capture
+) -> None:
+    """Nothing says that it was ever verified."""
+    assert run("import", cache, write_export(tmp_path / "m", {"a": b"a"})) == 0
+    next(cache.glob("published/*/marker")).unlink()
+    assert run("export", cache, tmp_path / "m.tar") == 1
+    assert "is damaged: `gpustack-delivery verify`" in capsys.readouterr().err
+    assert not (tmp_path / "m.tar").exists()
+
+
+def test_an_import_does_not_wait_for_a_terminal(
+    cache: Path, capsys: Capture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The user has forgotten to send the archive."""
+    monkeypatch.setattr("sys.stdin", mock.Mock(isatty=lambda: True))
+    assert run("import", cache, "-") == 2
+    assert "standard input is a terminal" in capsys.readouterr().err

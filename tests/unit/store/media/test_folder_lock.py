@@ -2,11 +2,18 @@
 
 from __future__ import annotations
 
+import errno
+import fcntl
+import os
 import shutil
+from unittest.mock import Mock
 
 import pytest
 
+from gpustack_delivery.store.media import folder_lock
 from gpustack_delivery.store.media.folder_lock import ABANDONED_SECONDS, LOCK, lock_folder
+from spec_tests.waiting import eventually
+from tests.unit.fakes import ManualClock
 
 
 class Skipping:
@@ -48,3 +55,63 @@ def test_a_machine_whose_locks_do_not_reach_is_waited_for_while_it_renews(tmp_pa
     other_machine()
     with lock_folder(tmp_path, clock, other_machine):
         assert clock.seconds == pytest.approx(alive_seconds + ABANDONED_SECONDS, abs=1)
+
+
+def test_the_holder_renews_its_lock(tmp_path):
+    """Other machines would otherwise take it after a minute."""
+    clock = ManualClock()
+    with lock_folder(tmp_path, clock, None):
+        first = (tmp_path / LOCK).read_bytes()
+        eventually(lambda: clock.advance(5) or (tmp_path / LOCK).read_bytes() != first)
+
+
+@pytest.mark.parametrize("lacks", ["locks", "permission to write"])
+def test_an_abandoned_lock_is_taken_after_a_minute(tmp_path, monkeypatch, lacks):
+    """Also on a filesystem without `flock`, and if it is another user's."""
+    clock, open_file = Skipping(), os.open
+    (tmp_path / LOCK).write_text("other/1 1 0")
+
+    def open_to_read(path, flags, *mode, **options):
+        if flags & os.O_RDWR and not flags & os.O_CREAT:
+            raise PermissionError
+        return open_file(path, flags, *mode, **options)
+
+    if lacks == "locks":
+        monkeypatch.setattr(fcntl, "flock", Mock(side_effect=OSError(errno.ENOSYS, "")))
+    else:
+        monkeypatch.setattr(os, "open", open_to_read)
+    with lock_folder(tmp_path, clock, Mock()):
+        assert clock.seconds == pytest.approx(ABANDONED_SECONDS, abs=1)
+
+
+def test_an_abandoned_lock_that_another_waiter_looks_at_stays(tmp_path):
+    """If both removed it, the second could delete the new lock of the first."""
+    clock, late = Skipping(), 2 * ABANDONED_SECONDS
+    with (tmp_path / LOCK).open("w") as other:
+        fcntl.flock(other, fcntl.LOCK_SH)
+        with lock_folder(tmp_path, clock, lambda: clock.seconds > late and other.close()):
+            assert other.closed
+
+
+@pytest.mark.parametrize("step", ["_open", "_is_dead"])
+def test_a_lock_that_is_released_while_a_waiter_looks_at_it_is_taken(tmp_path, monkeypatch, step):
+    with lock_folder(tmp_path, Skipping(), None):
+        shutil.copy(tmp_path / LOCK, tmp_path / "left")
+    (tmp_path / "left").rename(tmp_path / LOCK)
+    look = getattr(folder_lock._Holder, step)
+    monkeypatch.setattr(
+        folder_lock._Holder, step, lambda *args: (tmp_path / LOCK).unlink() or look(*args)
+    )
+    with lock_folder(tmp_path, Skipping(), Mock()):
+        assert (tmp_path / LOCK).exists()
+
+
+@pytest.mark.parametrize("handle", ["valid", "stale"])
+def test_a_holder_that_was_taken_for_dead_spares_the_next_lock(tmp_path, handle):
+    """On NFS, the handle of its own deleted file is stale by then."""
+    with pytest.MonkeyPatch.context() as patch, lock_folder(tmp_path, Skipping(), None):
+        (tmp_path / LOCK).unlink()
+        (tmp_path / LOCK).write_text("next")
+        if handle == "stale":
+            patch.setattr(os, "fstat", Mock(side_effect=OSError(errno.ESTALE, "")))
+    assert (tmp_path / LOCK).read_text() == "next"
