@@ -6,12 +6,14 @@ import json
 import os
 import threading
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
-from gpustack_delivery.errors import ConfigurationFault
+from gpustack_delivery.errors import ConfigurationFault, HostFault
 from gpustack_delivery.ports import ListSelection
+from gpustack_delivery.store.checks import comparing
 from gpustack_delivery.store.checks.tree_check import TreeCheck
 from gpustack_delivery.store.files import read_record, write_record
 from gpustack_delivery.store.layout import CacheRoot
@@ -20,6 +22,7 @@ from gpustack_delivery.vocabulary.resources import EVENTS
 from spec_tests.waiting import eventually
 from tests.unit.fakes import FakeDisk
 from tests.unit.node.harness import FILES, NodeHarness, read_files
+from tests.unit.store.ingesting import HASHING, Folder
 
 NESTED = "[" * 100_000
 GARBAGE = [
@@ -94,6 +97,45 @@ def test_a_directory_with_a_records_name_is_ignored(node: NodeHarness, where: st
     (node.cache / "ledger" / where / ("0" * 64 + ".json")).mkdir()
     node.start()
     node.mount(digest, "u2")
+
+
+@pytest.mark.parametrize("check", ["of the records", "of the files"])
+def test_a_symlink_in_place_of_the_top_directory_is_damage(node: NodeHarness, check: str) -> None:
+    """A mount would follow it, although the files behind it may be right for now."""
+    digest = node.start_with_mount()
+    tree, trees = node.tree(digest), node.plugin._cache.trees
+    manifest, marker = trees.manifest(digest), trees.marker(digest)
+    node.stop()
+    tree.symlink_to(tree.rename(node.root / "elsewhere"))
+    if check == "of the records":
+        assert "another type" in TreeCheck(tree.parent, marker, lambda: None, HASHING).records()
+    else:
+        assert "another type" in comparing.compare_folder(tree, manifest)
+
+
+def test_a_download_whose_modes_are_lost_is_not_published(
+    node: NodeHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Every mount would find it damaged, and download it again."""
+    node.start()
+    cache, folder = node.plugin._cache, Folder(node.root / "download", FILES)
+    folder.path.mkdir()
+    with folder.open() as ingest:
+        sealed = folder.finish(ingest)
+    (sealed.directory / "tree/config.json").chmod(0o777)
+    monkeypatch.setattr(comparing, "set_mode", lambda *_: None)
+    with pytest.raises(HostFault, match="does not preserve file modes"):
+        cache.trees.publish(sealed)
+    assert not node.tree(folder.manifest.digest).exists()
+
+
+def test_a_late_check_does_not_overwrite_a_newer_marker(node: NodeHarness) -> None:
+    """The newer one may be of another copy, or allow other namespaces."""
+    digest = node.start_with_mount()
+    trees = node.plugin._cache.trees
+    current = trees.marker(digest)
+    trees.record_check(replace(current), replace(current, published_at=1))
+    assert trees.marker(digest) is current
 
 
 def test_temporary_records_are_removed_at_the_start(node: NodeHarness) -> None:

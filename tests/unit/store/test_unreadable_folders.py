@@ -7,11 +7,15 @@ from functools import partial
 
 import pytest
 
-from gpustack_delivery.errors import HostFault
+from gpustack_delivery.errors import ConfigurationFault, HostFault
 from gpustack_delivery.store.checks.judging import State, judge
+from gpustack_delivery.store.layout import CacheRoot
 from gpustack_delivery.store.owner.client import OwnerClient
 from gpustack_delivery.store.owner.requests import RemoveTree
+from gpustack_delivery.store.partials import partial_bytes
+from gpustack_delivery.store.selecting import published_digests
 from gpustack_delivery.store.views import view_damage
+from tests.unit.fakes import FakeDisk
 
 
 @contextmanager
@@ -62,3 +66,20 @@ def test_a_view_that_cannot_be_listed_is_not_damaged(node):
     with unreadable(view):
         assert judge(check).state is State.UNKNOWN
     assert judge(check).state is State.INTACT
+
+
+def test_a_cache_whose_trees_cannot_be_listed_is_not_empty(node):
+    """`verify` would otherwise report that all is well."""
+    node.start_with_mount()
+    node.stop()
+    with unreadable(node.cache / "published"), pytest.raises(ConfigurationFault, match="be read"):
+        published_digests(node.cache)
+
+
+def test_a_partial_download_that_is_gone_or_unreadable_counts_as_empty(tmp_path, caplog):
+    """Only the second is worth a warning."""
+    root, digest = CacheRoot(tmp_path, FakeDisk()), f"sha256:{'a' * 64}"
+    assert (partial_bytes(root, digest), caplog.text) == (0, "")
+    with unreadable(root.partial / ("a" * 64)):
+        assert partial_bytes(root, digest) == 0
+    assert "cannot be measured" in caplog.text
