@@ -17,6 +17,7 @@ from gpustack_delivery.store.checks import comparing
 from gpustack_delivery.store.checks.tree_check import TreeCheck
 from gpustack_delivery.store.files import read_record, write_record
 from gpustack_delivery.store.layout import CacheRoot
+from gpustack_delivery.store.ledger import waiting_volumes
 from gpustack_delivery.store.ledger.digests import DigestRecord, DigestRecords
 from gpustack_delivery.vocabulary.resources import EVENTS
 from spec_tests.waiting import eventually
@@ -136,6 +137,17 @@ def test_a_late_check_does_not_overwrite_a_newer_marker(node: NodeHarness) -> No
     current = trees.marker(digest)
     trees.record_check(replace(current), replace(current, published_at=1))
     assert trees.marker(digest) is current
+
+
+def test_only_the_latest_failed_volumes_are_remembered(
+    node: NodeHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """kubelet never unpublishes them, so nothing else would forget them."""
+    monkeypatch.setattr(waiting_volumes, "_REMEMBERED_FAILURES", 2)
+    volumes = waiting_volumes.WaitingVolumes(CacheRoot(node.cache, node.disk), node.disk)
+    for target in "abac":
+        volumes.mark_failed(target, node.clock)
+    assert [target for target in "abc" if volumes.last_failed_at(target) is None] == ["b"]
 
 
 def test_temporary_records_are_removed_at_the_start(node: NodeHarness) -> None:

@@ -1,6 +1,7 @@
 """The cache's disk is unmounted, late, or another one."""
 
 import errno
+import json
 import os
 from dataclasses import replace
 from pathlib import Path
@@ -111,6 +112,36 @@ def test_a_move_needs_models_that_were_left_behind(
     file.unlink()
     place.update((), after)
     assert not place.moved
+
+
+@pytest.mark.parametrize(("present", "moved"), [([], True), ([TREE], False)])
+def test_a_record_of_an_earlier_release_lists_no_models(tmp_path, present, moved):
+    """Only an empty cache in another place counts as moved then."""
+    file = tmp_path / "place.json"
+    home = {"path": "/other", "filesystem": "1", "size_bytes": 1}
+    file.write_text(json.dumps({"root": str(tmp_path), "home": home}))
+    place = CachePlace(tmp_path, FakeDisk(), file, required=False, tell=Mock())
+    place.update((), present)
+    assert bool(place.moved) == moved
+
+
+def test_the_plugin_restarts_when_its_required_mount_is_gone(node):
+    """It would otherwise keep using a disk that the node has unmounted."""
+    required = Mock(path=node.root)
+    node.start(required_mount=required)
+    required.check.side_effect = DiskMissing("it is gone")
+    node.advance_until(lambda: node.restarts, "the restart")
+    assert node.restarts[0] == "it is gone"
+
+
+def test_a_mount_from_an_earlier_disk_is_not_called_damaged(node):
+    """Its files are not in this cache, so nothing is known about them."""
+    digest = node.start_with_mount()
+    cache, (mount,) = node.plugin._cache, node.mounts.table()
+    node.wait_for_attempts()
+    assert cache.trees.remove(digest, in_use=lambda _: False)
+    assert cache.shows_damage(mount, ())
+    assert not cache.shows_damage(replace(mount, device="8:9"), ())
 
 
 def test_the_plugin_waits_for_a_required_mount(node):

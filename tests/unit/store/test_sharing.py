@@ -223,6 +223,23 @@ def test_damage_in_a_replaced_tree_does_not_discard_its_replacement(started, mon
     assert path.read_bytes() == WEIGHTS
 
 
+def test_a_reflink_gets_its_own_mode_and_is_synced(started, monkeypatch):
+    """After a power cut it could be empty. A copy stands in for it, so any filesystem will do."""
+    add(started, "first", PLAIN)
+    monkeypatch.setattr(kernel, "reflink", lambda old, new: os.sendfile(new, old, 0, len(WEIGHTS)))
+    view = add(started, "second", PLAIN, "HuggingFaceCache")
+    assert (read_files(view), looks(view)) == (PLAIN, {(1, 0o644)})
+    assert {path.name for path in started.disk.synced if "snapshots" in path.parts} == set(PLAIN)
+
+
+def test_a_separate_copy_of_a_damaged_file_is_not_discarded(started):
+    """Only a hard link shares the damage."""
+    plain, onnx = add(started, "plain", PLAIN), add(started, "onnx", ONNX)
+    trees, digest = started.plugin._cache.trees, f"sha256:{plain.parent.name}"
+    trees.discard_damaged(trees.marker(digest), "wrong", trees.manifest(digest).by_path["data"])
+    assert (plain.exists(), onnx.exists()) == (False, True)
+
+
 def share_by_reflinks(node: NodeHarness) -> None:
     """Run in a mount namespace, with the node's cache on XFS."""
     files = ONNX | {"data": noise(4 << 20)}

@@ -89,6 +89,18 @@ def test_a_file_that_shrinks_while_it_is_hashed_differs(tmp_path):
     assert "does not have" in compare(path, entry, HASHING, hashed=lambda _: os.truncate(path, 0))
 
 
+def test_a_read_error_is_no_verdict_on_the_content(tmp_path, monkeypatch):
+    """Only a refusal of a direct read is repeated through the page cache."""
+
+    class Failing(io.FileIO):
+        readinto = Mock(side_effect=[OSError(errno.EIO, "failed"), 0])
+
+    (tmp_path / "f").write_bytes(CONTENT)
+    monkeypatch.setattr(os, "fdopen", lambda descriptor, *_, **__: Failing(descriptor))
+    with pytest.raises(OSError, match="failed"):
+        compare(tmp_path / "f", Folder(tmp_path, {"f": CONTENT}).entries["f"], HASHING)
+
+
 def test_the_mode_of_a_file_that_was_swapped_in_is_not_changed(tmp_path):
     """It could be a hard link to a private file."""
     for name in ("checked", "private"):
