@@ -25,6 +25,7 @@ from gpustack_delivery.host.linux import KernelDisk
 from gpustack_delivery.ports import FilesystemUsage
 from gpustack_delivery.store import partials
 from gpustack_delivery.store.files import try_lock
+from gpustack_delivery.store.incoming.file import Piece
 from gpustack_delivery.store.layout import LAYOUT, hex_of
 from gpustack_delivery.store.owner.handler import Handler
 from gpustack_delivery.store.trees import Trees
@@ -324,3 +325,13 @@ def test_an_import_does_not_wait_for_a_terminal(
     monkeypatch.setattr("sys.stdin", mock.Mock(isatty=lambda: True))
     assert run("import", cache, "-") == 2
     assert "standard input is a terminal" in capsys.readouterr().err
+
+
+def test_a_read_error_in_the_middle_of_an_import_names_the_file(
+    cache: Path, tmp_path: Path, capsys: Capture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The cache is not blamed for it."""
+    monkeypatch.setattr(Piece, "fill", mock.Mock(side_effect=OSError(errno.EIO, "failed")))
+    assert run("import", cache, write_export(tmp_path / "m", {"a": b"a"})) == 1
+    assert "'a' cannot be read: failed" in capsys.readouterr().out
+    assert not list(cache.glob("published/*"))
