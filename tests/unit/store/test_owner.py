@@ -93,15 +93,18 @@ def test_a_starting_plugin_waits_for_a_commands_lock(node, monkeypatch):
     assert node.plugin._cache.root.is_owned()
 
 
-def test_a_second_plugin_does_not_wait_for_the_first(node, monkeypatch):
-    """Unlike a command, the first will not release the lock."""
+@pytest.mark.parametrize(("holder", "unused"), [("plugin", [1, 2]), ("command", [])])
+def test_a_starting_plugin_gives_up_on_a_lock_that_stays(node, monkeypatch, holder, unused):
+    """It does so at once if another plugin holds it."""
     node.start()
+    if holder == "command":
+        node.plugin._requests.stop()
     tries = iter(range(3))
     monkeypatch.setattr(node_cache, "lock_tries", lambda: tries)
     second = node_cache.NodeCache(node.cache, client._ANYWHERE, node.disk, node.clock)
     with pytest.raises(layout.CacheInUse):
         node_cache.CacheHealth(second, node.mounts, node.clock, None, Mock()).start()
-    assert list(tries) == [1, 2]
+    assert list(tries) == unused
 
 
 def test_a_lock_whose_holder_takes_no_requests_is_respected(node, monkeypatch):

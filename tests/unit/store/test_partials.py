@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import os
 import weakref
 from pathlib import Path
 
@@ -55,3 +56,13 @@ def test_the_size_follows_a_download_and_is_scanned_once_after_it(
     assert ended() is None
     monkeypatch.delattr("gpustack_delivery.store.partials.walk")
     assert partials.sizes() == {digest: 2 * PIECE}
+
+
+def test_only_an_unfinished_import_is_ever_abandoned(tmp_path: Path, partials: Partials) -> None:
+    """A finished one of an earlier release waits to be published, however old it is."""
+    finished, unfinished = (tmp_path / "imported" / f"{'0' * 64}{end}" for end in ("", ".part"))
+    for path in (finished, unfinished):
+        path.mkdir(parents=True)
+        os.utime(path, (0, 0))
+    partials.tidy_imports()
+    assert (finished.exists(), unfinished.exists()) == (True, False)

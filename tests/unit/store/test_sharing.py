@@ -10,13 +10,14 @@ import sys
 import traceback
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import DEFAULT, Mock
 
 import pytest
 
 from gpustack_delivery.__main__ import main
 from gpustack_delivery.errors import HostFault
 from gpustack_delivery.host import kernel
-from gpustack_delivery.store import ingest, upgrades
+from gpustack_delivery.store import ingest, sharing, upgrades
 from gpustack_delivery.store.files import walk
 from tests.unit.node.harness import NodeHarness, read_files
 from tests.unit.node.mount_namespace import run_in_mount_namespace
@@ -164,6 +165,20 @@ def test_a_tree_that_was_measured_while_it_was_gone_is_measured_again(started):
     trees._sizes.total_bytes([marker])
     started.mount(marker.digest, name="old")
     assert trees.stored_bytes() == marker.size_bytes
+
+
+def test_a_tree_that_changed_while_it_was_measured_is_measured_again(started, monkeypatch):
+    """A view may be added at that moment."""
+    add(started, "old", PLAIN)
+    (marker,) = started.plugin._cache.trees.markers()
+    started.stop()
+    sizes, measure = sharing.TreeSizes(started.cache / "published"), Mock(wraps=sharing.used_space)
+    monkeypatch.setattr(sharing, "used_space", measure)
+    measure.side_effect = lambda _: sizes.changed(marker.digest) or DEFAULT
+    sizes.total_bytes([marker])
+    measure.side_effect = None
+    assert sizes.total_bytes([marker]) == sizes.total_bytes([marker]) == marker.size_bytes
+    assert measure.call_count == 2
 
 
 def test_a_tree_is_discarded_although_a_check_has_updated_its_marker(started):
