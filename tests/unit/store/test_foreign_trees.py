@@ -14,6 +14,7 @@ from gpustack_delivery.cli.doctor.node import _cache
 from gpustack_delivery.decisions.node.reporting import reported_foreign_trees
 from gpustack_delivery.errors import HostFault
 from gpustack_delivery.store import files
+from gpustack_delivery.store.checks.foreign import ForeignTrees
 from gpustack_delivery.store.checks.judging import LASTING_SECONDS
 from gpustack_delivery.store.markers import read_marker, unknown_kind
 from gpustack_delivery.vocabulary.node_store import NodeStoreStatus
@@ -204,3 +205,10 @@ def test_a_damaged_source_in_our_own_marker_heals(node, source):
 )
 def test_what_makes_a_kind_unknown(record, kind):
     assert unknown_kind(record) == kind
+
+
+def test_it_is_no_longer_counted_once_it_is_removed(tmp_path):
+    trees = ForeignTrees(tmp_path)
+    trees.kinds = {f"sha256:{'0' * 64}": "Forge"}
+    trees.refresh(())
+    assert not trees.kinds
