@@ -102,10 +102,13 @@ emulator: $(READY)
 
 COVERAGE_DATA := $(CURDIR)/.coverage-data
 PRODUCT_CHECKSUM := find gpustack_delivery -name '*.py' | LC_ALL=C sort | xargs cat | cksum
+# The folder for the data of the target $(1). The gate has folders of its own, and gives them as a pattern.
+COVERAGE_PARTS := $(COVERAGE_DATA)/%
+data_of = $(abspath $(subst %,$(1),$(COVERAGE_PARTS)))
 # Runs the target $(1) with every Python process measured. If it passes, its data is stamped with the product that it ran.
-measure = rm -rf "$(COVERAGE_DATA)/$(1)" && mkdir -p "$(COVERAGE_DATA)/$(1)" && product=$$($(PRODUCT_CHECKSUM)) && \
-	COVERAGE_PROCESS_START="$(CURDIR)/pyproject.toml" COVERAGE_FILE="$(COVERAGE_DATA)/$(1)/data" $(MAKE) --no-print-directory $(1) && \
-	echo "$$product" > "$(COVERAGE_DATA)/$(1)/product"
+measure = rm -rf "$(data_of)" && mkdir -p "$(data_of)" && product=$$($(PRODUCT_CHECKSUM)) && \
+	COVERAGE_PROCESS_START="$(CURDIR)/pyproject.toml" COVERAGE_FILE="$(data_of)/data" $(MAKE) --no-print-directory $(1) && \
+	echo "$$product" > "$(data_of)/product"
 .PHONY: coverage coverage-spec coverage-quick coverage-slow coverage-report
 
 coverage: coverage-spec coverage-quick coverage-slow ## measure which branches the tests reach, and check the floors and the rules' citations; needs root
@@ -121,9 +124,9 @@ coverage-slow: $(READY)
 	@$(call measure,slow)
 
 coverage-report: $(READY)
-	@for target in spec quick slow; do $(PRODUCT_CHECKSUM) | cmp -s - "$(COVERAGE_DATA)/$$target/product" || \
+	@for target in spec quick slow; do $(PRODUCT_CHECKSUM) | cmp -s - "$(call data_of,$$target)/product" || \
 		{ echo "No passed run of $$target has measured this code: run make coverage-$$target." >&2; exit 1; }; done
-	@$(BIN)/python -m tests.code_coverage "$(COVERAGE_DATA)"
+	@$(BIN)/python -m tests.code_coverage "$(COVERAGE_DATA)" $(foreach target,spec quick slow,"$(call data_of,$(target))")
 
 # ---- Conformance
 

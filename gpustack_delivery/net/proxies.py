@@ -59,8 +59,6 @@ class ProxyRule:
 
         An attempt reports the `ConfigurationFault` of an unusable proxy as `InvalidRequest`.
 
-        Rule: NS-FR-01.
-
         Raises:
             ConfigurationFault: the proxy is not an http(s) URL with a host, or it has credentials.
         """

@@ -1,6 +1,7 @@
-"""`python -m tests.code_coverage FOLDER`: check what `make coverage` has measured.
+"""`python -m tests.code_coverage FOLDER SPEC OTHER ...`: check what `make coverage` has measured.
 
-Run it in the repository's root. FOLDER has a subfolder of data for each measured target.
+Run it in the repository's root. SPEC is the folder with the data of the specification, and each
+OTHER that of further tests. The combined data is written to FOLDER.
 """
 
 from __future__ import annotations
@@ -18,21 +19,22 @@ from tests.code_coverage import citations
 EXPECTED: Final = Path("tests/code_coverage/expected.toml")
 
 
-def combine(output: Path, pattern: str) -> Coverage:
-    """Combine the data files that match a pattern into one, which `coverage html` can read too."""
+def combine(output: Path, folders: list[Path]) -> Coverage:
+    """Combine the data files of some folders into one, which `coverage html` can read too."""
+    output.parent.mkdir(parents=True, exist_ok=True)
     output.unlink(missing_ok=True)
-    files = [str(file) for file in output.parent.glob(pattern)]
+    files = [str(file) for folder in folders for file in folder.glob("data.*")]
     combined = Coverage(data_file=output)
     combined.combine(files, strict=True, keep=True)
     return combined
 
 
-def main(folder: Path) -> int:
+def main(folder: Path, spec: Path, *others: Path) -> int:
     """Print the figures and what is wrong, and return the exit status."""
     expected = tomllib.loads(EXPECTED.read_text(encoding="utf-8"))
     measured = {
-        "specification": combine(folder / "specification", "spec/data.*"),
-        "all-tests": combine(folder / "all-tests", "*/data.*"),
+        "specification": combine(folder / "specification", [spec]),
+        "all-tests": combine(folder / "all-tests", [spec, *others]),
     }
     problems = []
     for name, measurement in measured.items():
@@ -53,4 +55,4 @@ def main(folder: Path) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main(Path(sys.argv[1])))
+    sys.exit(main(*map(Path, sys.argv[1:])))

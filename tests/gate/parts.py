@@ -79,6 +79,7 @@ KIND: Final = (
 )
 _CLUSTER_TESTS: Final = code("tests/cluster/*", "spec_tests/*")
 _CLUSTER_PAGES: Final = ("docs/short-lived-logins.md",)
+_MEASURED: Final = "COVERAGE_PARTS=.gate/%/output"
 
 TEST: Final = ("check", "quick", "spec", "user")
 """The targets of `make test`."""
@@ -90,10 +91,18 @@ GATE: Final = (
         (".github/*", ".ci/*", "action.yml", "Makefile"),
         needs=("actionlint", "shellcheck"),
     ),
-    Part("quick", ALL_BUT_THE_MANUAL, "quick ONLY='not manual'"),
-    Part("spec", code("spec_tests/*")),
+    # These three run under coverage, so that nothing runs a second time to be measured.
+    Part("quick", ALL_BUT_THE_MANUAL, f"coverage-quick {_MEASURED} ONLY='not manual'"),
+    Part("spec", code("spec_tests/*"), f"coverage-spec {_MEASURED}"),
+    Part("slow", ALL_BUT_THE_MANUAL, f"coverage-slow {_MEASURED} ONLY='not manual'"),
+    Part(
+        "coverage",
+        ALL_BUT_THE_MANUAL,
+        f"coverage-report {_MEASURED}",
+        after=("quick", "spec", "slow"),
+        needs=("kernel-mounts",),
+    ),
     Part("user", code()),
-    Part("slow", ALL_BUT_THE_MANUAL, "slow ONLY='not manual'"),
     Part("cluster-newest", _CLUSTER_TESTS, follows=_CLUSTER_PAGES),
     Part("cluster-oldest", _CLUSTER_TESTS, follows=_CLUSTER_PAGES),
     Part(

@@ -24,11 +24,12 @@ gate.missing = gate.omissions.missing = lambda needs: list(needs) * {missing}
 sys.exit(gate.main())
 """
 _NAMES = [part.name for part in GATE]
-# A part is known by its target, except that kind's three share one.
+# A part is known by its target, except that kind's three share one, and three are measured.
 _MAKEFILE = """
 slow:
+MEASURED = $(patsubst report,coverage,$(patsubst coverage-%,%,$@))
 %:
-\t@name=$(or $(word 2,$(subst /, ,$(filter .gate/kind-%,$(PYTEST_ARGS)))),$@); \\
+\t@name=$(or $(word 2,$(subst /, ,$(filter .gate/kind-%,$(PYTEST_ARGS)))),$(MEASURED)); \\
 \t[ $@ != cluster-down ] || exit 0; echo $$name >>work/ran; [ ! -e work/$$name ] || . work/$$name
 """
 _TESTS = """

@@ -214,7 +214,7 @@ class Webhooks:
         The token's Pod is looked up only if the request does not name the node, as on Kubernetes
         1.29. The chart registers this webhook with `failurePolicy: Fail`.
 
-        Rules: NS-OWN-12, NS-OWN-17, NS-OWN-15.
+        Rules: NS-OWN-17, NS-OWN-15.
         """
         verdict = validate_store_status(review.requester, review.name, self._plugin_username)
         if not isinstance(verdict, BoundPod):
