@@ -12,6 +12,7 @@ from __future__ import annotations
 import fcntl
 import re
 import sys
+import threading
 import time
 from collections.abc import Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, wait
@@ -37,6 +38,8 @@ _NARROWING: Final = (
 
 With CLUSTER_NAME, the tests would use a running cluster, of any version and with any installation.
 """
+_environment_lock = threading.Lock()
+"""`omissions.persists` changes the environment, so no other thread may start git or a probe."""
 
 
 def run_test(more: Sequence[str]) -> int:
@@ -81,12 +84,13 @@ def run_gate(parts: Sequence[Part]) -> int:
 
 def _run_if_due(runner: Runner, part: Part) -> None:
     """Run a part unless it has passed with today's inputs, and store its result at once."""
-    snapshot = Snapshot()
-    inputs = snapshot.hash_of(part)
-    before = results.load(part, inputs)
-    if before.passed and all(map(omissions.persists, before.reasons)):
-        return
-    lacking = missing(part.needs)
+    with _environment_lock:
+        snapshot = Snapshot()
+        inputs = snapshot.hash_of(part)
+        before = results.load(part, inputs)
+        if before.passed and all(map(omissions.persists, before.reasons)):
+            return
+        lacking = missing(part.needs)
     lacking += [name for name in part.after if not _result(snapshot, BY_NAME[name]).passed]
     if lacking:
         if not before.passed:
@@ -103,7 +107,8 @@ def _run_if_due(runner: Runner, part: Part) -> None:
     result = runner.run_in_background(part) if part.background else runner.run(part)
     if runner.interrupted:
         return
-    inputs_now = Snapshot().hash_of(part)
+    with _environment_lock:
+        inputs_now = Snapshot().hash_of(part)
     if inputs_now != inputs and not part.writes:
         say(f"The inputs of {part.name} have changed while it ran, so its result does not count.")
         return
