@@ -20,8 +20,8 @@ STORED: Final = DOCS / "performance.json"
 TABLES: Final = {
     "far": ("far shards", "far file", "far wide", "far streams", "far disk", "trickle", "bucket"),
     "large nodes": tuple(f"large nodes, {part}" for part in ("hub", "line", "one file", "GIL")),
-    "fleets": ("fleet", "shared hub", "network faults"),
-    "large fleets": ("many nodes", "slow node", "lookups"),
+    "fleets": ("fleet", "shared hub", "uneven", "network faults"),
+    "large fleets": ("many nodes", "slow node", "cloud fleets", "lookups"),
     "loopback": (
         *("one file of 2 GiB, http", "one file of 1 GiB, https", "30 shards of 64 MiB, http"),
         *("5000 files of 4 KiB, http", "memory", "memory by shape", "resume", "hash"),

@@ -154,6 +154,9 @@ spec:
                   format: int64
                   description: The generation of the spec that the plugin applies.
                   minimum: 0
+                zoneAware:
+                  type: boolean
+                  description: Whether the plugin considers the zones of other nodes when it downloads from them.
                 capacity:
                   type: object
                   description: The size and usage of the cache filesystem.

@@ -73,8 +73,8 @@ class Cancellation:
     def aborts_requests(self) -> Iterator[None]:
         """Abort this thread's requests inside the block when the attempt is cancelled.
 
-        This covers `Http.call`. `Http.stream`, `Http.locate` and the Kubernetes client replace the
-        thread's `OpenRequest` with their own, so their requests are not aborted.
+        This covers `Http.call` and `Http.fetch`. `Http.stream`, `Http.locate` and the Kubernetes
+        client replace the thread's `OpenRequest` with their own, so their requests are not aborted.
         """
         open_request = OpenRequest()
         with self.attached(open_request.abort), tracked_by(open_request):

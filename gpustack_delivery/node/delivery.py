@@ -43,7 +43,7 @@ from gpustack_delivery.node.delivery_faults import (
 )
 from gpustack_delivery.node.gate import TreeGate
 from gpustack_delivery.node.metrics import Metrics
-from gpustack_delivery.peers.swarm import Swarm
+from gpustack_delivery.peers.steering import Steering
 from gpustack_delivery.peers.sync import PeerSync
 from gpustack_delivery.ports import Clock, Hub
 from gpustack_delivery.sources.hub_timeouts import HubTimeouts
@@ -117,27 +117,27 @@ class Delivery:
         """Publish the attempt's digest from this artifact's hub and from peers."""
         attempt, hub_client = self.attempt, self.configuration.hub_client()
         hub, cancellation = self._hub(hub_client), attempt.cancellation
-        with self._join() as swarm:
-            manifest = self._manifest(hub, swarm)
+        with self._join() as steering:
+            manifest = self._manifest(hub, steering)
             origin = None if hub is None else self._origin(hub_client, hub)
             with (
                 self.cache.partials.ingest(
                     self.workspace, manifest, cancelled=lambda: cancellation.requested
                 ) as ingest,
-                swarm.serving(ingest) if swarm else nullcontext(),
+                steering.serving(ingest) if steering else nullcontext(),
             ):
                 attempt.listed(manifest.size_bytes, ingest.held_bytes())
                 self.changed()
-                self._fill(ingest, origin, swarm)
+                self._fill(ingest, origin, steering)
                 sealed = ingest.seal(
                     published_at=self.clock.now(),
                     attempt=self.workspace.number,
                     source=attempt.progress().source,
-                    audience=self._audience(swarm),
+                    audience=self._audience(steering),
                 )
                 self.cache.trees.publish(sealed)
 
-    def _fill(self, ingest: Ingest, origin: Source | None, swarm: Swarm | None) -> None:
+    def _fill(self, ingest: Ingest, origin: Source | None, steering: Steering | None) -> None:
         """Reuse the files that other trees have, reserve space, and download the rest.
 
         The bytes come from the hub, which is `origin`, and from peers if peer sync is on.
@@ -147,7 +147,7 @@ class Delivery:
         attempt, cancellation = self.attempt, self.attempt.cancellation
         sample, tenant = None, self.grant.namespace
         if origin is not None:
-            has_peers = functools.cache(lambda: swarm is not None and swarm.has_peers())
+            has_peers = functools.cache(lambda: steering is not None and steering.has_peers())
             sample = Sampler(origin, self.scheduler, self.clock, cancellation, has_peers, tenant)
         reuse_files(
             ingest,
@@ -160,8 +160,8 @@ class Delivery:
         attempt.listed(ingest.manifest.size_bytes, ingest.held_bytes())
         progress = _Progress(attempt, self.metrics)
         with self.scheduler.fill(ingest, origin, progress, cancellation, tenant) as transfer:
-            if swarm is not None:
-                swarm.steer(transfer, sample)
+            if steering is not None:
+                steering.steer(transfer, sample)
             transfer.finish()
 
     def _origin(self, hub_client: HubClient, hub: Hub) -> Source:
@@ -175,7 +175,7 @@ class Delivery:
             url_of, lambda: hub.signer(repository, self.attempt.credential(grant))
         )
 
-    def _join(self) -> AbstractContextManager[Swarm | None]:
+    def _join(self) -> AbstractContextManager[Steering | None]:
         """Join the nodes that have or want the digest; the context is None if peer sync is off.
 
         Rule: PS-OFF-01.
@@ -207,7 +207,7 @@ class Delivery:
             ) from fault
         return hub
 
-    def _manifest(self, hub: Hub | None, swarm: Swarm | None) -> Manifest:
+    def _manifest(self, hub: Hub | None, steering: Steering | None) -> Manifest:
         """Return the hub's listing, or a peer's if there is no hub to ask or it is unavailable.
 
         If the hub asks for a pause, the attempt waits and lists again instead of failing, because
@@ -224,7 +224,7 @@ class Delivery:
                     if fault.reason is not FailureReason.SOURCE_UNAVAILABLE:
                         raise
                     unavailable = fault
-            if swarm is not None and (manifest := self._peer_listing(swarm)) is not None:
+            if steering is not None and (manifest := self._peer_listing(steering)) is not None:
                 return manifest
             if not (unavailable.pause_seconds and retries_left):
                 break
@@ -239,20 +239,20 @@ class Delivery:
         self.attempt.delayed(why, self.clock.monotonic() + seconds)
         self.attempt.cancellation.pause(self.clock, seconds)
 
-    def _peer_listing(self, swarm: Swarm) -> Manifest | None:
+    def _peer_listing(self, steering: Steering) -> Manifest | None:
         """Return a peer's listing, or None if no peer has one.
 
         Raises:
             Withheld: peers have the tree, but this artifact may not have it. Without a listing, no
                 file is fetched and no partial download is resumed.
         """
-        manifest = swarm.listing(lambda: self.gate.admits(self.grant, self._audience(swarm)))
-        if manifest is None and swarm.audiences:
+        manifest = steering.listing(lambda: self.gate.admits(self.grant, self._audience(steering)))
+        if manifest is None and steering.audiences:
             raise Withheld
         return manifest
 
-    def _audience(self, swarm: Swarm | None) -> Audience:
-        return audience_of(self.attempt.sources(), swarm.audiences.values() if swarm else ())
+    def _audience(self, steering: Steering | None) -> Audience:
+        return audience_of(self.attempt.sources(), steering.audiences.values() if steering else ())
 
     def _no_peer_fault(self) -> AttemptFault:
         message = f"no node holds {self.attempt.digest}"

@@ -1,8 +1,8 @@
 """Looks up which nodes serve peers and which trees they hold, from Pods and NodeModelStores.
 
-A plugin's Pod gives its address, and its node's NodeModelStore says which digests are ready or
-downloading there. The result for one digest is a `Roster`. Nothing is watched, so a node that is
-not downloading causes no load.
+A plugin's Pod gives its address, and its node's NodeModelStore names its zone and says which
+digests are ready or downloading there. The result for one digest is a `Roster`. Nothing is watched,
+so a node that is not downloading causes no load.
 
 If every downloading node listed all these objects, the API server's traffic would grow with the
 square of the number of nodes. A node therefore first lists one page of `SMALL_FLEET` plugin Pods:
@@ -24,17 +24,17 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from math import inf
-from typing import Final, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 import msgspec
 
-from gpustack_delivery.decisions.node.slow_sources import FAILED_COOLDOWN_SECONDS, Cooldowns
+from gpustack_delivery.decisions.line.slow_sources import FAILED_COOLDOWN_SECONDS, Cooldowns
 from gpustack_delivery.errors import ApiFault, AttemptFault, FailureReason, Forbidden
 from gpustack_delivery.net.open_requests import current_request
 from gpustack_delivery.peers.client import PeerClient, lacks_api_server, timed_out
 from gpustack_delivery.peers.messages import Roster
 from gpustack_delivery.ports import Clock, Kube, ListSelection
-from gpustack_delivery.vocabulary.node_store import ModelEntry, ModelState
+from gpustack_delivery.vocabulary.node_store import ZONE_LABEL, ModelEntry, ModelState
 from gpustack_delivery.vocabulary.plugin_pods import COMPONENT_SELECTOR, PluginPod
 from gpustack_delivery.vocabulary.resources import NODE_MODEL_STORES, PODS, Json
 from gpustack_delivery.waiting import wait_until
@@ -59,6 +59,15 @@ class HeldTree:
     nodes: list[str]
 
 
+class _Store(NamedTuple):
+    """What a lookup needs of a NodeModelStore. The zone is "" if the node has none."""
+
+    node: str
+    zone: str
+    zone_aware: bool
+    models: list[Json]
+
+
 class _Fleet:
     """The result of one list: each node's URL, and the nodes that have or download each digest.
 
@@ -72,15 +81,24 @@ class _Fleet:
         self._downloading = defaultdict[str, dict[str, int]](dict)
         self._encoded: dict[str, bytes] = {}
         self._lock = threading.Lock()
+        self._zones: dict[str, str] = {}
+        self._zone_aware: set[str] = set()
         self.entries = 0
-        for node, models in _read_all(stores, _models):
-            self._add(node, models)
+        for store in _read_all(stores, _read_store):
+            self._add(store.node, store.models)
+            if store.zone and store.node in urls:
+                self._zones[store.node] = store.zone
+            if store.zone_aware:
+                self._zone_aware.add(store.node)
 
     def roster(self, digest: str) -> Roster:
         urls, tree = self._urls, self.trees.get(digest)
         ready = tuple(node for node in (tree.nodes if tree else ()) if node in urls)
         downloading = self._downloading.get(digest, {})
-        return Roster(urls, ready, {n: size for n, size in downloading.items() if n in urls})
+        serving = {node: size for node, size in downloading.items() if node in urls}
+        # An older plugin would not take its place in a line that is sorted by zones.
+        zones = self._zones if self._zone_aware.issuperset(serving) else {}
+        return Roster(urls, ready, serving, zones)
 
     def encoded_roster(self, digest: str) -> bytes:
         # All unknown digests have the same roster, and share one cache entry.
@@ -296,8 +314,14 @@ def _urls(pods: Iterable[PluginPod], own_node: str) -> dict[str, str]:
     return {pod.node: f"https://{pod.peer_address}" for pod in serving if pod.ready or outdated}
 
 
-def _models(store: Json) -> tuple[str, list[Json]]:
-    return store["metadata"]["name"], list((store.get("status") or {}).get("models") or ())
+def _read_store(store: Json) -> _Store:
+    metadata, status = store["metadata"], store.get("status") or {}
+    return _Store(
+        node=metadata["name"],
+        zone=(metadata.get("labels") or {}).get(ZONE_LABEL, ""),
+        zone_aware=status.get("zoneAware") is True,
+        models=list(status.get("models") or ()),
+    )
 
 
 def _read_all(bodies: Iterable[Json], read: Callable[[Json], Record]) -> Iterator[Record]:

@@ -20,8 +20,8 @@ from functools import partial
 from itertools import islice
 from typing import Final
 
-from gpustack_delivery.decisions.node.line_state import READY_SOURCES
-from gpustack_delivery.decisions.node.slow_sources import Cooldowns
+from gpustack_delivery.decisions.line.slow_sources import Cooldowns
+from gpustack_delivery.decisions.line.state import READY_SOURCES
 from gpustack_delivery.download.cancellation import Cancellation
 from gpustack_delivery.download.reuse import SAMPLE_BYTES, AccessProofs, Sample
 from gpustack_delivery.errors import AttemptFault

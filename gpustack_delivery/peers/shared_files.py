@@ -1,10 +1,10 @@
-"""Maps the shares of `decisions.node.shares` to the files of one download."""
+"""Maps the shares of `decisions.line.shares` to the files of one download."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 
-from gpustack_delivery.decisions.node.shares import SHARES, Lease, may_fetch, split
+from gpustack_delivery.decisions.line.shares import SHARES, Lease, may_fetch, split
 from gpustack_delivery.store.ingest import Ingest
 
 
@@ -31,8 +31,13 @@ class SharedFiles:
 
     def withheld_by(self, lease: Lease) -> frozenset[str]:
         """Return the files that a helper must not request from the hub now."""
-        fetches = may_fetch(lease, self.missing(), self._ingest.manifest.size_bytes)
-        return self.paths(s for s in range(SHARES) if not (fetches and s == lease.share))
+        if may_fetch(lease, self.missing(), self._ingest.manifest.size_bytes):
+            return self.all_but(lease.share)
+        return self.paths(range(SHARES))
+
+    def all_but(self, share: int) -> frozenset[str]:
+        """Return the files of all other shares."""
+        return self.paths(other for other in range(SHARES) if other != share)
 
     def paths(self, shares: Iterable[int]) -> frozenset[str]:
         """Return the files of some shares. The result is cached, since every poll needs it."""

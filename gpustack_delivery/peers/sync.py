@@ -18,7 +18,7 @@ from gpustack_delivery.peers.directory import Directory
 from gpustack_delivery.peers.options import PeerOptions
 from gpustack_delivery.peers.served_downloads import ServedDownloads
 from gpustack_delivery.peers.server import PeerServer, ServingSlots
-from gpustack_delivery.peers.swarm import Swarm
+from gpustack_delivery.peers.steering import Steering
 from gpustack_delivery.peers.tokens import TokenAuthenticator
 from gpustack_delivery.ports import Clock, Kube
 from gpustack_delivery.store.trees import Trees
@@ -97,14 +97,14 @@ class PeerSync:
         return self._ports.addresses
 
     @contextmanager
-    def join(self, digest: str, cancellation: Cancellation) -> Iterator[Swarm]:
+    def join(self, digest: str, cancellation: Cancellation) -> Iterator[Steering]:
         """Register an attempt's download, and yield the object that chooses its sources.
 
         Other nodes may follow this one from now on, even before it has listed the files.
         """
         stop = Cancellation()
         with self._downloads.open(digest) as served, cancellation.attached(stop.cancel):
-            yield Swarm(
+            yield Steering(
                 digest,
                 served,
                 stop,

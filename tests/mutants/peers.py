@@ -18,7 +18,7 @@ from gpustack_delivery.node.attempt_state import Attempt
 from gpustack_delivery.peers import client, server, sync, tokens
 from gpustack_delivery.peers.neighbours import Neighbours
 from gpustack_delivery.peers.server import ServingSlots
-from gpustack_delivery.peers.swarm import Swarm
+from gpustack_delivery.peers.steering import Steering
 from gpustack_delivery.peers.tokens import TokenAuthenticator
 from gpustack_delivery.vocabulary.audience import UNRECORDED, Audience
 from gpustack_delivery.vocabulary.manifest import Manifest, ManifestEntry
@@ -81,7 +81,7 @@ def ignores_downloading_peers(patch: Patch) -> None:
 def accepts_a_peer_listing_of_another_digest(
     self: Any, url: str, digest: str
 ) -> tuple[Manifest, Audience]:
-    body = self._get(self._documents, client.route(url, "trees", digest))
+    body = self._get(client.route(url, "trees", digest), self.progress_seconds)
     entries = json.loads(body).get("entries")
     if entries is None:
         raise AttemptFault(FailureReason.INTEGRITY_MISMATCH)
@@ -135,7 +135,7 @@ def requires_the_node_name_in_tokens(patch: Patch) -> None:
 @breaks("NS-REQ-05")
 def never_asks_a_peer(patch: Patch) -> None:
     """Download from the hub although a peer has the tree."""
-    patch.setattr(Swarm, "steer", lambda *_: None)
+    patch.setattr(Steering, "steer", lambda *_: None)
 
 
 @breaks("NS-DL-11")

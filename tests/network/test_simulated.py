@@ -7,9 +7,9 @@ from math import inf
 
 import pytest
 
-from gpustack_delivery.decisions.node.ring import HOP_SECONDS
+from gpustack_delivery.decisions.line.state import HOP_SECONDS
 from tests.network.faults import PROMISED_SECONDS, TABLE, Fault, Link, Scope, Way
-from tests.unit.decisions.node.fleet_simulation import LINK, TICK, Fleet
+from tests.unit.decisions.line.fleet_simulation import LINK, TICK, Fleet
 
 SEEDS_BY_SIZE = {2: 8, 8: 4, 33: 2, 200: 1}
 

@@ -47,6 +47,7 @@ from tests.performance import (
     revisions,
     shared_hub,
     starting,
+    uneven,
 )
 from tests.performance.bench import Bench, Disturbed
 from tests.performance.rows import MeasuredRow
@@ -68,10 +69,12 @@ MEASUREMENTS: Mapping[str, Callable[[Bench], list[MeasuredRow]]] = {
     "resume": resuming.after_kill,
     "first read": reading.first_read,
     "fleet": fleet.concurrent,
+    "uneven": uneven.troubles_and_zones,
     "network faults": network_faults.sample,
     "shared hub": shared_hub.cold_start,
     "many nodes": real_models.many_nodes,
     "slow node": large_fleets.slow_node,
+    "cloud fleets": large_fleets.cloud_fleets,
     "lookups": large_fleets.lookups,
     "bucket": buckets.from_minio,
     "large nodes, hub": large_nodes.from_a_bucket,

@@ -16,7 +16,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from gpustack_delivery.decisions.node.ring import rank
+from gpustack_delivery.decisions.line.order import rank
 from spec_tests.targets.loopback import free_port
 from tests.performance.bench import Bench
 from tests.performance.contenders import snapshot
@@ -121,13 +121,13 @@ def _next_revision(testbed: Testbed, model: ServedModel, folder: Path) -> float:
 
 
 def _beside_a_slow_node(testbed: Testbed, network: Links, model: ServedModel, place: int) -> float:
-    """Return the others' seconds if one node of the ring has a tenth of their link."""
-    ring = sorted(testbed.plugins, key=lambda plugin: rank(model.artifact.digest, plugin.node.name))
-    slow = ring.pop(place)
+    """Return the others' seconds if one node of the line has a tenth of their link."""
+    line = sorted(testbed.plugins, key=lambda plugin: rank(model.artifact.digest, plugin.node.name))
+    slow = line.pop(place)
     network.limit_both_ways(slow.node.name, _LINK_BITS_PER_SECOND // 10)
     with ThreadPoolExecutor(1) as pool:
         delivered = pool.submit(deliver, [slow], model)
-        seconds = deliver(ring, model)
+        seconds = deliver(line, model)
         network.limit_both_ways(slow.node.name, _LINK_BITS_PER_SECOND)
         delivered.result()
     return seconds

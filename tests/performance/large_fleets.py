@@ -1,4 +1,4 @@
-"""Fleets that no one machine can run: the ring's simulation, and the lookups of 1,000 nodes."""
+"""Fleets that no one machine can run: the simulated ones, and the lookups of 1,000 nodes."""
 
 from __future__ import annotations
 
@@ -15,16 +15,23 @@ from gpustack_delivery.peers.directory import Directory
 from gpustack_delivery.peers.options import PeerOptions
 from gpustack_delivery.ports import ListPage
 from gpustack_delivery.vocabulary.resources import NODE_MODEL_STORES, PODS
+from tests.network.fleets import LIMITS, RESERVED_SEEDS, outcome
 from tests.performance.bench import Bench
 from tests.performance.rows import MeasuredRow, Row
-from tests.unit.decisions.node.fleet_simulation import LINK, Fleet
+from tests.unit.decisions.line.fleet_simulation import LINK, Fleet
 
+_MEASURES = (
+    ("the median node", "of its time alone"),
+    ("the slowest node", "of its time alone"),
+    ("sent by the hub", "copies"),
+    ("sent between zones", "copies"),
+)
 _NODES = 1000
 _DIGESTS = [f"sha256:{number:064x}" for number in range(256)]
 
 
 def slow_node(bench: Bench) -> list[MeasuredRow]:
-    """Simulate 100 nodes and 700 GB, with the slow node at several places of the ring."""
+    """Simulate 100 nodes and 700 GB, with the slow node at several places of the line."""
 
     def seconds(place: int | None) -> float:
         fleet = Fleet(1, 100, 700 * bench.scale)
@@ -35,6 +42,21 @@ def slow_node(bench: Bench) -> list[MeasuredRow]:
     name = "99 simulated nodes, 700 GB, beside one at 40 % of their speed"
     worst = max(map(seconds, (0, 1, 50)))
     return [Row(name, "s", "none slow", at_most=1.25).compare([worst], [seconds(None)])]
+
+
+def cloud_fleets(bench: Bench) -> list[MeasuredRow]:
+    """Simulate each kind of fleet with the reserved seeds, and report the worst outcomes."""
+    rows = []
+    for name, (kind, limits) in LIMITS.items():
+        bench.log(f"cloud fleets: {name}")
+        outcomes = [outcome(kind.build(seed)) for seed in RESERVED_SEEDS]
+        measures = zip(_MEASURES, limits, zip(*outcomes, strict=True), strict=True)
+        rows += [
+            Row(f"{name}: {measure}", unit, at_most=limit).max_of(values)
+            for (measure, unit), limit, values in measures
+            if limit
+        ]
+    return rows
 
 
 def lookups(bench: Bench) -> list[MeasuredRow]:

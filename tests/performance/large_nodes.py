@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any, Final
 from urllib.parse import urlsplit
 
-from gpustack_delivery.decisions.node.ring import rank
+from gpustack_delivery.decisions.line.order import rank
 from gpustack_delivery.vocabulary.settings import DOWNLOAD_CONCURRENCY
 from spec_tests.targets.loopback import free_port
 from tests import servers
@@ -154,10 +154,11 @@ def interpreter(bench: Bench) -> list[MeasuredRow]:
     held = [[each.nanoseconds / 1e6] for each in (large, before)]
     other = [[each.other_nanoseconds / 1e6] for each in (large, before)]
     takes = Row("takes of the GIL for the bytes, with the defaults", "per GiB", at_most=7000)
+    rest = Row("GIL held for requests, polls and the rest", "ms per GiB", _RELEASE, at_most=1)
     return [
         takes.max_of([defaults.takes]),
         Row("GIL held for the bytes", "ms per GiB", _RELEASE, at_most=0.5).compare(*held),
-        Row("GIL held for requests, polls and the rest", "ms per GiB", _RELEASE).compare(*other),
+        rest.compare(*other),
     ]
 
 

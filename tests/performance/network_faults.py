@@ -16,7 +16,7 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from emulator.faults import Refuse
-from gpustack_delivery.decisions.node.ring import rank
+from gpustack_delivery.decisions.line.order import rank
 from spec_tests.waiting import eventually, pause
 from tests.network.faults import PROMISED_SECONDS, TABLE, Link, Scope, Way
 from tests.performance.bench import Bench

@@ -28,7 +28,8 @@ def test_a_long_poll_outlasts_a_manual_clock_that_stands_still():
             options = embedded._peer_sync(node, embedded._plugin_pod(node))
             with closing(PeerClient(options)) as client, Origin(answer_late) as peer:
                 poll = ProgressRequest(wait_seconds=2)
-                assert client.progress(peer.url, "sha256:" + "a" * 64, poll).readable_bytes == 7
+                digest, seconds = "sha256:" + "a" * 64, client.overdue_seconds
+                assert client.progress(peer.url, digest, poll, seconds).readable_bytes == 7
 
 
 def test_the_peer_address_is_awaited_although_the_cluster_looks_idle(monkeypatch):

@@ -12,7 +12,7 @@ from typing import Any, Final
 import pytest
 
 from emulator.clock import ManualClock
-from gpustack_delivery.decisions.node.ring import rank
+from gpustack_delivery.decisions.line.order import rank
 from gpustack_delivery.download.cancellation import Cancellation
 from gpustack_delivery.download.scheduler import Scheduler
 from gpustack_delivery.download.source import Body, Wanted
@@ -25,7 +25,7 @@ from gpustack_delivery.store.layout import CacheRoot
 from gpustack_delivery.store.trees import Trees
 from gpustack_delivery.store.workers import Workers
 from gpustack_delivery.vocabulary.manifest import Manifest, ManifestEntry
-from gpustack_delivery.vocabulary.node_store import ByteSource
+from gpustack_delivery.vocabulary.node_store import ZONE_LABEL, ByteSource
 from gpustack_delivery.vocabulary.resources import NODE_MODEL_STORES, PODS, Json
 from spec_tests.targets.loopback import free_port
 from tests.unit.download.harness import MemorySource, entry, pattern
@@ -47,7 +47,7 @@ SIZE: Final = MANIFEST.size_bytes
 SMALL_FILES: Final = SIZE - len(FILES["a.bin"])
 HALF: Final = 20 * PIECE
 NAMES: Final = sorted((f"node-{n}" for n in range(4)), key=lambda n: rank(MANIFEST.digest, n))
-"""In the order of the ring of `FILES`."""
+"""In the order of the line of `FILES`."""
 
 
 def put_plugin(kube: EmulatedKube, node: str, port: int, address: str = "127.0.0.1") -> None:
@@ -60,9 +60,11 @@ def put_plugin(kube: EmulatedKube, node: str, port: int, address: str = "127.0.0
     kube.put(PODS, {"metadata": metadata, "spec": spec, "status": status})
 
 
-def put_status(kube: EmulatedKube, node: str, *models: Json) -> None:
+def put_status(kube: EmulatedKube, node: str, *models: Json, zone="", zone_aware=True) -> None:
     """Write a node's status."""
-    kube.put(NODE_MODEL_STORES, {"metadata": {"name": node}, "status": {"models": list(models)}})
+    metadata = {"name": node, "labels": {ZONE_LABEL: zone} if zone else {}}
+    status = {"models": list(models), "zoneAware": zone_aware}
+    kube.put(NODE_MODEL_STORES, {"metadata": metadata, "status": status})
 
 
 class Node:
@@ -79,6 +81,7 @@ class Node:
         self.received = Counter[ByteSource]()
         self.fault: AttemptFault | None = None
         self.reports = True
+        self.zone = ""
         self.hub: MemorySource | None = MemorySource(cluster.clock, FILES, name="")
         self.manifest = MANIFEST
         self._cluster, clock, disk = cluster, cluster.clock, FakeDisk()
@@ -90,7 +93,7 @@ class Node:
         options = PeerOptions(port=self.port, authentication="none", host="127.0.0.1")
         self.suspected: list[str] = []
         self.sync = PeerSync(
-            options,
+            options.in_simulated_time(),
             node_name=name,
             namespace=NAMESPACE,
             trees=self.trees,
@@ -150,7 +153,7 @@ class Node:
         if self.reports:
             manifest = self.manifest
             model = {"digest": manifest.digest, "state": state, "sizeBytes": manifest.size_bytes}
-            put_status(self._cluster.kube, self.name, model)
+            put_status(self._cluster.kube, self.name, model, zone=self.zone)
 
     def file(self, path: str) -> Path:
         """Return a file of its published tree."""
@@ -172,15 +175,15 @@ class Node:
     def _run(self) -> None:
         try:
             with (
-                self.sync.join(self.manifest.digest, self._cancellation) as swarm,
+                self.sync.join(self.manifest.digest, self._cancellation) as steering,
                 self._ingest() as ingest,
-                swarm.serving(ingest),
+                steering.serving(ingest),
             ):
                 listener: Any = _Listener(self)
                 with self.scheduler.fill(
                     ingest, self.hub, listener, self._cancellation
                 ) as transfer:
-                    swarm.steer(transfer, self._sample if self.hub else None)
+                    steering.steer(transfer, self._sample if self.hub else None)
                     transfer.finish()
                 self._publish(ingest)
         except AttemptFault as fault:
@@ -224,7 +227,7 @@ class Cluster(ExitStack):
         self.sample_fault: AttemptFault | None = None
 
     def nodes(self, count: int) -> list[Node]:
-        """Return new nodes, in the order of the ring."""
+        """Return new nodes, in the order of the line."""
         return [self.node(name) for name in NAMES[:count]]
 
     def node(self, name: str) -> Node:

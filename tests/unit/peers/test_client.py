@@ -69,6 +69,6 @@ def test_unreadable_progress_or_roster_is_the_peers_fault(peers: PeerClient, ans
     """Neither reaches the rules."""
     with Origin(lambda seen, wire: wire.respond(200, answer)) as origin:
         with pytest.raises(AttemptFault):
-            peers.progress(origin.url, DIGEST, ProgressRequest())
+            peers.progress(origin.url, DIGEST, ProgressRequest(), peers.progress_seconds)
         with pytest.raises(AttemptFault):
             peers.roster(origin.url, DIGEST)

@@ -7,7 +7,7 @@ from contextlib import closing
 
 import pytest
 
-from gpustack_delivery.decisions.node.slow_sources import FAILED_COOLDOWN_SECONDS
+from gpustack_delivery.decisions.line.slow_sources import FAILED_COOLDOWN_SECONDS
 from gpustack_delivery.download.cancellation import Cancellation
 from gpustack_delivery.errors import AttemptFault, FailureReason, Unreachable
 from gpustack_delivery.peers.client import PeerClient
@@ -54,6 +54,17 @@ def test_only_nodes_that_serve_and_can_be_read_are_listed(cluster: Cluster) -> N
     roster = directory_of(cluster).look_up(DIGEST)
     assert (roster.ready, roster.downloading) == (("ready",), {"busy": 7})
     assert roster.urls["ready"] == "https://[fd00::1]:9"
+
+
+@pytest.mark.parametrize(("state", "has_zones"), [("Ready", True), ("Downloading", False)])
+def test_zones_count_unless_an_older_plugin_downloads(cluster, state, has_zones):
+    for node in ("own", "older", "plain"):
+        put_plugin(cluster.kube, node, 9)
+    put_status(cluster.kube, "own", READY | {"state": "Downloading"}, zone="a")
+    put_status(cluster.kube, "plain", READY | {"state": "Downloading"})
+    put_status(cluster.kube, "older", READY | {"state": state}, zone="b", zone_aware=False)
+    zones = directory_of(cluster).look_up(DIGEST).zones
+    assert zones == ({"own": "a", "older": "b"} if has_zones else {})
 
 
 @pytest.mark.parametrize("nodes", [["own", "a"], "abcdefghijkl"], ids=["its own too", "most"])

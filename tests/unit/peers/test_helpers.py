@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from gpustack_delivery.decisions.node import shares
-from gpustack_delivery.decisions.node.ring import rank
+from gpustack_delivery.decisions.line import shares
+from gpustack_delivery.decisions.line.order import rank
 from gpustack_delivery.errors import AttemptFault, FailureReason
 from gpustack_delivery.peers import served_downloads
 from gpustack_delivery.peers.served_downloads import ServedDownload
@@ -25,6 +25,7 @@ ALONE_SECONDS = 40
 def line(cluster, monkeypatch):
     """Four nodes in the order of their line. The hub gives each of them four slow connections."""
     monkeypatch.setattr(shares, "SMALLEST_SHARE_BYTES", PIECE)
+    monkeypatch.setattr(shares, "_LONGEST_LEAD_BYTES", 5 * PIECE)
     nodes = sorted(cluster.nodes(4), key=lambda node: rank(MANIFEST.digest, node.name))
     for node in nodes:
         hub_of(node).bytes_per_second = MANIFEST.size_bytes / ALONE_SECONDS / hub_of(node).streams

@@ -197,3 +197,9 @@ def test_a_backoff_names_reason_meaning_and_next_attempt() -> None:
         "content: HTTP 503; if it persists, tell whoever runs the host that the plugin's log "
         "names; next attempt at 1970-01-01T00:00:00Z"
     )
+
+
+def test_a_crd_that_drops_zone_aware_causes_no_writes():
+    status = content(facts(), (), now=NOW)
+    assert status.to_wire()["zoneAware"] is True
+    assert not should_write(replace(status, zone_aware=False), status, seconds_since_write=inf)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from gpustack_delivery.vocabulary import settings
+from gpustack_delivery.vocabulary.node_store import ZONE_LABEL
 from gpustack_delivery.vocabulary.resources import EVENTS, NODE_MODEL_STORES, NODES
 from spec_tests.waiting import eventually
 from tests.unit.emulated_kube import EmulatedKube
@@ -29,6 +30,26 @@ def test_a_foreign_edit_is_reverted() -> None:
         run.until(lambda: spec(kube) == before)
         kube.merge_patch(NODE_MODEL_STORES, "node-a", {"metadata": {"ownerReferences": []}})
         eventually(lambda: kube.all(NODE_MODEL_STORES)[0]["metadata"].get("ownerReferences"))
+
+
+def test_a_store_follows_the_zone_of_its_node():
+    kube = cluster()
+
+    def labels():
+        return kube.stored(NODE_MODEL_STORES, "node-a")["metadata"].get("labels") or {}
+
+    def label(resource, zone):
+        kube.merge_patch(resource, "node-a", {"metadata": {"labels": {ZONE_LABEL: zone}}})
+
+    with running(kube) as run:
+        run.until(lambda: spec(kube))
+        label(NODES, "a")
+        run.until(lambda: labels() == {ZONE_LABEL: "a"})
+        label(NODE_MODEL_STORES, "edited")
+        run.until(lambda: labels() == {ZONE_LABEL: "a"})
+        label(NODES, None)
+        run.until(lambda: not labels())
+        assert spec(kube)
 
 
 def test_a_bad_setting_is_reported_and_changes_nothing() -> None:

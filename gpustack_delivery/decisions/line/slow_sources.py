@@ -1,12 +1,14 @@
 """Says when a source counts as slow, and how long a slow or failed source is avoided.
 
-Slowness is detected in two ways, and neither can replace the other:
+A peer is found to be slow in four ways:
 
 - A *late request* blocks a file's hash while another source in use is faster. The scheduler sees
   this in the speeds of single requests (`download.choosing`), and needs no cluster for it.
 - A *bottleneck* limits everything that a node receives. A followed node sends the bytes that it has
   announced at full speed, however slowly it received them, so no request looks late. Only a trial
   of another source reveals a bottleneck (`trials`).
+- A helper is *in arrears* if it delivers its share more slowly than the head would (`shares`).
+- A source *crawls* if it sends so little that it counts as broken (`patience`).
 
 The source is then avoided for a time, its *cooldown*. That time is fixed for a slow source. For a
 failed peer, `peers.neighbours` doubles it with each failure.
@@ -26,7 +28,10 @@ CRAWL_BYTES_PER_SECOND: Final = 10e6
 LATE_COOLDOWN_SECONDS: Final = 15.0
 """How long a source of late requests gets only the ranges that no other source has."""
 FAILED_COOLDOWN_SECONDS: Final = 60.0
-"""How long all downloads of a node skip a failed peer: the minute of PS-CLI-01."""
+"""How long all downloads of a node skip a failed peer: the minute of PS-CLI-01.
+
+A helper that has failed gets no share for as long.
+"""
 BOTTLENECK_COOLDOWN_SECONDS: Final = 300.0
 """How long a bottleneck is passed over, or stays at the end of the line."""
 Key = TypeVar("Key", bound=Hashable)

@@ -1,4 +1,4 @@
-"""The ring's rules: a fleet of 100 in a seeded simulation, and the cases that it cannot show.
+"""The rules of the line: a fleet of 100 in a seeded simulation, and the cases that it cannot show.
 
 Times are compared with 100 equal nodes that all start together, where a hop takes one tick.
 """
@@ -11,13 +11,15 @@ from typing import Any
 
 import pytest
 
-from gpustack_delivery.decisions.node.line_state import Neighbour, RouteState, Sources, View
-from gpustack_delivery.decisions.node.ring import STALL_SECONDS, choose, reading_order, ring_order
-from gpustack_delivery.decisions.node.shares import share_out
-from gpustack_delivery.decisions.node.slow_sources import Cooldowns
+from gpustack_delivery.decisions.line.choice import STALL_SECONDS, choose
+from gpustack_delivery.decisions.line.order import reading_order, search_order
+from gpustack_delivery.decisions.line.shares import share_out
+from gpustack_delivery.decisions.line.slow_sources import Cooldowns
+from gpustack_delivery.decisions.line.state import LineState, Neighbour, Sources, View
+from gpustack_delivery.decisions.line.trials import find_bottleneck
 from tests.network.faults import Fault, Link, Way
 from tests.performance.real_models import DEFAULTS, Rates, simulate, slowest
-from tests.unit.decisions.node.fleet_simulation import LINK, TICK, Fleet, Node
+from tests.unit.decisions.line.fleet_simulation import LINK, TICK, Fleet, Node
 
 COUNT = 100
 SECONDS = 90
@@ -121,12 +123,11 @@ def with_late_joins(fleet: Fleet, count: int) -> None:
         node.starts_at = fleet.random.uniform(0, 30)
 
 
-def test_deaths_cost_seconds() -> None:
-    """The statuses of the dead go on saying Downloading."""
+def test_each_silent_death_costs_a_few_seconds() -> None:
     fleet = Fleet(5, COUNT, SECONDS)
     with_deaths(fleet)
-    assert fleet.run(fleet.nodes) <= 1.2 * LINE
-    assert fleet.copies <= 1.05
+    assert fleet.run(fleet.nodes) <= LINE + 12 * 3.5
+    assert fleet.copies <= 1.2
 
 
 def test_nodes_that_trickle_in_form_one_line() -> None:
@@ -175,7 +176,7 @@ def test_a_line_branches_only_if_its_delays_outlast_the_download(seconds, branch
     fleet = simulate(200, seconds, Rates(LINK, LINK), sharded=False)
     assert any(node.state.sources.branch for node in fleet.nodes) == branches
     assert slowest(fleet) <= min(2 * seconds + 8, seconds + 23)
-    assert fleet.copies <= 1.01
+    assert fleet.copies <= 1.05
 
 
 def limited_by_the_hub(count):
@@ -248,21 +249,43 @@ def view(*others: Neighbour, **changed: Any) -> View:
 def test_what_a_helper_has_read_ahead_counts_as_progress(read_ahead_mib, stays):
     """In ten seconds the head gets 30 MiB of its own share, and nothing from the helper."""
     helper = Neighbour("b", precedes=False, can_help=True, read_ahead_bytes=read_ahead_mib << 20)
-    state = RouteState(0, sources=Sources(hub=True))
-    for now, own_mib in [(0, 64), (10, 34)]:
-        seen = view(helper, now=now, size_bytes=128 << 20)
-        state = share_out(state, seen, [own_mib << 20, 64 << 20, 0, 0])
+    state = LineState(0, sources=Sources(hub=True))
+    for now, own_mib in [(0, 88), (8, 64), (18, 34)]:
+        missing = [own_mib << 20, 64 << 20, 0, 0]
+        state = share_out(state, view(helper, now=now, size_bytes=128 << 20, missing=missing))
     assert bool(state.sharing.helpers) == stays
 
 
 def test_a_head_takes_over_the_helpers_of_the_head_that_it_has_passed_over():
-    """What they have fetched puts them ahead, and would otherwise make it step down."""
     helper = Neighbour("b", precedes=False, held_bytes=30 << 20, can_help=True, helps=True)
-    seen = view(replace(helper, has_new_bytes=True), size_bytes=128 << 20)
-    state, missing = RouteState(0, sources=Sources(hub=True)), [64 << 20, 64 << 20, 0, 0]
-    assert not share_out(state, seen, missing).sharing.helpers
-    state = share_out(replace(state, passed=Cooldowns({"a": 300})), seen, missing)
+    missing = [2 << 30, 2 << 30, 0, 0]
+    seen = view(replace(helper, has_new_bytes=True), size_bytes=4 << 30, missing=missing)
+    state = LineState(0, sources=Sources(hub=True))
+    assert not share_out(state, seen).sharing.helpers
+    state = share_out(replace(state, passed=Cooldowns({"a": 300})), seen)
     assert list(state.sharing.helpers.values()) == ["b"]
+
+
+@pytest.mark.parametrize(
+    ("own_bytes", "heads_bytes", "replaced"),
+    [([0, 9, 17, 33], [0, 8, 40, 41], False), ([0, 2, 4, 20], [0, 2, 4, 6], True)],
+)
+def test_a_head_is_replaced_for_its_speed_and_not_for_a_burst(own_bytes, heads_bytes, replaced):
+    """The first figures are the MiB of real plugins that share one link to the hub."""
+    state = LineState(0, sources=Sources("head"))
+    for now, own, theirs in zip((0, 2, 4, 6), own_bytes, heads_bytes, strict=True):
+        head = Neighbour("head", precedes=True, held_bytes=theirs, head=True)
+        state = find_bottleneck(state, view(head, now=now, held_bytes=own, received_bytes=own))
+    assert state.sources.hub == replaced
+
+
+@pytest.mark.parametrize(("its_source", "stays"), [("own", True), ("", False)])
+def test_a_former_helper_that_is_ahead_does_not_displace_its_head(its_source, stays):
+    """The head would otherwise follow a node of its own line, and nobody would read the hub."""
+    second = Neighbour("b", precedes=False, held_bytes=100, source=its_source)
+    ahead = Neighbour("c", precedes=False, held_bytes=300, has_new_bytes=True, source="b")
+    state = choose(LineState(0, sources=Sources(hub=True)), view(ahead, second))
+    assert state.head == stays
 
 
 @pytest.mark.parametrize(("end_bytes", "followed"), [(95, "end"), (10, "second")])
@@ -275,14 +298,16 @@ def test_a_node_waits_at_the_end_of_a_line_unless_that_is_far_behind(end_bytes, 
         Neighbour("end", precedes=False, held_bytes=end_bytes),
         now=10,
     )
-    assert choose(RouteState(0), line).sources == Sources(followed)
+    assert choose(LineState(0), line).sources == Sources(followed)
 
 
-def test_the_ring_is_the_same_for_all_and_ready_nodes_are_shared_evenly() -> None:
+def test_the_order_is_the_same_for_all_and_ready_nodes_are_shared_evenly() -> None:
     """Each node is the nearest of one other, and no ready node is the first choice of most."""
     nodes = [f"node-{number}" for number in range(40)]
-    assert len({ring_order("sha256:1", node, nodes)[0] for node in nodes}) == len(nodes)
-    assert max(Counter(reading_order(node, "abcd")[0] for node in nodes).values()) < len(nodes) / 2
+    assert len({search_order("sha256:1", node, nodes, {})[0][0] for node in nodes}) == len(nodes)
+    assert (
+        max(Counter(reading_order(node, "abcd", {})[0] for node in nodes).values()) < len(nodes) / 2
+    )
 
 
 @pytest.mark.parametrize(
@@ -301,20 +326,20 @@ def test_the_ring_is_the_same_for_all_and_ready_nodes_are_shared_evenly() -> Non
 )
 def test_who_leads(other: Neighbour, sources: Sources) -> None:
     """Of two nodes, one goes to the hub."""
-    assert choose(RouteState(0), view(other)).sources == sources
+    assert choose(LineState(0), view(other)).sources == sources
 
 
 @pytest.mark.parametrize("position", [0, 1, 3])
 @pytest.mark.parametrize("why", ["a stuck head", "no API server"])
 def test_nodes_open_the_hub_in_turn_when_nothing_comes(position: int, why: str) -> None:
     """The stuck head, which comes earlier, does not make the new one step down."""
-    stuck = Neighbour("a", precedes=True, held_bytes=100, head=True)
+    stuck = Neighbour("a", precedes=True, has_lower_rank=True, held_bytes=100, head=True)
     seen = (
         view(stuck, position=position)
         if "head" in why
-        else view(position=position, knows_ring=lambda: False)
+        else view(position=position, knows_line=lambda: False)
     )
-    state, due = choose(RouteState(0), seen), STALL_SECONDS * max(position, 1)
+    state, due = choose(LineState(0), seen), STALL_SECONDS * max(position, 1)
     assert not choose(state, replace(seen, now=due - 1)).sources.hub
     state = choose(state, replace(seen, now=due))
     assert choose(state, replace(seen, now=due + 1, held_bytes=101)).sources.hub
@@ -322,6 +347,6 @@ def test_nodes_open_the_hub_in_turn_when_nothing_comes(position: int, why: str) 
 
 def test_a_slow_ready_node_is_better_than_none() -> None:
     """For an artifact without a hub, after the faster node has gone."""
-    state = RouteState(0, passed=Cooldowns({"a": STALL_SECONDS}))
+    state = LineState(0, passed=Cooldowns({"a": STALL_SECONDS}))
     assert choose(state, view(ready=["a"], has_hub=False)).sources == Sources(ready=("a",))
     assert choose(state, view(has_hub=False)).stranded

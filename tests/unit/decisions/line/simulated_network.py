@@ -9,13 +9,13 @@ from math import ceil, inf
 from operator import add, sub
 from typing import Final
 
-from gpustack_delivery.decisions.node import shares
-from gpustack_delivery.decisions.node.line_state import (
+from gpustack_delivery.decisions.line import shares
+from gpustack_delivery.decisions.line.patience import Patience
+from gpustack_delivery.decisions.line.state import (
     Follower,
-    RouteState,
+    LineState,
     Sources,
 )
-from gpustack_delivery.decisions.node.patience import Patience
 from tests.network.faults import Fault, Link, Way
 
 LINK: Final = 1e9
@@ -37,10 +37,12 @@ class Node:
     up: float = LINK
     from_hub: float = LINK
     faults: dict[Link, Fault] = field(default_factory=dict)
+    knows_zones: bool = True  # False stands for an older plugin
     status_delay: float = 1
     held: int = 0
     offsets: tuple[int, ...] = ()
     hub_sent: float = 0
+    extra_hub_bytes: float = 0  # for a share or a trial
     done: bool = False
     done_at: float = inf
     status: str = ""
@@ -48,12 +50,13 @@ class Node:
     # What other nodes learn from it.
     follower: Follower | None = None
     followed_at: float = 0
-    state: RouteState | None = None
+    state: LineState | None = None
     stalled: bool | None = None
     # The thread that chooses its sources.
-    ring: list[str] = field(default_factory=list)
+    others: list[str] = field(default_factory=list)
     ready: list[str] = field(default_factory=list)
     position: int = 1
+    uses_zones: bool = True
     period_ends_at: float = 0
     looked_up_at: float = -inf
     next_lookup: float = 0
@@ -61,6 +64,9 @@ class Node:
     lookup_failed: bool = False
     api_failed: bool = False
     failing: set[str] = field(default_factory=set)
+    source_is_slow: bool = False
+    heard_from: set[str] = field(default_factory=set)
+    silent_since: dict[str, float] = field(default_factory=dict)
     refused_at: dict[str, float] = field(default_factory=dict)
     blocked_until: float = 0
     must_choose: bool = False
@@ -72,6 +78,7 @@ class Node:
     next_tick: float = 0
     heard: tuple[float, bool | None] = (-inf, None)
     announced: dict[str, tuple[int, ...]] = field(default_factory=dict)
+    trial_share: int | None = None
     helpers: dict[int, str] = field(default_factory=dict)
     lease: shares.Lease | None = None
     lease_ends_at: float = -inf
@@ -88,6 +95,8 @@ class Network:
     size: int
     hub_rate: float
     token_seconds: float
+    zones: dict[str, object]
+    crossed_bytes: float
     _by_name: dict[str, Node]
 
     def _alive(self, node: Node) -> bool:
@@ -98,7 +107,9 @@ class Network:
 
     def _way_between(self, client: Node, server: Node) -> Way | None:
         """Return how a request to a peer fails. A server needs the API server to review tokens."""
-        if not self._alive(server):
+        if self.now >= server.dies_at:
+            return Way.DROPPED
+        if self.now < server.starts_at:
             return Way.REFUSED
         if not (client.faults or server.faults):
             return None
@@ -119,6 +130,8 @@ class Network:
     def _from_hub(self, node: Node) -> list[int]:
         """Return how many bytes of each file a node may request from the hub."""
         missing = list(map(sub, self.sizes, node.offsets))
+        if node.in_use[-1].hub and node.trial_share is not None:
+            return [size if share == node.trial_share else 0 for share, size in enumerate(missing)]
         if node.in_use[0].hub or node.in_use[-1].hub:
             return [0 if share in node.helpers else size for share, size in enumerate(missing)]
         helps = self.now < node.lease_ends_at and node.in_use[0].nodes
@@ -152,6 +165,10 @@ class Network:
             sent = self._serve(asked | {n: _fair(n.down * self.tick, sent[n]) for n in full})
         for node, sizes in sent.items():
             self._receive(node, {n: (sizes[n], new) for n, new, _ in offers[node] if n in sizes})
+            if self.zones:
+                zone = self.zones.get(node.name)
+                far = (name for name in sizes if name != HUB and self.zones.get(name) != zone)
+                self.crossed_bytes += sum(sizes[name] for name in far)
 
     def _serve(self, asked: dict[Node, dict[str, float]]) -> dict[Node, dict[str, float]]:
         readers, sent = defaultdict(dict), defaultdict(dict)
@@ -174,6 +191,8 @@ class Network:
             from_hub += parts.get(HUB, 0) * gains[-1] / offered if offered else 0
         part = min(node.down * self.tick / sum(gains), 1)
         node.hub_sent += from_hub * part
+        if not node.in_use[0].hub:
+            node.extra_hub_bytes += from_hub * part
         node.offsets = tuple(map(add, node.offsets, (round(gain * part) for gain in gains)))
         node.held = sum(node.offsets)
         if node.held == self.size:

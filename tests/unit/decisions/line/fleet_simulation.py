@@ -2,44 +2,49 @@
 
 A node has a prefix of each file, and the tree has one file or one for each share. A node reads what
 its sources had at the end of the last tick, so a hop takes one tick. Links are shared evenly among
-those who want them. Statuses appear late, and stay after a node's death.
+those who want them. Statuses appear late. A dead node drops all packets, and stays listed for a
+while.
 
-The methods follow `peers.swarm` and `peers.watchdog`. A request that gets no response keeps a node
-from choosing until its timeout, while its watchdog goes on. Requests to peers time out one after
-the other here, although a plugin overlaps some of them.
+The methods follow `peers.steering` and `peers.watchdog`. A request that gets no response keeps a
+node from choosing until it is overdue or times out, while its watchdog goes on. Requests to peers
+time out one after the other here, although a plugin overlaps some of them.
 """
 
 from __future__ import annotations
 
 import random
 from contextlib import suppress
+from functools import cached_property, lru_cache
 from math import inf
 from operator import gt, sub
 from typing import Final
 
-from gpustack_delivery.decisions.node import patience, ring, shares
-from gpustack_delivery.decisions.node.line_state import (
+from gpustack_delivery.decisions.line import choice, order, patience, shares
+from gpustack_delivery.decisions.line.patience import Cause, Observation
+from gpustack_delivery.decisions.line.slow_sources import FAILED_COOLDOWN_SECONDS
+from gpustack_delivery.decisions.line.state import (
+    PERIOD_SECONDS,
     Follower,
+    LineState,
     Neighbour,
-    RouteState,
     Sources,
     View,
 )
-from gpustack_delivery.decisions.node.patience import Cause, Observation
-from gpustack_delivery.decisions.node.ring import PERIOD_SECONDS
-from gpustack_delivery.decisions.node.slow_sources import FAILED_COOLDOWN_SECONDS
-from gpustack_delivery.decisions.node.trials import find_bottleneck
-from gpustack_delivery.peers.swarm import LOOKUP_SECONDS
+from gpustack_delivery.decisions.line.trials import begin_counting, find_bottleneck
+from gpustack_delivery.peers.steering import LOOKUP_SECONDS
 from gpustack_delivery.peers.tokens import CACHE_TTL_SECONDS
 from gpustack_delivery.peers.watchdog import RECHECK_SECONDS
 from tests.network.faults import Link, Way
-from tests.unit.decisions.node.simulated_network import ANSWERS, LINK, SILENT, Network, Node, beyond
+from tests.unit.decisions.line.simulated_network import ANSWERS, LINK, SILENT, Network, Node, beyond
 
 TICK: Final = 0.25
-"""The default, which keeps the tests quick. Between real plugins a hop takes `ring.HOP_SECONDS`."""
+"""The default, which keeps the tests quick. Between real plugins a hop takes `HOP_SECONDS`."""
 _PEER_TIMEOUT_SECONDS: Final = 5
+_OVERDUE_SECONDS: Final = 1
 _API_TIMEOUT_SECONDS: Final = 10
+_UNLISTED_SECONDS: Final = 45  # until Kubernetes marks a dead node's Pods as not ready
 _CRAWLING_REQUEST_SECONDS: Final = 1
+_place = lru_cache(maxsize=2048)(order.place)
 
 
 class _Blocked(Exception):
@@ -47,7 +52,7 @@ class _Blocked(Exception):
 
 
 class Fleet(Network):
-    """`nodes` is in the ring's order.
+    """`nodes` is sorted by rank, and `zones` may give them zones before they start.
 
     Args:
         seconds: how long the tree takes through one link.
@@ -73,7 +78,9 @@ class Fleet(Network):
         self.peer_sync = True
         self.token_seconds = CACHE_TTL_SECONDS
         self.now = 0.0
-        names = sorted((f"node-{n}" for n in range(count)), key=lambda n: ring.rank(self.digest, n))
+        self.zones, self.crossed_bytes = {}, 0.0
+        names = [f"node-{number}" for number in range(count)]
+        names.sort(key=lambda name: order.rank(self.digest, name))
         self.nodes = [
             Node(name, place, self.random.uniform(0, 0.75), status_delay=self.random.uniform(0, 1))
             for place, name in enumerate(names)
@@ -86,6 +93,26 @@ class Fleet(Network):
     def copies(self) -> float:
         """Return how many times the hub has sent the tree."""
         return sum(node.hub_sent for node in self.nodes) / self.size
+
+    @cached_property
+    def _labels(self) -> dict[str, str]:
+        return {name: f"zone-{zone}" for name, zone in self.zones.items()}
+
+    @cached_property
+    def _line(self) -> list[Node]:
+        """Return the nodes as a plugin that knows the zones sorts them."""
+        return sorted(self.nodes, key=lambda node: self._place(node, self._labels))
+
+    def _place(self, node: Node, zones: dict[str, str]) -> order.Place:
+        return _place(self.digest, node.name, zones.get(node.name, ""))
+
+    def _zones_of(self, node: Node) -> dict[str, str]:
+        return self._labels if node.uses_zones else {}
+
+    def _precedes(self, other: Node, node: Node) -> bool:
+        if not self._zones_of(node):
+            return other.place < node.place
+        return self._place(other, self._zones_of(other)) < self._place(node, self._labels)
 
     def make_ready(self, node: Node) -> None:
         """Give a node the tree before the others start."""
@@ -107,6 +134,9 @@ class Fleet(Network):
             running = [node for node in alive if not node.done]
             for node in alive:
                 self._write_status(node)
+            for node in self.nodes:
+                if self.now > node.dies_at + _UNLISTED_SECONDS:
+                    node.status = ""
             for node in self.random.sample(running, len(running)):
                 if self.peer_sync:
                     with suppress(_Blocked):
@@ -131,16 +161,34 @@ class Fleet(Network):
         """Send a small request to a peer, and skip that peer for a while if it fails."""
         if node.skipped.get(other.name, 0) > self.now or self._peers_lack_api_server(node):
             return False
+        since = node.silent_since.pop(other.name, self.now)
         if (way := self._way_between(node, other)) in ANSWERS:
             node.failing.discard(other.name)
+            node.heard_from.add(other.name)
             return True
         node.failing.add(other.name)
+        node.heard_from.discard(other.name)
         if way is Way.ERROR:
             node.refused_at[other.name] = self.now
         cooldown = FAILED_COOLDOWN_SECONDS if way in SILENT else PERIOD_SECONDS
         node.skipped[other.name] = self.now + cooldown
-        self._block(node, _PEER_TIMEOUT_SECONDS if way in SILENT else 0)
+        if way in SILENT:
+            self._block(node, max(since + _PEER_TIMEOUT_SECONDS - self.now, 0))
         return False
+
+    def _is_silent(self, node: Node, other: Node, wait_seconds: float = 0) -> bool:
+        """Ask a peer, and return whether it is overdue and has not failed; see `peers.reports`."""
+        if node.skipped.get(other.name, 0) > self.now:
+            return False
+        if self._way_between(node, other) not in SILENT:
+            return False
+        dispensable = other.name in node.failing or other.name in node.others[node.position :]
+        if not (dispensable or other.name in node.heard_from):
+            return False
+        if other.name not in node.silent_since:
+            node.silent_since[other.name] = self.now
+            self._block(node, wait_seconds + _OVERDUE_SECONDS)
+        return self.now < node.silent_since[other.name] + _PEER_TIMEOUT_SECONDS
 
     def _peers_lack_api_server(self, node: Node) -> bool:
         times = node.refused_at.values()
@@ -157,9 +205,9 @@ class Fleet(Network):
     def _steer(self, node: Node) -> None:
         if node.state is None:
             node.period_ends_at = node.next_tick = self.now + PERIOD_SECONDS
-            node.state = RouteState(self.now)
+            node.state = LineState(self.now)
             self._look_up(node)
-            self._use(node, ring.begin(self.now, node.ready))
+            self._use(node, choice.begin(self._view(node)))
         if self.now < node.blocked_until:
             return
         if self.now >= node.period_ends_at:
@@ -173,7 +221,7 @@ class Fleet(Network):
 
     def _choose(self, node: Node) -> None:
         while True:
-            state = ring.choose(node.state, self._view(node))
+            state = choice.choose(node.state, self._view(node))
             if state.needs_lookup and not node.lookup_failed and node.looked_up_at < self.now:
                 self._look_up(node)
                 continue
@@ -181,9 +229,10 @@ class Fleet(Network):
             valid = all(self._answers(node, self._by_name[name]) for name in state.sources.ready)
             if valid or self._peers_lack_api_server(node):
                 break
+        view = self._view(node)
+        node.state = begin_counting(state, view)
         if len(self.sizes) > 1:
-            missing = list(map(sub, self.sizes, node.offsets))
-            node.state = shares.share_out(state, self._view(node), missing)
+            node.state = shares.share_out(node.state, view)
         node.must_choose = False
         self._use(node, node.state)
 
@@ -198,12 +247,18 @@ class Fleet(Network):
             return
         if node.api_failed:
             node.api_failed, node.skipped, node.failing = False, {}, set()
-        before = [n.name for n in self.nodes[: node.place] if n.status == "Downloading"]
-        after = [n.name for n in self.nodes[node.place + 1 :] if n.status == "Downloading"]
-        node.ring, node.position = [*before[::-1], *after[::-1]], len(before)
+        downloading = (other for other in self.nodes if other.status == "Downloading")
+        node.uses_zones = bool(self.zones) and all(n.knows_zones for n in (node, *downloading))
+        zones = self._zones_of(node)
+        line = self._line if zones else self.nodes
+        index = line.index(node)
+        before = [n.name for n in line[:index] if n.status == "Downloading"]
+        after = [n.name for n in line[index + 1 :] if n.status == "Downloading"]
+        node.others, node.position = [*before[::-1], *after[::-1]], len(before)
         ready = (other.name for other in self.nodes if other.status == "Ready")
+        node.ready = order.reading_order(node.name, ready, zones)
         seconds = 2 * _CRAWLING_REQUEST_SECONDS if way else 0
-        node.ready, node.looked_up_at = ring.reading_order(node.name, ready), self.now + seconds
+        node.looked_up_at = self.now + seconds
         node.next_lookup = node.looked_up_at + min(self.now - node.starts_at + 1, LOOKUP_SECONDS)
         node.has_gathered = self.now >= node.starts_at + PERIOD_SECONDS
         self._block(node, seconds)
@@ -215,10 +270,15 @@ class Fleet(Network):
         followed, helpers = node.state.sources.followed, node.state.sharing.helpers
         for share, name in [(None, followed)] if followed else helpers.items():
             source = self._by_name[name]
+            wait_seconds = max(node.period_ends_at - self.now, 0) if followed else 0
+            if self._is_silent(node, source, wait_seconds):
+                continue
             if not self._answers(node, source):
                 node.must_choose = True
                 return
             node.announced[name] = source.offsets
+            was_slow, node.source_is_slow = node.source_is_slow, source.state and source.state.slow
+            node.must_choose |= bool(followed and node.source_is_slow and not was_slow)
             node.heard = self.now, source.stalled if followed else None
             node.stalled = patience.report(node.patience, source_stalled=node.heard[1])
             if share is not None:
@@ -232,7 +292,7 @@ class Fleet(Network):
         passed |= node.failing & {self._line_of(source)[0]}
         wanted = Follower(node.name, last, node.held, passed, node.state.slow)
         known = source.follower if self._line_of(source)[0] else None
-        source.follower = ring.first_follower(known, wanted, self.size)
+        source.follower = choice.first_follower(known, wanted, self.size)
         if source.follower is wanted:
             source.followed_at = self.now
 
@@ -245,17 +305,23 @@ class Fleet(Network):
         def see(name: str) -> Neighbour | None:
             node.asked.add(name)
             other = self._by_name[name]
-            if not self._answers(node, other):
+            silent = self._is_silent(node, other)
+            has_report = name in node.heard_from if silent else self._answers(node, other)
+            if not has_report:
                 return None
-            state = other.state or RouteState(0)
+            state = other.state or LineState(0)
+            follower, last = self._line_of(other)
             return Neighbour(
                 name,
-                other.place < node.place,
-                other.held,
-                any(map(gt, other.offsets, node.offsets)),
-                state.head,
-                state.sources.followed,
-                *self._line_of(other),
+                precedes=self._precedes(other, node),
+                has_lower_rank=other.place < node.place,
+                silent=silent,
+                held_bytes=other.held,
+                has_new_bytes=any(map(gt, other.offsets, node.offsets)),
+                head=state.head,
+                source=state.sources.followed,
+                follower=follower,
+                last=last,
                 passed=tuple(state.passed),
                 slow=state.slow,
                 can_help=not (state.head or state.slow),
@@ -263,7 +329,7 @@ class Fleet(Network):
                 has_helpers=bool(state.sharing.helpers),
             )
 
-        def knows_ring() -> bool:
+        def knows_line() -> bool:
             fresh = node.has_gathered and node.looked_up_at >= self.now - PERIOD_SECONDS / 2
             return fresh and not self._peers_lack_api_server(node)
 
@@ -274,23 +340,27 @@ class Fleet(Network):
             held_bytes=node.held,
             received_bytes=node.held,
             has_hub=True,
-            ring=node.ring,
+            others=node.others,
             ready=[name for name in node.ready if node.skipped.get(name, 0) <= self.now],
             see=see,
             position=node.position,
-            knows_ring=knows_ring,
+            knows_line=knows_line,
+            zones=self._zones_of(node),
+            missing=list(map(sub, self.sizes, node.offsets)),
+            stalled=node.patience.stall is not None,
             detour=node.patience.detour,
             began_at=node.starts_at + PERIOD_SECONDS,
             unlisted=not node.status,
-            helps=self.now < node.lease_ends_at,
+            share=node.lease.share if self.now < node.lease_ends_at else None,
             last=self._line_of(node)[1],
         )
 
     # A node's watchdog.
 
-    def _use(self, node: Node, state: RouteState) -> None:
+    def _use(self, node: Node, state: LineState) -> None:
         if not (node.patience.detour or (node.in_use[0].hub and state.sources == Sources())):
             node.in_use, node.helpers = (state.sources, state.trial), state.sharing.helpers
+            node.trial_share = state.trial_share
 
     def _watch(self, node: Node) -> None:
         if self.now >= node.next_tick:
@@ -299,7 +369,7 @@ class Fleet(Network):
             node.patience = patience.observe(node.patience, seen)
             node.stalled = patience.report(node.patience, source_stalled=seen.source_stalled)
             if node.patience.detour:
-                node.in_use, node.helpers = (Sources(hub=True),), {}
+                node.in_use, node.helpers, node.trial_share = (Sources(hub=True),), {}, None
         stall = node.patience.stall
         if stall and node.confirmed_at < stall.noticed_at and self.now >= node.next_check:
             links = [Link.API] if stall.cause is Cause.NO_SOURCE else [Link.API, Link.HUB]
@@ -316,7 +386,7 @@ class Fleet(Network):
         return Observation(
             now=self.now,
             began_at=node.starts_at,
-            received_bytes=node.held,
+            received_bytes=node.held - round(node.extra_hub_bytes),
             missing_bytes=self.size - node.held,
             backlog_bytes=backlog,
             at_hub=node.in_use[0].hub and any(self._from_hub(node)),

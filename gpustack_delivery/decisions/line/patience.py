@@ -1,7 +1,7 @@
 """Limits the time that a download loses to broken peers.
 
 **A node counts the seconds in which its peers do not deliver. When that allowance is used up, it
-reads from the hub, whatever the rules of `ring` are waiting for.** The count looks only at the
+reads from the hub, whatever the rules of `choice` are waiting for.** The count looks only at the
 bytes that arrive, so it does not matter how the peers fail, or how many of them do.
 
 A *stall* is a time in which peers do not deliver, and `_cause` says when that is so. A slow hub or
@@ -14,8 +14,8 @@ stall stops counting while they do not. An outage of either stalls every node, a
 all of them to download their own copies.
 
 The time at the hub is a *detour*. It measures the hub, and ends early if the peers were about as
-fast. Otherwise the node returns to the rules of `ring` after a while. Each return to peers that are
-still broken costs a few more seconds, and makes the next detour ten times as long.
+fast. Otherwise the node returns to the rules of `choice` after a while. Each return to peers that
+are still broken costs a few more seconds, and makes the next detour ten times as long.
 
 The functions change nothing and do no I/O. `peers.watchdog` calls `observe` once a second.
 """
@@ -28,7 +28,7 @@ from itertools import pairwise
 from math import inf
 from typing import Final
 
-from gpustack_delivery.decisions.node.slow_sources import CRAWL_BYTES_PER_SECOND, FASTER
+from gpustack_delivery.decisions.line.slow_sources import CRAWL_BYTES_PER_SECOND, FASTER
 
 TICK_SECONDS: Final = 1.0
 WINDOW_SECONDS: Final = 3.0
@@ -68,7 +68,8 @@ class Observation:
 
     Args:
         began_at: when the download began.
-        received_bytes: how many bytes have arrived from all sources.
+        received_bytes: how many bytes have arrived. Those that the hub has sent for a share or a
+            trial are left out, because they would hide a broken peer.
         missing_bytes: how many bytes the node still lacks.
         backlog_bytes: how many of those its peers offer it.
         at_hub: whether the node reads from the hub, and so does not depend on peers.
@@ -76,7 +77,7 @@ class Observation:
         source_stalled: what the followed node reports; see `report`.
         peer_failed: whether a peer has failed, and has not responded since.
         held_up: whether the download waits for this node's own disk, streams or bandwidth limit.
-        position: how many downloading nodes have a lower rank than this one.
+        position: how many downloading nodes precede this one.
         confirmed_at: when the latest successful check of the API server and the hub began.
     """
 

@@ -1,4 +1,4 @@
-"""Lets the nodes of a line share the download from the hub. `ring` explains the line.
+"""Lets the nodes of a line share the download from the hub.
 
 Hubs and buckets limit each connection or each client, so four nodes get four times as much as one.
 The files are therefore split into `SHARES`. The head gives a share each to up to three *helpers*,
@@ -9,8 +9,9 @@ Only the head decides, and it remains responsible for every file. It takes a sha
 helper that is slower than itself, so no node has to wait for a late, slow, dead or older one. A
 helper stays close to what the head has read, so little is lost if either of them fails.
 
-Sharing pauses while a helper lags with the other files. Either sharing overloads the links between
-the nodes, or the line is broken, which the bytes of its own share would hide from the helper.
+The head's reads take a part of each helper's uplink. If the hub alone fills a node's link, that
+gains nothing, and the nodes behind a helper cannot keep up. So when the end of the line is far
+behind, the head pauses sharing once to measure itself, and goes on alone if it is about as fast.
 """
 
 from __future__ import annotations
@@ -19,16 +20,18 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from gpustack_delivery.decisions.node.line_state import (
+from gpustack_delivery.decisions.line.slow_sources import FAILED_COOLDOWN_SECONDS
+from gpustack_delivery.decisions.line.state import (
     LEVEL_PART,
+    PERIOD_SECONDS,
+    SLOW_HOP_SECONDS,
+    LineState,
     Neighbour,
-    RouteState,
     Sharing,
     View,
     visible,
 )
-from gpustack_delivery.decisions.node.ring import HOP_SECONDS, PERIOD_SECONDS, SLOW_HOP_SECONDS
-from gpustack_delivery.decisions.node.trials import CLEARLY_FASTER
+from gpustack_delivery.decisions.line.trials import CLEARLY_FASTER, LONG_SECONDS
 
 SHARES: Final = 4
 LEASE_SECONDS: Final = 3.0
@@ -36,7 +39,6 @@ LEASE_SECONDS: Final = 3.0
 SMALLEST_SHARE_BYTES: Final = 16 << 20
 _SLOWEST_HELPER: Final = 0.6  # of the head's own speed
 _ARREARS_SECONDS: Final = 5.0  # of that speed; bytes arrive in bursts, and a helper starts later
-_DISMISSED_SECONDS: Final = 120.0
 _WORTHWHILE_SECONDS: Final = 10.0  # handing over a begun share repeats about a second of it
 _LONGEST_LEAD_BYTES: Final = 1 << 30  # more than a large node gets between two polls of the head
 _MOST_DISMISSED: Final = 2  # after that, the limit is probably the head's own link
@@ -67,27 +69,22 @@ def split(sizes: Sequence[int]) -> list[int]:
     return shares
 
 
-def share_out(state: RouteState, view: View, missing: Sequence[int]) -> RouteState:
-    """Dismiss and appoint a head's helpers. Call this after `ring.choose`.
-
-    Args:
-        missing: how many bytes of each share this node lacks.
-    """
+def share_out(state: LineState, view: View) -> LineState:
+    """Dismiss and appoint a head's helpers. Call this after `choice.choose`."""
     # Helpers would fetch from the hub what this node takes from other trees. And if the
     # others cannot look this node up, they have a head of their own.
     if not state.sources.hub or view.detour or view.other_tree_nodes or view.unlisted:
         return replace(state, sharing=Sharing(dismissed=state.sharing.dismissed))
+    missing = view.missing
     sharing = _count_arrears(state.sharing, view.now, missing)
     busy = {share: node for share, node in sharing.helpers.items() if missing[share]}
     failed = [node for node in busy.values() if _has_failed(visible(state, view, node), sharing)]
     helpers = {share: node for share, node in busy.items() if node not in failed}
-    dismissed = sharing.dismissed.plus(failed, view.now, _DISMISSED_SECONDS)
-    sharing = _pause_for_laggards(
-        state, view, replace(sharing, helpers=helpers, dismissed=dismissed)
-    )
+    dismissed = sharing.dismissed.plus(failed, view.now, FAILED_COOLDOWN_SECONDS)
+    sharing = _pause_once(state, view, replace(sharing, helpers=helpers, dismissed=dismissed))
     # `zip` stops before it looks at any node if there is no share to give away.
     appointed = zip(
-        _spare_shares(sharing, missing), _candidates(state, view, sharing), strict=False
+        _spare_shares(state, sharing, missing), _candidates(state, view, sharing), strict=False
     )
     return replace(state, sharing=replace(sharing, helpers={**sharing.helpers, **dict(appointed)}))
 
@@ -98,48 +95,39 @@ def _has_failed(helper: Neighbour | None, sharing: Sharing) -> bool:
     What it has read ahead counts in its favour. On slow connections those bytes become readable in
     bursts many seconds apart, and the hub would have to send them again.
     """
-    if helper is None:
+    if helper is None or not helper.can_help:
         return True
     arrears = sharing.arrears[helper.node] - helper.read_ahead_bytes
     return arrears > sharing.own_speed * _ARREARS_SECONDS
 
 
-def _pause_for_laggards(state: RouteState, view: View, sharing: Sharing) -> Sharing:
-    """Begin a pause if a helper lags, and otherwise forget the nodes that have caught up."""
-    if lagging := [n for n in sharing.helpers.values() if _lags(state, view, n, _ARREARS_SECONDS)]:
-        # After a slow start, the average says nothing of what the helpers have added.
-        seconds = max(view.now - state.sharing.reviewed_at, PERIOD_SECONDS)
-        speed = max(_speed(view), (sum(state.sharing.missing) - sum(sharing.missing)) / seconds)
-        return Sharing(dismissed=sharing.dismissed, lagging=lagging, shared_speed=speed)
-    lagging = [node for node in sharing.lagging if _lags(state, view, node, PERIOD_SECONDS)]
-    return replace(sharing, lagging=lagging)
+def _pause_once(state: LineState, view: View, sharing: Sharing) -> Sharing:
+    """Take all shares back if a long download's line takes longer than its length explains."""
+    seconds = view.now - state.sharing.reviewed_at
+    if sharing.shared_speed or not sharing.helpers or seconds < PERIOD_SECONDS / 2:
+        return sharing
+    # The average would be too low after a slow start, and the last period after a hiccup.
+    average = view.received_bytes / max(view.now - view.began_at, PERIOD_SECONDS)
+    speed = max(average, (sum(state.sharing.missing) - sum(sharing.missing)) / seconds)
+    if not 0 < speed * LONG_SECONDS <= sum(sharing.missing):
+        return sharing
+    last = visible(state, view, view.last)
+    line_seconds = len(view.others) * SLOW_HOP_SECONDS + _ARREARS_SECONDS
+    if last is None or view.held_bytes - last.held_bytes <= speed * line_seconds:
+        return sharing
+    return Sharing(
+        dismissed=sharing.dismissed,
+        shared_speed=speed,
+        reviewed_at=view.now,
+        missing=sharing.missing,
+    )
 
 
 def _is_paused(sharing: Sharing) -> bool:
-    """Return whether a pause goes on. It never ends if the head is about as fast by itself."""
+    """Return whether a pause goes on. It lasts for as long as the head is about as fast alone."""
     if not sharing.shared_speed:
         return False
-    was_faster = 0 < sharing.own_speed < sharing.shared_speed / CLEARLY_FASTER
-    return bool(sharing.lagging) or not was_faster
-
-
-def _speed(view: View) -> float:
-    return view.received_bytes / max(view.now - view.began_at, PERIOD_SECONDS)
-
-
-def _lags(state: RouteState, view: View, node: str, seconds: float) -> bool:
-    """Return whether a node is `seconds` further behind this head than the line's length explains.
-
-    A node that has left the line, or has moved to its end as slow, holds nobody up.
-    """
-    other = visible(state, view, node)
-    if other is None or not other.can_help:
-        return False
-    # The margin for slow hops is limited, because a broken line goes unnoticed for as long.
-    hops = len(view.ring)
-    line_seconds = min(hops * SLOW_HOP_SECONDS, hops * HOP_SECONDS + _ARREARS_SECONDS)
-    usual_bytes = max(_speed(view) * (seconds + line_seconds), SMALLEST_SHARE_BYTES)
-    return view.held_bytes - other.held_bytes - other.read_ahead_bytes > usual_bytes
+    return not 0 < sharing.own_speed < sharing.shared_speed / CLEARLY_FASTER
 
 
 def _count_arrears(sharing: Sharing, now: float, missing: Sequence[int]) -> Sharing:
@@ -164,28 +152,36 @@ def _count_arrears(sharing: Sharing, now: float, missing: Sequence[int]) -> Shar
     return replace(sharing, arrears=arrears)
 
 
-def _spare_shares(sharing: Sharing, missing: Sequence[int]) -> list[int]:
-    """Return the shares that are worth giving away. The head keeps the largest one."""
+def _spare_shares(state: LineState, sharing: Sharing, missing: Sequence[int]) -> list[int]:
+    """Return the shares that are worth giving away. The head keeps the largest one.
+
+    Where all nodes share one link to the hub, helpers gain nothing, and their unfinished requests
+    delay the line. That shows only in a small tree, so the head first measures itself with one.
+    """
     if len(sharing.dismissed.until) >= _MOST_DISMISSED or _is_paused(sharing):
         return []
     own = sorted(set(range(SHARES)) - sharing.helpers.keys(), key=lambda share: -missing[share])
-    least_bytes = max(SMALLEST_SHARE_BYTES, sharing.own_speed * _WORTHWHILE_SECONDS)
+    least_bytes: float = _LONGEST_LEAD_BYTES
+    # The helpers of a head that was passed over use that link until their leases end.
+    measured_seconds = sharing.own_seconds - (LEASE_SECONDS if any(state.passed) else 0)
+    if measured_seconds > LEASE_SECONDS:
+        least_bytes = max(SMALLEST_SHARE_BYTES, sharing.own_speed * _WORTHWHILE_SECONDS)
     return [share for share in own[1:] if missing[share] >= least_bytes]
 
 
-def _candidates(state: RouteState, view: View, sharing: Sharing) -> Iterator[str]:
+def _candidates(state: LineState, view: View, sharing: Sharing) -> Iterator[str]:
     """Yield the idle nodes that have all that the head had a moment ago.
 
-    A head's ring begins at the end of the line, where the uplinks have room for a second reader.
+    A head's search begins at the end of the line, where the uplinks have room for a second reader.
     Another head's helpers are not idle, unless this node has passed that head over. It then takes
     them over, together with what they have fetched.
     """
     least_bytes = view.size_bytes - sum(state.sharing.missing or sharing.missing)
-    for node in view.ring:
+    for node in view.others:
         if sharing.dismissed.has(node, view.now) or node in sharing.helpers.values():
             continue
         other = visible(state, view, node)
-        if other is None:
+        if other is None or other.silent:
             continue
         idle = not other.helps or node in state.sharing.helpers.values() or any(state.passed)
         if idle and other.can_help and other.held_bytes >= least_bytes:

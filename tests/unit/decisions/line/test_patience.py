@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from gpustack_delivery.decisions.node.patience import Observation, Patience, observe
+from gpustack_delivery.decisions.line.patience import Observation, Patience, observe
 
 SIZE = 100_000_000
 

@@ -1,8 +1,8 @@
-"""The inputs and the state of the rules for choosing a peer, which `ring` introduces.
+"""The inputs and the state of the rules for choosing a peer.
 
 For each decision the caller builds a `View` of what the node knows, in which other nodes appear as
-`Neighbour` reports. It passes that view and the previous `RouteState` to the rules, and gets a new
-`RouteState`, whose `Sources` say where to read. All of these objects are immutable.
+`Neighbour` reports. It passes that view and the previous `LineState` to the rules, and gets a new
+`LineState`, whose `Sources` say where to read. All of these objects are immutable.
 
 To *pass over* a node means to ignore it for five minutes, because it was found to be a bottleneck.
 Two nodes are *level* if their progress differs by no more than `LEVEL_PART` of the tree. Otherwise
@@ -11,18 +11,30 @@ one of them is *clearly behind*.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from math import inf
 from typing import Final
 
-from gpustack_delivery.decisions.node.patience import Detour
-from gpustack_delivery.decisions.node.slow_sources import Cooldowns
+from gpustack_delivery.decisions.line.order import Zones
+from gpustack_delivery.decisions.line.patience import Detour
+from gpustack_delivery.decisions.line.slow_sources import BOTTLENECK_COOLDOWN_SECONDS, Cooldowns
 
+PERIOD_SECONDS: Final = 2.0
+"""How often sources are chosen and speeds are measured.
+
+A new download also waits this long for the nodes that started with it to write their statuses.
+"""
+HOP_SECONDS: Final = 0.1
+"""The delay that each node adds to a line, as measured between real plugins."""
+SLOW_HOP_SECONDS: Final = 3 * HOP_SECONDS
+"""The longest delay of a node that is not at fault."""
 LEVEL_PART: Final = 1 / 32
 """The part of the tree by which two nodes may differ and still count as level."""
 READY_SOURCES: Final = 4
 """The largest number of ready nodes that one node reads from at once."""
+READY_PER_LINE: Final = 2
+"""The ready nodes that a line needs. Heads choose theirs at random, and do not load them evenly."""
 STEPS: Final = 3
 """How many steps a trial may go up the line, and how many moves a node makes down it at once."""
 
@@ -32,7 +44,9 @@ class Neighbour:
     """Another downloading node, according to its own report, which is not verified.
 
     Args:
-        precedes: whether it has a lower rank than this node.
+        precedes: whether its place in the line is before this node's (see `order`).
+        has_lower_rank: decides between two heads. Older plugins agree on it, but not on places.
+        silent: whether its latest response is overdue, so that this is the report before it.
         held_bytes: how many bytes it has.
         has_new_bytes: whether it has bytes that this node lacks and can read now.
         head: whether it reads from the hub or from ready nodes, or has finished.
@@ -44,7 +58,7 @@ class Neighbour:
         whole_only: whether nothing can be read from it until it has the whole tree. That is true of
             any plugin that implements only the contract's routes.
         passed: the nodes that it passes over.
-        slow: see `RouteState.slow`.
+        slow: see `LineState.slow`.
         can_help: whether it would download a share from the hub (see `shares`).
         helps: whether it does so now.
         has_helpers: whether it is a head that has given shares away.
@@ -53,6 +67,8 @@ class Neighbour:
 
     node: str
     precedes: bool
+    has_lower_rank: bool = False
+    silent: bool = False
     held_bytes: int = 0
     has_new_bytes: bool = False
     head: bool = False
@@ -77,7 +93,7 @@ class Follower:
     Args:
         last: the node at the end of the line behind it, or the node itself if it has no follower.
         passed: the nodes that it passes over.
-        slow: see `RouteState.slow`.
+        slow: see `LineState.slow`.
     """
 
     node: str
@@ -97,18 +113,20 @@ class View:
         received_bytes: how many bytes have arrived, hashed or not. Speeds are measured by this
             number, because one slow source can block the hashing of a faster source's bytes.
         has_hub: whether the artifact has a hub to read from.
-        ring: the other nodes that download the tree, in the order of `ring_order`.
+        others: the other nodes that download the tree, in the order of `search_order`.
         ready: the nodes that have the tree and have not failed, in the order of `reading_order`.
         see: returns a node's report, and asks the node if necessary. It returns None if the node
             has failed or is not downloading the tree.
-        position: how many downloading nodes have a lower rank than this one.
-        knows_ring: returns whether the view is complete enough to turn to the hub. The lookup must
+        position: how many downloading nodes precede this one.
+        knows_line: returns whether the view is complete enough to turn to the hub. The lookup must
             be recent, and late enough to show all nodes that started with this one, and peers must
             not be failing in numbers for lack of the API server.
+        missing: how many bytes of each share the node lacks (see `shares`).
         other_tree_nodes: the nodes that send files of other trees in place of the hub.
+        stalled: whether `patience` counts the present time as lost to peers.
         detour: set while `patience` keeps the node at the hub.
         began_at: when its first period ended.
-        helps: whether the node downloads a share for a head.
+        share: the share that the node downloads for a head, or None.
         unlisted: whether its own status did not show this download at the latest lookup.
         last: the node at the end of the line behind this one, or "".
     """
@@ -119,17 +137,25 @@ class View:
     held_bytes: int
     received_bytes: int
     has_hub: bool
-    ring: Sequence[str]
+    others: Sequence[str]
     ready: Sequence[str]
     see: Callable[[str], Neighbour | None]
     position: int
-    knows_ring: Callable[[], bool]
+    knows_line: Callable[[], bool]
+    zones: Zones = field(default_factory=dict)
+    missing: Sequence[int] = ()
     other_tree_nodes: Sequence[str] = ()
+    stalled: bool = False
     detour: Detour | None = None
     began_at: float = 0
     unlisted: bool = False
-    helps: bool = False
+    share: int | None = None
     last: str = ""
+
+    def in_zone(self, nodes: Iterable[str]) -> tuple[str, ...]:
+        """Return those of some nodes that are in this node's zone; all, if it has no zone."""
+        zone = self.zones.get(self.node)
+        return tuple(node for node in nodes if zone is None or self.zones.get(node) == zone)
 
 
 @dataclass(frozen=True, slots=True)
@@ -159,6 +185,19 @@ class ByteCounts:
     own: int
     theirs: int
 
+    @classmethod
+    def of(cls, view: View, other: Neighbour | None) -> ByteCounts:
+        """Return the present counts. A node that cannot be seen holds nothing."""
+        return cls(view.now, view.received_bytes, other.held_bytes if other else 0)
+
+
+@dataclass(frozen=True, slots=True)
+class Loss:
+    """How many bytes a node has fallen behind, and how long its source took to get them."""
+
+    size_bytes: int = 0
+    seconds: float = 0
+
 
 @dataclass(frozen=True, slots=True)
 class Sharing:
@@ -167,8 +206,7 @@ class Sharing:
     Args:
         helpers: the node that downloads each share that the head has given away.
         dismissed: the nodes that get no share for a while.
-        lagging: the former helpers that must catch up before sharing goes on.
-        shared_speed: the head's speed before sharing last paused, or 0.
+        shared_speed: the head's speed before sharing paused, or 0 if it has not.
         arrears: by how many bytes each helper has fallen short of what the head expects.
         reviewed_at: when the head last compared its helpers with itself.
         missing: how many bytes of each share it lacked then.
@@ -178,7 +216,6 @@ class Sharing:
 
     helpers: Mapping[int, str] = field(default_factory=dict)
     dismissed: Cooldowns[str] = field(default_factory=Cooldowns)
-    lagging: Sequence[str] = ()
     shared_speed: float = 0
     arrears: Mapping[str, float] = field(default_factory=dict)
     reviewed_at: float = 0
@@ -193,13 +230,14 @@ class Sharing:
 
 
 @dataclass(frozen=True, slots=True)
-class RouteState:
+class LineState:
     """A node's sources, and what the rules remember from one call to the next.
 
     Args:
         moved_at: when `held_bytes` last changed.
         trial: the additional source that the node reads from during this period, to measure it.
         trial_skips: the nodes that it will pass over if the trial succeeds. Empty without a trial.
+        trial_share: the only share that the trial requests from the hub, or None for all of them.
         needs_lookup: whether the caller must look up the nodes before this one may use the hub.
         stranded: whether the node has no hub, and no other node can give it more bytes.
         slow_until: until when the node belongs at the end of the line, because it was passed over
@@ -209,7 +247,7 @@ class RouteState:
         counts: the byte counts at the ends of the last three periods in which bytes arrived.
         steps: how many steps up the line its latest trial went.
         speed_before_trial: its speed before the latest trial, or during it if that one succeeded.
-        lost_bytes: how far it has fallen behind the followed node in consecutive periods.
+        loss: how far it has fallen behind the followed node in consecutive periods.
         abandoned: the nodes that it read from before its current detour.
         head_counts: the two looks at its line's head by which it decides whether to branch.
     """
@@ -219,6 +257,7 @@ class RouteState:
     sources: Sources = Sources()
     trial: Sources = Sources()
     trial_skips: tuple[str, ...] = ()
+    trial_share: int | None = None
     needs_lookup: bool = False
     stranded: bool = False
     slow_until: float = 0
@@ -226,7 +265,7 @@ class RouteState:
     counts: tuple[ByteCounts, ...] = ()
     steps: int = 0
     speed_before_trial: float = inf
-    lost_bytes: int = 0
+    loss: Loss = Loss()
     abandoned: tuple[str, ...] = ()
     head_counts: tuple[ByteCounts, ...] = ()
     sharing: Sharing = field(default_factory=Sharing)
@@ -247,19 +286,36 @@ def is_behind(held_bytes: int, other_bytes: int, size_bytes: int) -> bool:
     return other_bytes - held_bytes > size_bytes * LEVEL_PART
 
 
-def with_sources(state: RouteState, sources: Sources) -> RouteState:
+def with_sources(state: LineState, sources: Sources) -> LineState:
     """Switch to other sources, and drop the trial and the measurements made with the old ones."""
     if sources == state.sources:
         return state
-    return replace(state, sources=sources, trial=Sources(), trial_skips=(), counts=(), lost_bytes=0)
+    return replace(without_trial(state), sources=sources, counts=(), loss=Loss())
 
 
-def usable_ready(state: RouteState, view: View) -> tuple[str, ...]:
+def without_trial(state: LineState) -> LineState:
+    """End a node's trial, if it runs one."""
+    return replace(state, trial=Sources(), trial_skips=(), trial_share=None)
+
+
+def as_slow(state: LineState, view: View) -> LineState:
+    """Mark this node as slow, so that it moves to the end of the line."""
+    return replace(state, slow_until=view.now + BOTTLENECK_COOLDOWN_SECONDS)
+
+
+def usable_ready(state: LineState, view: View) -> tuple[str, ...]:
     """Return the ready nodes that this node does not pass over."""
     return tuple(node for node in view.ready if not state.passed.has(node, view.now))
 
 
-def visible(state: RouteState, view: View, node: str) -> Neighbour | None:
+def nearest_ready(state: LineState, view: View) -> tuple[str, ...]:
+    """Return the usable ready nodes of this node's zone if they can feed a line, or else all."""
+    ready = usable_ready(state, view)
+    near = view.in_zone(ready)
+    return near if len(near) >= READY_PER_LINE else ready
+
+
+def visible(state: LineState, view: View, node: str) -> Neighbour | None:
     """Return another node's report; None for "", this node, or a node that it passes over."""
     ignored = node in {"", view.node} or state.passed.has(node, view.now)
     return None if ignored else view.see(node)

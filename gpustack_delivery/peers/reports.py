@@ -1,0 +1,115 @@
+"""Requests the progress of other nodes, without waiting long for one that has gone silent.
+
+A node that has died responds to nothing, and the request for its progress takes five seconds to
+time out. A node that merely lacks CPU can be late by seconds too, so nobody can be blamed sooner.
+But the whole line stands still while its follower waits.
+
+A node that has reported before therefore gets only one second more than it was asked to wait. After
+that it is *silent*: the rules see its previous report, marked as such, and can read from another
+node. Meanwhile a second request runs in the background, and either ends the silence or fails.
+
+A node that has never reported gets the whole timeout, unless the caller can do without it. It is
+then silent after a second too, and the rules do not see it.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Container, Sequence
+from contextlib import suppress
+from queue import SimpleQueue
+
+from gpustack_delivery.download.cancellation import Cancellation
+from gpustack_delivery.errors import AttemptFault, HostFault
+from gpustack_delivery.host.threads import start
+from gpustack_delivery.peers.client import PeerClient, ask_all, timed_out
+from gpustack_delivery.peers.messages import PeerProgress, ProgressRequest
+
+Outcome = PeerProgress | AttemptFault
+
+
+class Reports:
+    """One attempt's requests for progress. Only the attempt's thread may call it.
+
+    Args:
+        url_of: returns a node's base URL, or raises `AttemptFault`. Any thread may call it.
+
+    Attributes:
+        silent: the previous report, if any, of each node whose response is overdue.
+    """
+
+    def __init__(
+        self,
+        client: PeerClient,
+        digest: str,
+        url_of: Callable[[str], str],
+        cancellation: Cancellation,
+    ) -> None:
+        self.silent: dict[str, PeerProgress | None] = {}
+        self._client = client
+        self._digest = digest
+        self._url_of = url_of
+        self._cancellation = cancellation
+        self._previous: dict[str, PeerProgress] = {}
+        self._late_outcomes = SimpleQueue[tuple[str, Outcome]]()
+
+    def ask(
+        self, nodes: Sequence[str], wanted: ProgressRequest, dispensable: Container[str] = ()
+    ) -> dict[str, Outcome]:
+        """Ask nodes in parallel, and return the outcome of each that is not silent.
+
+        Raises:
+            AttemptFault: `Canceled`.
+        """
+        hurried = {node for node in nodes if node in self._previous or node in dispensable}
+
+        def ask(node: str) -> PeerProgress:
+            seconds = self._client.progress_seconds
+            if node in hurried:
+                seconds = wanted.wait_seconds + self._client.overdue_seconds
+            return self._client.progress(self._url_of(node), self._digest, wanted, seconds)
+
+        outcomes: dict[str, Outcome] = {}
+        asked = [node for node in nodes if node not in self.silent]
+        for node, outcome in ask_all(ask, asked, self._cancellation).items():
+            if node in hurried and isinstance(outcome, AttemptFault) and timed_out(outcome):
+                self._ask_again(node, wanted)
+            else:
+                outcomes[node] = self._remember(node, outcome)
+        return outcomes
+
+    def ended_silences(self) -> dict[str, Outcome]:
+        """Return the outcome of each silent node that has responded or failed meanwhile."""
+        outcomes = {}
+        while not self._late_outcomes.empty():
+            node, outcome = self._late_outcomes.get()
+            del self.silent[node]
+            outcomes[node] = self._remember(node, outcome)
+        return outcomes
+
+    def _remember(self, node: str, outcome: Outcome) -> Outcome:
+        if isinstance(outcome, PeerProgress):
+            self._previous[node] = outcome
+        else:
+            self._previous.pop(node, None)
+        return outcome
+
+    def _ask_again(self, node: str, wanted: ProgressRequest) -> None:
+        """Mark a node as silent, and give it the rest of its time on another thread."""
+        client = self._client
+        seconds = client.progress_seconds - client.overdue_seconds - wanted.wait_seconds
+
+        def ask(node: str) -> PeerProgress:
+            again = ProgressRequest(lease=wanted.lease)
+            return client.progress(self._url_of(node), self._digest, again, seconds)
+
+        def run() -> None:
+            with suppress(AttemptFault):  # the attempt has ended, and needs no outcome
+                self._late_outcomes.put((node, ask_all(ask, [node], self._cancellation)[node]))
+
+        self.silent[node] = self._previous.get(node)
+        name = f"{threading.current_thread().name}/silent"
+        try:
+            start(threading.Thread(target=run, name=name, daemon=True))
+        except HostFault:
+            run()

@@ -1,0 +1,100 @@
+"""Uneven fleets, deaths and zones in the simulator."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from tests.network.faults import Fault, Link, Way
+from tests.network.fleets import LIMITS, LINK_RATE, TUNING_SEEDS, CloudFleet, outcome
+
+
+@pytest.mark.parametrize("seed", TUNING_SEEDS)
+@pytest.mark.parametrize("name", LIMITS)
+def test_a_fleet_stays_within_its_limits(name, seed):
+    kind, limits = LIMITS[name]
+    found = outcome(kind.build(seed))
+    assert all(value <= limit for value, limit in zip(found, limits, strict=True)), found
+
+
+@pytest.mark.parametrize(("nodes", "place"), [(2, 0), (4, 0), (4, 1), (8, 0), (8, 1), (8, 6)])
+@pytest.mark.parametrize("part", [0.1, 0.2, 0.3, 0.5])
+@pytest.mark.parametrize(("gigabytes", "limit"), [(16, 1.25), (65, 1)])
+def test_one_slow_link_does_not_hold_back_the_others(nodes, place, part, gigabytes, limit):
+    """The limit is in multiples of the time that each would need alone."""
+    fleet = CloudFleet(nodes, gigabytes).build(1)
+    slow = fleet.nodes[place]
+    slow.up = slow.down = part * LINK_RATE
+    others = [node for node in fleet.nodes if node is not slow]
+    fleet.run(others)
+    # Two nodes have no use for a line, and still wait two seconds for it and six for a trial.
+    limit += 0.1 if nodes == 2 else 0
+    for node in others:
+        assert node.done_at - node.starts_at <= limit * fleet.size / node.from_hub
+
+
+def test_a_dead_head_is_not_replaced_by_a_cycle():
+    """Its former helpers have bytes that the second node lacks, and stand behind that node."""
+    fleet = CloudFleet(8, 140).build(1)
+    fleet.nodes[0].dies_at = 20
+    fleet.run_until(20 + 6)
+    assert fleet.nodes[1].state.sources.hub
+
+
+def test_a_new_head_does_not_wait_for_each_dead_node_in_turn():
+    fleet = CloudFleet(16, 140).build(1)
+    for place in (4, 7, 10):
+        fleet.nodes[place].dies_at = 10
+    fleet.nodes[0].dies_at = 20
+    fleet.run_until(20 + 9)
+    assert fleet.nodes[1].state.sources.hub
+
+
+@pytest.mark.parametrize("place", [0, 1, 4, 7])
+@pytest.mark.parametrize("seconds", [1.5, 4])
+def test_a_node_that_only_pauses_is_not_taken_for_dead(place, seconds):
+    fleet = CloudFleet(8, 65).build(1)
+    fleet.nodes[place].faults[Link.PEER] = Fault(Way.ONE_DIRECTION, 12, 12 + seconds)
+    found = outcome(fleet)
+    assert not any(node.skipped or node.patience.hub_speed for node in fleet.nodes)
+    assert found.copies <= 1.1
+
+
+@pytest.mark.parametrize(
+    ("ready", "ready_zones", "gigabytes"),
+    [
+        (0, 0, 16),
+        (0, 0, 65),
+        (1, 0, 65),
+        (4, 0, 65),
+        (6, 0, 65),
+        (12, 0, 16),
+        (8, 1, 65),
+        (16, 2, 65),
+    ],
+)
+def test_a_model_crosses_into_each_zone_about_once(ready, ready_zones, gigabytes):
+    kind = CloudFleet(24, gigabytes, zones=3, ready=ready, ready_zones=ready_zones)
+    found = outcome(kind.build(1))
+    without_zones = outcome(replace(kind, zones=0).build(1))
+    assert found.crossed <= 3.5
+    assert found.slowest <= 1.1 * without_zones.slowest
+
+
+@pytest.mark.parametrize("odd_nodes", [1, 12, 23])
+@pytest.mark.parametrize("oddity", ["an older plugin", "no zone"])
+@pytest.mark.parametrize("seed", TUNING_SEEDS)
+def test_nodes_that_use_no_zone_share_the_line(odd_nodes, oddity, seed):
+    kind = CloudFleet(24, 65, zones=3)
+    fleet, before = kind.build(seed), kind.build(seed)
+    for node in before.nodes:
+        node.knows_zones = False
+    for node in fleet.random.sample(fleet.nodes, odd_nodes):
+        if oddity == "no zone":
+            del fleet.zones[node.name]
+        else:
+            node.knows_zones = False
+    found, without_zones = outcome(fleet), outcome(before)
+    assert found.slowest <= 1.1 * without_zones.slowest
+    assert found.copies <= 1.05
