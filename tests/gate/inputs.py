@@ -6,6 +6,7 @@ import hashlib
 import os
 import platform
 import re
+import signal
 import subprocess
 from collections.abc import Sequence
 from fnmatch import fnmatchcase
@@ -66,5 +67,8 @@ def clean_commit() -> str:
 def _git(*arguments: str) -> str:
     command = ["git", *arguments]
     # In a group of its own git does not get Ctrl-C, after which the gate still prints its table.
-    done = subprocess.run(command, capture_output=True, check=True, process_group=0)  # noqa: S603 - fixed words
+    done = subprocess.run(command, capture_output=True, check=False, process_group=0)  # noqa: S603 - fixed words
+    if done.returncode == -signal.SIGINT:  # it came before git had left our group
+        return _git(*arguments)
+    done.check_returncode()
     return os.fsdecode(done.stdout).strip()

@@ -14,9 +14,10 @@ from pathlib import Path
 def interrupt_tree(pid: int) -> None:
     """Send SIGINT to a process and its descendants, as far as they are in our process group."""
     children: list[str] = []
-    for listing in Path(f"/proc/{pid}/task").glob("*/children"):
-        with suppress(OSError):  # the thread has ended
-            children += listing.read_text("ascii").split()
+    with suppress(OSError):  # the process has ended
+        for thread in Path(f"/proc/{pid}/task").iterdir():
+            with suppress(OSError):  # the thread has ended
+                children += (thread / "children").read_text("ascii").split()
     with suppress(ProcessLookupError):
         if os.getpgid(pid) == os.getpgrp():
             os.kill(pid, signal.SIGINT)
