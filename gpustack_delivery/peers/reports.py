@@ -97,7 +97,8 @@ class Reports:
     def _ask_again(self, node: str, wanted: ProgressRequest) -> None:
         """Mark a node as silent, and give it the rest of its time on another thread."""
         client = self._client
-        seconds = client.progress_seconds - client.overdue_seconds - wanted.wait_seconds
+        spent_seconds = wanted.wait_seconds + client.overdue_seconds
+        seconds = max(client.progress_seconds - spent_seconds, client.overdue_seconds)
 
         def ask(node: str) -> PeerProgress:
             again = ProgressRequest(lease=wanted.lease)
