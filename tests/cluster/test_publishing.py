@@ -26,7 +26,7 @@ from tests.signing import offline_cosign
 
 pytestmark = [
     pytest.mark.needs("root", "kernel-mounts", "git", "registry", "cosign", "helm-3", "helm-4"),
-    pytest.mark.skipif(not shutil.which("buildah"), reason="needs buildah"),
+    pytest.mark.needs("buildah"),
 ]
 
 VERSION: Final = yaml.safe_load((ROOT / "chart/Chart.yaml").read_text("utf-8"))["version"]

@@ -44,7 +44,8 @@ def main(folder: Path, spec: Path, *others: Path) -> int:
         if floor is None:
             problems.append(f"{name}: it has no floor; set one just below this figure")
         elif percent < floor:
-            problems.append(f"{name}: below the floor of {floor}%; test the new code")
+            advice = "test the new code, or install what the skipped tests need"
+            problems.append(f"{name}: below the floor of {floor}%; {advice}")
     reached = citations.reached(Path("gpustack_delivery"), measured["specification"].get_data())
     sys.stdout.write(f"citations: {sum(reached.values())} of {len(reached)} are reached\n")
     problems.extend(citations.problems(reached, expected["exceptions"]))

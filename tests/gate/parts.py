@@ -11,7 +11,8 @@ from dataclasses import dataclass
 from typing import Final
 
 _MANUAL: Final = ("!docs/*", "!*.md")
-_READ_BY_FEW: Final = ("!.github/*", "!action.yml", "!conformance/go/*", "!*/test_*.py")
+_FLOORS: Final = "!tests/code_coverage/expected.toml"
+_READ_BY_FEW: Final = ("!.github/*", "!action.yml", "!conformance/go/*", "!*/test_*.py", _FLOORS)
 EVERYTHING: Final = ("*",)
 ALL_BUT_THE_MANUAL: Final = ("*", *_MANUAL)
 _NO_PLUGIN_OR_WORKER: Final = tuple(
@@ -94,7 +95,7 @@ GATE: Final = (
     # These three run under coverage, so that nothing runs a second time to be measured.
     Part("quick", ALL_BUT_THE_MANUAL, f"coverage-quick {_MEASURED} ONLY='not manual'"),
     Part("spec", code("spec_tests/*"), f"coverage-spec {_MEASURED}"),
-    Part("slow", ALL_BUT_THE_MANUAL, f"coverage-slow {_MEASURED} ONLY='not manual'"),
+    Part("slow", (*ALL_BUT_THE_MANUAL, _FLOORS), f"coverage-slow {_MEASURED} ONLY='not manual'"),
     Part(
         "coverage",
         ALL_BUT_THE_MANUAL,
@@ -132,6 +133,7 @@ GATE: Final = (
     Part("engines", code("tests/engines/*"), needs=("kernel-mounts", "huggingface.co")),
     Part("mutants", code("spec_tests/*")),
     Part("soak-full", code("tests/soak/*", "tests/unit/*"), needs=("kernel-mounts",)),
+    Part("walk", code()),
     Part("upgrades", code("tests/soak/*"), needs=("kernel-mounts", "git")),
     Part("promises", code("spec_tests/*", *_NO_PLUGIN_OR_WORKER), needs=("kernel-mounts",)),
     # `slow` has run the smaller fleets.

@@ -6,12 +6,10 @@ import os
 import shutil
 import subprocess
 import sys
-import tomllib
 from pathlib import Path
 from typing import Final
 
 import pytest
-from coverage import CoverageData
 
 from tests.code_coverage import citations
 from tests.code_coverage.__main__ import EXPECTED
@@ -116,12 +114,3 @@ def test_an_exception_must_be_needed_and_have_a_reason(found, entry, problem) ->
     problems = list(citations.problems(found, [{"citations": ["cited"], **entry}]))
     assert len(problems) == bool(problem)
     assert problem in "".join(problems)
-
-
-@pytest.mark.slow
-def test_every_exception_names_a_citation() -> None:
-    """A renamed function is noticed here without a measurement."""
-    expected = tomllib.loads((ROOT / EXPECTED).read_text(encoding="utf-8"))
-    listed = {citation for entry in expected["exceptions"] for citation in entry["citations"]}
-    existing = citations.reached(ROOT / "gpustack_delivery", CoverageData(no_disk=True))
-    assert listed - existing.keys() == set()

@@ -201,7 +201,7 @@ def test_an_interrupted_gate_resumes_with_the_interrupted_part(
     status, output = finished(process)
     assert status == 130
     eventually((checkout.work / "cleaned").exists, "the part cleans up")
-    assert "\nquick passed\nspec not run interrupted\nuser not run\n" in output
+    assert "\nquick passed\nspec not run interrupted\nslow not run\n" in output
     checkout.script("spec", "true")
     assert checkout.run("gate")[0] == 0
     assert sorted(checkout.ran) == sorted(_NAMES[_NAMES.index("spec") :])

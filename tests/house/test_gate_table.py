@@ -11,6 +11,7 @@ import sys
 
 import pytest
 
+from spec_tests.needs import PROBES
 from spec_tests.registry import load
 from spec_tests.report import origin, submitted
 from spec_tests.report.run_info import RunInfo
@@ -59,6 +60,19 @@ def test_every_target_is_described_in_make_help_or_in_contributing():
 def test_a_file_of_a_new_kind_is_an_input_of_every_part_that_runs_code():
     others = [part.name for part in GATE if not is_input("new/kind.json", part.inputs)]
     assert others == ["workflows"]
+
+
+def test_every_skip_for_a_missing_program_names_a_probe():
+    """Otherwise the gate cannot tell that it is still missing, and repeats the part every time."""
+    texts = "\n".join(source.text for source in sources("tests", "spec_tests"))
+    needs = re.findall(r'(?:skip\(|reason=)"needs ([^"]*)"', texts)
+    assert set(needs) <= {*PROBES, "a cluster"}
+
+
+def test_a_new_floor_repeats_no_long_part():
+    floors = "tests/code_coverage/expected.toml"
+    repeated = {part.name for part in GATE if is_input(floors, part.inputs)}
+    assert repeated == {"check", "quick", "coverage", "newest", "store-results", "manual"}
 
 
 def test_a_part_comes_after_those_whose_output_it_reads():

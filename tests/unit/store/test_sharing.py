@@ -289,11 +289,7 @@ finally:
 """
 
 
-@pytest.mark.needs("kernel-mounts")
-@pytest.mark.skipif(
-    not (shutil.which("mkfs.xfs") and Path("/dev/loop-control").exists()),
-    reason="needs mkfs.xfs and loop devices",
-)
+@pytest.mark.needs("kernel-mounts", "xfs")
 def test_reflinks_take_no_space_and_show_nowhere() -> None:
     """On a real XFS, for a revision and for a view."""
     run_in_mount_namespace(_ON_XFS)
