@@ -33,7 +33,9 @@ def closed_among(addresses: Sequence[str], requests: OpenRequests) -> list[str]:
     A TCP connection would prove too little, because a mesh's proxy accepts one for any port.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE  # no request is sent
+    # No request is sent, so it does not matter who answers.
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
     context.sslsocket_class = TlsSocket
 
     def is_closed(address: str) -> bool:

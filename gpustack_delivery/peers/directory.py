@@ -92,17 +92,21 @@ class _Fleet:
                 self._zone_aware.add(store.node)
 
     def roster(self, digest: str) -> Roster:
-        urls, tree = self._urls, self.trees.get(digest)
-        ready = tuple(node for node in (tree.nodes if tree else ()) if node in urls)
+        urls = self._urls
+        ready: tuple[str, ...] = ()
+        if digest in self.trees:
+            ready = tuple(node for node in self.trees[digest].nodes if node in urls)
         downloading = self._downloading.get(digest, {})
         serving = {node: size for node, size in downloading.items() if node in urls}
         # An older plugin would not take its place in a line that is sorted by zones.
-        zones = self._zones if self._zone_aware.issuperset(serving) else {}
-        return Roster(urls, ready, serving, zones)
+        if not self._zone_aware.issuperset(serving):
+            return Roster(urls, ready, serving)
+        return Roster(urls, ready, serving, self._zones)
 
     def encoded_roster(self, digest: str) -> bytes:
         # All unknown digests have the same roster, and share one cache entry.
-        key = digest if digest in self.trees or digest in self._downloading else ""
+        is_known = digest in self.trees or digest in self._downloading
+        key = digest if is_known else ""
         with self._lock:
             if key not in self._encoded:
                 self._encoded[key] = msgspec.json.encode(self.roster(digest))
@@ -110,11 +114,13 @@ class _Fleet:
 
     def _add(self, node: str, models: list[Json]) -> None:
         """Add one node's entries. Most are not fully parsed: a large fleet has 255,000 of them."""
-        trees, ready = self.trees, ModelState.READY.value
+        trees = self.trees
+        ready = ModelState.READY.value
         self.entries += len(models)
         for model in models:
             try:
-                if model["state"] == ready and (tree := trees.get(model["digest"])):
+                tree = trees.get(model["digest"])
+                if tree and model["state"] == ready:
                     tree.nodes.append(node)
                     continue
                 entry = ModelEntry.from_wire(model)
@@ -143,7 +149,8 @@ class _NextList:
 
     def end(self, fleet: _Fleet | None) -> None:
         with self._changed:
-            self._ended, self._fleet = True, fleet
+            self._ended = True
+            self._fleet = fleet
 
     def wait(self, clock: Clock) -> _Fleet | None:
         with self._changed:
@@ -219,7 +226,9 @@ class Directory:
         if joined is None:
             self._list_for_peers(awaited)
         fleet = awaited.wait(self._clock)
-        return None if fleet is None else fleet.encoded_roster(digest)
+        if fleet is None:
+            return None
+        return fleet.encoded_roster(digest)
 
     def held_trees(self) -> dict[str, HeldTree]:
         """Return all nodes' published trees by digest, or nothing if the API server fails."""
@@ -257,7 +266,8 @@ class Directory:
             try:
                 return self._client.roster(url, digest)
             except AttemptFault as fault:
-                if (request := current_request()) and request.aborted:  # not the lister's failure
+                request = current_request()
+                if request and request.aborted:  # not the lister's failure
                     raise AttemptFault(FailureReason.CANCELED) from None
                 self.start_cooldown(f"{url}/nodes")  # only as a lister; it may still serve trees
                 _log.info("a peer does not list for this node: url=%s %s", url, fault)
@@ -269,19 +279,24 @@ class Directory:
 
     def _list_for_peers(self, awaited: _NextList) -> None:
         """Wait until the previous list has ended and the interval has passed, and then list."""
-        clock, fleet = self._clock, None
+        clock = self._clock
+        fleet = None
         with self._changed:
             wait_until(clock, self._changed, lambda: self._next_list_at < inf)
-            wait_until(clock, self._changed, bool, self._next_list_at)
-            self._next_list, self._next_list_at, began = None, inf, clock.monotonic()
+            wait_until(clock, self._changed, lambda: False, self._next_list_at)
+            self._next_list = None
+            self._next_list_at = inf
+            began = clock.monotonic()
         try:
             fleet = self._fleet(self._all_urls())
         except ApiFault as fault:
             _log.warning("peers cannot be looked up: %s (%s)", fault, fault.detail)
         finally:
-            seconds = fleet.entries / _ENTRIES_PER_SECOND if fleet else 0
+            interval = LIST_INTERVAL_SECONDS
+            if fleet:
+                interval = max(interval, fleet.entries / _ENTRIES_PER_SECOND)
             with self._changed:
-                self._next_list_at = began + max(LIST_INTERVAL_SECONDS, seconds)
+                self._next_list_at = began + interval
                 self._changed.notify()
             awaited.end(fleet)
 
@@ -291,7 +306,9 @@ class Directory:
 
     def _fleet(self, urls: dict[str, str]) -> _Fleet:
         alone = urls.keys() <= {self.own_node}
-        return _Fleet(urls, () if alone else self._list(_STORES))
+        if alone:
+            return _Fleet(urls, ())
+        return _Fleet(urls, self._list(_STORES))
 
     def _list(self, selection: ListSelection) -> Iterator[Json]:
         page = self._kube.list_page(selection)
@@ -315,7 +332,8 @@ def _urls(pods: Iterable[PluginPod], own_node: str) -> dict[str, str]:
 
 
 def _read_store(store: Json) -> _Store:
-    metadata, status = store["metadata"], store.get("status") or {}
+    metadata = store["metadata"]
+    status = store.get("status") or {}
     return _Store(
         node=metadata["name"],
         zone=(metadata.get("labels") or {}).get(ZONE_LABEL, ""),

@@ -59,7 +59,8 @@ class PeerOptions:
         ):
             if not least <= value <= most:
                 raise ConfigurationFault(f"{flag} must be from {least} to {most}: {value}")
-        if self.service_account and (problem := object_name_problem(self.service_account)):
+        problem = object_name_problem(self.service_account)
+        if self.service_account and problem:
             raise ConfigurationFault(
                 f"--peer-sync-service-account {problem}: {self.service_account!r}"
             )

@@ -60,24 +60,35 @@ class OtherTrees:
         for entry in self._ingest.missing():
             if entry.size_bytes > SAMPLE_BYTES:  # a smaller file costs no more than its proof
                 wanted[entry.content].append(entry)
+        if wanted:
+            self._trees = self._neighbours.other_trees()
+        trees = self._trees
         size_bytes = self._ingest.manifest.size_bytes
-        trees = self._trees = self._neighbours.other_trees() if wanted else {}
         held = [digest for digest in trees if self._holders(digest)]
         held.sort(key=lambda digest: abs(trees[digest].size_bytes - size_bytes))
         ask = partial(self._wanted_files, wanted)
         for digest, files in ask_all(ask, held[:COMPARED_TREES], self._cancellation).items():
-            for theirs in files if isinstance(files, list) else ():
+            if isinstance(files, AttemptFault):
+                continue
+            for theirs in files:
                 for entry in wanted.pop(theirs.content, ()):
                     self._found[entry] = digest, theirs.path
         return {entry.path for entry in self._found}
 
     def prove(self, sample: Sample) -> None:
         """Create sources for those files that were found and to which access can be proved."""
-        is_proved = partial(self._is_proved, AccessProofs(sample))
-        proved = ask_all(is_proved, [*self._found], self._cancellation)
+        proofs = AccessProofs(sample)
+        proved = set()
+
+        def try_to_prove(entry: ManifestEntry) -> None:
+            if self._is_proved(proofs, entry):
+                proved.add(entry)
+
+        ask_all(try_to_prove, list(self._found), self._cancellation)
         by_tree = defaultdict[str, list[ManifestEntry]](list)
-        for entry in (entry for entry, outcome in proved.items() if outcome is True):
-            by_tree[self._found[entry][0]].append(entry)
+        for entry, (digest, _) in self._found.items():
+            if entry in proved:
+                by_tree[digest].append(entry)
         for digest, entries in by_tree.items():
             sizes = {entry.path: entry.size_bytes for entry in entries}
             paths = {entry.path: self._found[entry][1] for entry in entries}
@@ -88,7 +99,8 @@ class OtherTrees:
 
     def sources(self, passed: Cooldowns[str], now: float) -> list[PeerSource]:
         """Return the sources that are usable, are not passed over, and have a missing file."""
-        by_path, verified = self._ingest.manifest.by_path, self._ingest.is_verified
+        by_path = self._ingest.manifest.by_path
+        verified = self._ingest.is_verified
         return [
             source
             for source in self._sources
@@ -117,7 +129,8 @@ class OtherTrees:
 
     def _is_proved(self, proofs: AccessProofs, entry: ManifestEntry) -> bool:
         """Return whether the hub and a holder of the file agree on a random range of it."""
-        if (proof := proofs.of(entry)) is None:
+        proof = proofs.of(entry)
+        if proof is None:
             return False
         start, expected = proof
         digest, path = self._found[entry]

@@ -225,29 +225,32 @@ class PeerServer:
         if digest is None:
             raise _ErrorResponse(400, "a tree is named by the 64 hex digits of its digest")
         if kind == "nodes":
-            if (roster := self._roster(digest)) is None:
+            roster = self._roster(digest)
+            if roster is None:
                 raise _ErrorResponse(503, "the API server cannot be asked now, ask again")
             return _json(roster)
         if SUSPECT_HEADER in request.headers:
             self._suspect(digest)
-        # Look for the download first. A tree that is published between these two lines is then
+        # Look for the download first. A tree that is published between the two lookups is then
         # found by at least one of them.
-        download = self._downloads.of(digest) if kind == "partial" else None
-        directory = self._trees.directory(digest)
+        download = None
+        if kind == "partial":
+            download = self._downloads.of(digest)
+        folder = self._trees.directory(digest)
         if kind == "partial" and path is None:
             return self._progress(request, digest, download)
-        if directory is not None:
+        if folder is not None:
             if path is None:
-                return self._listing(digest, directory)
-            return self._file(request, digest, directory / "tree", path)
+                return self._listing(digest, folder)
+            return self._file(request, digest, folder / "tree", path)
         if download is None or path is None:
             raise _ErrorResponse(404, "the tree is not published on this node")
         return self._partial_file(request, download, path)
 
-    def _listing(self, digest: str, directory: Path) -> Response:
+    def _listing(self, digest: str, folder: Path) -> Response:
         manifest = self._trees.manifest(digest)
         if manifest is None:
-            if exists(directory / "manifest.json"):
+            if exists(folder / "manifest.json"):
                 raise _ErrorResponse(500, "the stored listing is damaged")
             raise _ErrorResponse(404, "the tree has no stored listing")
         return _json(encode_listing(manifest, self._trees.audience(digest)))
@@ -259,13 +262,17 @@ class PeerServer:
             wanted = msgspec.json.decode(header or "{}", type=ProgressRequest)
         except (msgspec.DecodeError, RecursionError):
             raise _ErrorResponse(400, f"{PROGRESS_HEADER} cannot be read") from None
-        if download is not None and (progress := download.progress(wanted)):
-            return _json(msgspec.json.encode(progress))
-        if (manifest := self._trees.manifest(digest)) is not None:
+        if download is not None:
+            progress = download.progress(wanted)
+            if progress is not None:
+                return _json(msgspec.json.encode(progress))
+        manifest = self._trees.manifest(digest)
+        if manifest is not None:
             return _json(msgspec.json.encode(PeerProgress(manifest.size_bytes, offsets=())))
         # A plugin that lacks this route responds with 404 even while it downloads. Callers that
         # send the header get 410 instead, so that they can tell the two cases apart.
-        raise _ErrorResponse(410 if header else 404, "the tree is not downloaded on this node")
+        status = 410 if header else 404
+        raise _ErrorResponse(status, "the tree is not downloaded on this node")
 
     def _file(self, request: Request, digest: str, tree: Path, encoded: str) -> Response:
         part = _resolve_range(request, self._trees.manifest(digest), encoded)
@@ -299,8 +306,9 @@ class PeerServer:
             if ingest.complete():
                 download.await_end()
             with suppress(OSError):
-                if directory := self._trees.directory(manifest.digest):
-                    return _open_published(directory / "tree", part)
+                folder = self._trees.directory(manifest.digest)
+                if folder is not None:
+                    return _open_published(folder / "tree", part)
             raise _ErrorResponse(503, "the file is not there now")
 
         readable = download.readable(ingest, entry, part.end)
@@ -348,12 +356,14 @@ def _resolve_range(request: Request, manifest: Manifest | None, encoded: str) ->
         _ErrorResponse: the file is not listed, or it ends before the range begins.
     """
     path = unquote_to_bytes(encoded).decode("utf-8", "surrogateescape")
-    entry = None if manifest is None else manifest.by_path.get(path)
-    if entry is None:
+    if manifest is None or path not in manifest.by_path:
         raise _ErrorResponse(404, "the tree has no such file")
-    wanted = _parse_range(request, entry.size_bytes)
-    start, end = wanted or (0, entry.size_bytes)
-    return _Range(path, entry.size_bytes, start, end, 206 if wanted else 200)
+    size_bytes = manifest.by_path[path].size_bytes
+    wanted = _parse_range(request, size_bytes)
+    if wanted is None:
+        return _Range(path, size_bytes, start=0, end=size_bytes, status=200)
+    start, end = wanted
+    return _Range(path, size_bytes, start, end, status=206)
 
 
 def _parse_range(request: Request, size: int) -> tuple[int, int] | None:
@@ -373,10 +383,15 @@ def _parse_range(request: Request, size: int) -> tuple[int, int] | None:
     first, last = found.groups()
     if not (first or last) or (first and last and int(last) < int(first)):
         return None
-    if first:
-        start, end = int(first), min(size, int(last) + 1 if last else size)
-    else:
-        start, end = max(0, size - int(last)), size
+    if first and last:
+        start = int(first)
+        end = min(size, int(last) + 1)
+    elif first:
+        start = int(first)
+        end = size
+    else:  # `last` is the length of a suffix
+        start = max(0, size - int(last))
+        end = size
     if start >= end:
         raise _ErrorResponse(416, "the file ends before that", ("Content-Range", f"bytes */{size}"))
     return start, end

@@ -27,7 +27,9 @@ class SharedFiles:
 
     def lease(self, share: int | None) -> Lease | None:
         """Return what a head sends to the helper that has this share."""
-        return None if share is None else Lease(share, self.missing()[share])
+        if share is None:
+            return None
+        return Lease(share, self.missing()[share])
 
     def withheld_by(self, lease: Lease) -> frozenset[str]:
         """Return the files that a helper must not request from the hub now."""
@@ -41,6 +43,7 @@ class SharedFiles:
 
     def paths(self, shares: Iterable[int]) -> frozenset[str]:
         """Return the files of some shares. The result is cached, since every poll needs it."""
-        if (key := frozenset(shares)) not in self._paths:
+        key = frozenset(shares)
+        if key not in self._paths:
             self._paths[key] = frozenset(p for p, share in self._share_of.items() if share in key)
         return self._paths[key]

@@ -55,14 +55,17 @@ class PeerSync:
         self._directory = Directory(kube, self._client, clock, node_name, namespace)
         self._downloads = ServedDownloads(clock)
         account = f"system:serviceaccount:{namespace}:{options.service_account}"
-        authenticator = TokenAuthenticator(kube, clock, account)
+        if options.authentication == "none":
+            authenticate = None
+        else:
+            authenticate = TokenAuthenticator(kube, clock, account).admits
         self._server = PeerServer(
             (options.host, options.port),
             trees=trees,
             downloads=self._downloads,
             roster=self._directory.look_up_for_peer,
             slots=ServingSlots(clock, options.max_serving_streams),
-            authenticate=authenticator.admits if options.authentication == "token" else None,
+            authenticate=authenticate,
             suspect=suspect,
         )
 

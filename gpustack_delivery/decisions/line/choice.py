@@ -160,9 +160,13 @@ def _leader(state: LineState, view: View) -> Neighbour | None:
         return source
     if source and state.sources.branch and _leads(source, view):
         return source
-    leaders = (other for other in _others(state, view) if _leads(other, view))
-    # A former helper further down has new bytes too, but following it would close a cycle.
-    return next((o for o in leaders if o.precedes or not _is_in_own_line(o, state, view)), None)
+    for other in _others(state, view):
+        if not _leads(other, view):
+            continue
+        # A former helper further down has new bytes too, but following it would close a cycle.
+        if other.precedes or not _is_in_own_line(other, state, view):
+            return other
+    return None
 
 
 def _choose_upstream(source: Neighbour, state: LineState, view: View) -> LineState:
@@ -206,14 +210,19 @@ def _further_down(source: Neighbour, first: Neighbour, state: LineState, view: V
     rather waits at the end, unless that would take longer than the line's own delay explains.
     """
     is_in_line = source.last == (view.last or view.node)
-    end = visible(state, view, state.sources.followed if is_in_line else source.last)
+    if is_in_line:
+        end = visible(state, view, state.sources.followed)
+    else:
+        end = visible(state, view, source.last)
     if end is None or end.node == source.node:
         return first
     if _goes_before(end, state, view):
         return end  # from there, the node moves up to its place
     speed = view.received_bytes / max(state.moved_at - view.began_at, PERIOD_SECONDS)
     bytes_under_way = speed * len(view.others) * SLOW_HOP_SECONDS
-    return end if end.has_new_bytes or view.held_bytes - end.held_bytes < bytes_under_way else first
+    if end.has_new_bytes or view.held_bytes - end.held_bytes < bytes_under_way:
+        return end
+    return first
 
 
 def _leads(other: Neighbour, view: View) -> bool:
@@ -265,7 +274,8 @@ def _as_head(state: LineState, view: View) -> LineState:
 
     Rules: NS-REQ-05, PS-CLI-01.
     """
-    if ready := nearest_ready(state, view):
+    ready = nearest_ready(state, view)
+    if ready:
         return with_sources(state, Sources(ready=ready[:READY_SOURCES]))
     if state.sources.hub or view.knows_line() or _has_waited_enough(state, view):
         return _at_hub(state, view)
@@ -294,5 +304,7 @@ def _others(state: LineState, view: View) -> Iterator[Neighbour]:
 
     A helper further down the line always has new bytes, but following it would close a cycle.
     """
-    others = filter(None, (visible(state, view, node) for node in view.others))
-    return (other for other in others if other.precedes or other.head or not other.helps)
+    for node in view.others:
+        other = visible(state, view, node)
+        if other and (other.precedes or other.head or not other.helps):
+            yield other

@@ -45,7 +45,8 @@ def search_order(
     """
     line = sorted({own_node, *nodes}, key=lambda node: place(digest, node, zones.get(node, "")))
     position = line.index(own_node)
-    before, after = line[:position], line[position + 1 :]
+    before = line[:position]
+    after = line[position + 1 :]
     return [*reversed(before), *reversed(after)], position
 
 

@@ -175,13 +175,16 @@ def observe(patience: Patience, seen: Observation) -> Patience:
     cause = _cause(patience)
     patience = replace(patience, relies_on_source=cause not in {Cause.NO_SOURCE, Cause.SOURCE})
     recovers = cause is None or (cause is Cause.SLOW_LINE and not _is_slow_line(patience.stall))
-    if (stall := patience.stall) and recovers:
+    stall = patience.stall
+    if stall and recovers:
         patience = _end_stall(patience)
         # News of a repair further up arrives before its bytes. The line gets a new window to show
         # them, or the next stall would begin with seconds that this one has counted already.
         if stall.cause is Cause.UPSTREAM and patience.lost_seconds < ALLOWANCE_SECONDS:
             return replace(patience, window=(seen,))
-    return _count_stall(patience, cause) if cause else patience
+    if cause:
+        patience = _count_stall(patience, cause)
+    return patience
 
 
 def report(patience: Patience, *, source_stalled: bool | None) -> bool | None:
@@ -192,7 +195,9 @@ def report(patience: Patience, *, source_stalled: bool | None) -> bool | None:
     """
     if patience.relies_on_source:
         return bool(source_stalled)
-    return True if patience.stall else None
+    if patience.stall:
+        return True
+    return None
 
 
 def confirms(patience: Patience, began_at: float, now: float) -> bool:
@@ -210,7 +215,8 @@ def _forget_slow_hub(patience: Patience) -> Patience:
     If the whole line crawls, the hub may have recovered for all but the head. It is enough that
     the first nodes find that out, and only a long download is worth the traffic.
     """
-    first, seen = patience.window[0], patience.window[-1]
+    first = patience.window[0]
+    seen = patience.window[-1]
     lags = seen.missing_bytes > first.unoffered_bytes or seen.source_stalled
     speed = _speed(first, seen)
     checks_head = seen.position <= 1 and seen.missing_bytes > speed * _REMEASURE_SECONDS
@@ -225,7 +231,8 @@ def _forget_slow_hub(patience: Patience) -> Patience:
 
 def _cause(patience: Patience) -> Cause | None:
     """Return why the download was stalled during the window, or None if it was not."""
-    first, seen = patience.window[0], patience.window[-1]
+    first = patience.window[0]
+    seen = patience.window[-1]
     speed = _speed(first, seen)
     keeps_up = seen.missing_bytes <= first.unoffered_bytes
     if keeps_up and seen.source_stalled:
@@ -236,16 +243,23 @@ def _cause(patience: Patience) -> Cause | None:
         return Cause.NO_SOURCE
     if not keeps_up or (speed == 0 and seen.source_stalled is None):
         return Cause.SOURCE
-    # Either the hub is slow, or the nodes ahead all have bad links to it. Only a detour can tell,
-    # so as many nodes make one as cost the hub about 3 % of a copy if it is slow for everyone.
+    return _slow_line_cause(patience, speed)
+
+
+def _slow_line_cause(patience: Patience, speed: float) -> Cause | None:
+    """Return `SLOW_LINE` if a node that keeps up with a slow line should try the hub.
+
+    Either the hub is slow, or the nodes ahead all have bad links to it. Only a detour can tell. The
+    first few nodes make one, which costs the hub about 3 % of a copy if it is slow for everyone.
+    """
+    seen = patience.window[-1]
     affordable = seen.missing_bytes > speed * _SECONDS_PER_MEASURING_NODE * seen.position
     # Bytes in a single tick are the beginning or the end of a flow, and say nothing of its speed.
-    trickles = (
-        _is_slow_line(patience.stall) or len({each.received_bytes for each in patience.window}) > 2
-    )
-    return (
-        Cause.SLOW_LINE if affordable and trickles and 0 < speed < CRAWL_BYTES_PER_SECOND else None
-    )
+    byte_counts = {each.received_bytes for each in patience.window}
+    trickles = _is_slow_line(patience.stall) or len(byte_counts) > 2
+    if affordable and trickles and 0 < speed < CRAWL_BYTES_PER_SECOND:
+        return Cause.SLOW_LINE
+    return None
 
 
 def _is_slow_line(stall: Stall | None) -> bool:
@@ -261,7 +275,8 @@ def _least_speed(patience: Patience) -> float:
 
 def _is_crowded(patience: Patience) -> bool:
     """Return whether the failure of some peers may have left too many readers to the others."""
-    first, seen = patience.window[0], patience.window[-1]
+    first = patience.window[0]
+    seen = patience.window[-1]
     if not seen.peer_failed or seen.missing_bytes <= first.unoffered_bytes:
         return False
     # A ready node gives no hint at what is possible. Only a detour does.
@@ -279,15 +294,23 @@ def _source_speed(patience: Patience) -> float:
 
 def _count_stall(patience: Patience, cause: Cause) -> Patience:
     """Add the latest tick to a stall, and begin a detour if the allowance is used up."""
-    window, seen = patience.window, patience.window[-1]
-    seconds = seen.now - window[-2].now if patience.stall else WINDOW_SECONDS
-    stall = patience.stall or Stall(cause, seen.now)
+    window = patience.window
+    seen = patience.window[-1]
+    if patience.stall:
+        stall = patience.stall
+        seconds = seen.now - window[-2].now
+    else:
+        stall = Stall(cause, seen.now)
+        seconds = WINDOW_SECONDS
     confirmed = seen.confirmed_at >= stall.noticed_at
     if not confirmed and seen.now - stall.noticed_at >= _PROMPT_SECONDS:
         return replace(patience, stall=Stall(cause, stall.noticed_at))
-    source_seconds = stall.source_seconds + seconds if cause is Cause.SOURCE else 0
+    source_seconds = 0.0
+    if cause is Cause.SOURCE:
+        source_seconds = stall.source_seconds + seconds
     stall = Stall(cause, stall.noticed_at, stall.seconds + seconds, source_seconds)
-    lost, speed = patience.lost_seconds + stall.seconds, _speed(window[0], seen)
+    lost = patience.lost_seconds + stall.seconds
+    speed = _speed(window[0], seen)
     ends_soon = seen.missing_bytes <= speed * (_FINISH_SECONDS - lost)
     if ends_soon or not _is_detour_due(patience, stall):
         return replace(patience, stall=stall)
@@ -301,7 +324,8 @@ def _count_stall(patience: Patience, cause: Cause) -> Patience:
 
 def _is_detour_due(patience: Patience, stall: Stall) -> bool:
     """Return whether the node has waited for its peers as long as it may."""
-    seen, lost = patience.window[-1], patience.lost_seconds + stall.seconds
+    seen = patience.window[-1]
+    lost = patience.lost_seconds + stall.seconds
     used_up = lost >= ALLOWANCE_SECONDS or stall.source_seconds >= SOURCE_SECONDS
     if not used_up or stall.seconds < WINDOW_SECONDS:
         return False
@@ -319,7 +343,8 @@ def _is_detour_due(patience: Patience, stall: Stall) -> bool:
 
 
 def _end_stall(patience: Patience) -> Patience:
-    stall, lost = patience.stall, patience.lost_seconds
+    stall = patience.stall
+    lost = patience.lost_seconds
     # A line that was slow only for a while costs nothing. Detours slow a shared link to the hub,
     # and would otherwise cause more of themselves.
     if stall and stall.seconds and not _is_slow_line(stall):
@@ -335,16 +360,20 @@ def _measure_hub(patience: Patience, detour: Detour, seen: Observation) -> Patie
         elif detour.cause is Cause.NO_SOURCE and seen.now - detour.began_at >= SOURCE_SECONDS:
             # The hub is silent too, so any peer is welcome.
             detour = replace(detour, until=seen.now)
-    elif seen.now - detour.first.now >= WINDOW_SECONDS and (speed := _speed(detour.first, seen)):
+    elif seen.now - detour.first.now >= WINDOW_SECONDS and _speed(detour.first, seen):
+        speed = _speed(detour.first, seen)
         part = _CROWDED_PART if detour.cause is Cause.CROWDED else 1 / 2
         if speed * part < detour.peer_speed:
             return _excuse_peers(patience, seen, max(speed, detour.peer_speed))
-        patience, detour = replace(patience, hub_speed=speed), replace(detour, faster=True)
+        patience = replace(patience, hub_speed=speed)
+        detour = replace(detour, faster=True)
         if seen.received_bytes > 2 * speed * (seen.now - seen.began_at):
             # The peers have saved more than they have cost, as they do if a fleet shares the hub.
             patience = replace(patience, lost_seconds=0)
             detour = replace(detour, until=min(detour.until, detour.began_at + DETOUR_SECONDS))
-    return replace(patience, window=(seen,), detour=detour if seen.now < detour.until else None)
+    if seen.now >= detour.until:
+        return replace(patience, window=(seen,), detour=None)
+    return replace(patience, window=(seen,), detour=detour)
 
 
 def _excuse_peers(patience: Patience, seen: Observation, speed: float) -> Patience:

@@ -34,14 +34,16 @@ def position_in_line(state: LineState, view: View) -> tuple[int, int]:
     the zone's own ready nodes give it more than one line. If there are too few ready nodes to give
     each zone a line, a single line passes through all zones.
     """
-    ready, nodes = usable_ready(state, view), [view.node, *view.others]
+    ready = usable_ready(state, view)
+    nodes = [view.node, *view.others]
     position = view.position
     if view.node in view.zones:
         zone_count = len({view.zones.get(node) for node in nodes})
         if len(ready) < min(READY_PER_LINE * zone_count, len(nodes)):
             return position, len(nodes)
         position = len(view.in_zone(view.others[:position]))
-        ready, nodes = view.in_zone(ready), list(view.in_zone(nodes))
+        ready = view.in_zone(ready)
+        nodes = list(view.in_zone(nodes))
     if len(ready) >= len(nodes):
         return 0, 1
     length = ceil(len(nodes) / max(len(ready) // READY_PER_LINE, 1))

@@ -55,14 +55,15 @@ class Lease:
 def may_fetch(lease: Lease, missing: Sequence[int], size_bytes: int) -> bool:
     """Return whether a helper that lacks `missing` of each share may request more from the hub."""
     longest_lead = min(max(size_bytes * LEVEL_PART, SMALLEST_SHARE_BYTES), _LONGEST_LEAD_BYTES)
-    return (
-        lease.share in range(SHARES) and lease.missing_bytes - missing[lease.share] < longest_lead
-    )
+    if lease.share not in range(SHARES):
+        return False
+    return lease.missing_bytes - missing[lease.share] < longest_lead
 
 
 def split(sizes: Sequence[int]) -> list[int]:
     """Return the share of each file. Every release must compute the same result."""
-    shares, totals = [0] * len(sizes), [0] * SHARES
+    shares = [0] * len(sizes)
+    totals = [0] * SHARES
     for index in sorted(range(len(sizes)), key=lambda index: -sizes[index]):
         shares[index] = totals.index(min(totals))
         totals[shares[index]] += sizes[index]
@@ -132,14 +133,17 @@ def _is_paused(sharing: Sharing) -> bool:
 
 def _count_arrears(sharing: Sharing, now: float, missing: Sequence[int]) -> Sharing:
     """Compare what has arrived of each helper's share with what the head has got by itself."""
-    before, seconds = sharing.missing, now - sharing.reviewed_at
+    before = sharing.missing
+    seconds = now - sharing.reviewed_at
     sharing = replace(sharing, reviewed_at=now, missing=missing)
     if not before:
         return sharing
     gains = [max(then - left, 0) for then, left in zip(before, missing, strict=True)]
     expected = sharing.own_speed * seconds  # what an idle head could have got
-    if own := [share for share in range(SHARES) if before[share] and share not in sharing.helpers]:
-        expected = own_bytes = sum(gains[share] for share in own)
+    own = [share for share in range(SHARES) if before[share] and share not in sharing.helpers]
+    if own:
+        own_bytes = sum(gains[share] for share in own)
+        expected = own_bytes
         sharing = replace(
             sharing,
             own_bytes=sharing.own_bytes + own_bytes,
@@ -162,8 +166,10 @@ def _spare_shares(state: LineState, sharing: Sharing, missing: Sequence[int]) ->
         return []
     own = sorted(set(range(SHARES)) - sharing.helpers.keys(), key=lambda share: -missing[share])
     least_bytes: float = _LONGEST_LEAD_BYTES
-    # The helpers of a head that was passed over use that link until their leases end.
-    measured_seconds = sharing.own_seconds - (LEASE_SECONDS if any(state.passed) else 0)
+    measured_seconds = sharing.own_seconds
+    if any(state.passed):
+        # The helpers of a head that was passed over use that link until their leases end.
+        measured_seconds -= LEASE_SECONDS
     if measured_seconds > LEASE_SECONDS:
         least_bytes = max(SMALLEST_SHARE_BYTES, sharing.own_speed * _WORTHWHILE_SECONDS)
     return [share for share in own[1:] if missing[share] >= least_bytes]

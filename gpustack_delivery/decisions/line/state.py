@@ -121,6 +121,7 @@ class View:
         knows_line: returns whether the view is complete enough to turn to the hub. The lookup must
             be recent, and late enough to show all nodes that started with this one, and peers must
             not be failing in numbers for lack of the API server.
+        zones: the zone of each node that has one; empty if zones are not used.
         missing: how many bytes of each share the node lacks (see `shares`).
         other_tree_nodes: the nodes that send files of other trees in place of the hub.
         stalled: whether `patience` counts the present time as lost to peers.
@@ -188,7 +189,8 @@ class ByteCounts:
     @classmethod
     def of(cls, view: View, other: Neighbour | None) -> ByteCounts:
         """Return the present counts. A node that cannot be seen holds nothing."""
-        return cls(view.now, view.received_bytes, other.held_bytes if other else 0)
+        theirs = other.held_bytes if other else 0
+        return cls(view.now, view.received_bytes, theirs)
 
 
 @dataclass(frozen=True, slots=True)
@@ -226,7 +228,9 @@ class Sharing:
     @property
     def own_speed(self) -> float:
         """Return the bytes per second that the head itself gets from the hub, or 0 at first."""
-        return self.own_bytes / self.own_seconds if self.own_seconds else 0
+        if not self.own_seconds:
+            return 0
+        return self.own_bytes / self.own_seconds
 
 
 @dataclass(frozen=True, slots=True)
@@ -312,10 +316,13 @@ def nearest_ready(state: LineState, view: View) -> tuple[str, ...]:
     """Return the usable ready nodes of this node's zone if they can feed a line, or else all."""
     ready = usable_ready(state, view)
     near = view.in_zone(ready)
-    return near if len(near) >= READY_PER_LINE else ready
+    if len(near) >= READY_PER_LINE:
+        return near
+    return ready
 
 
 def visible(state: LineState, view: View, node: str) -> Neighbour | None:
     """Return another node's report; None for "", this node, or a node that it passes over."""
-    ignored = node in {"", view.node} or state.passed.has(node, view.now)
-    return None if ignored else view.see(node)
+    if node in {"", view.node} or state.passed.has(node, view.now):
+        return None
+    return view.see(node)

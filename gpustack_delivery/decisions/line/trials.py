@@ -80,7 +80,9 @@ def find_bottleneck(state: LineState, view: View) -> LineState:
     periods = [_Speeds.between(*pair) for pair in pairwise(state.counts)]
     if state.trial_skips:
         judged = _judge_trial(state, view, *periods)
-        return _count_loss(judged, periods) if judged.sources == state.sources else judged
+        if judged.sources != state.sources:
+            return judged
+        return _count_loss(judged, periods)
     state = _count_loss(state, periods)
     if len(periods) < 2 or min(period.own for period in periods) <= 0:
         return state
@@ -115,7 +117,8 @@ class _Speeds:
     @classmethod
     def between(cls, first: ByteCounts, second: ByteCounts) -> _Speeds:
         seconds = second.at - first.at
-        own, theirs = second.own - first.own, second.theirs - first.theirs
+        own = second.own - first.own
+        theirs = second.theirs - first.theirs
         return cls(own / seconds, theirs / seconds, seconds)
 
 
@@ -149,7 +152,9 @@ def _begin_trial(state: LineState, view: View, speed: float) -> LineState:
     source = visible(state, view, state.sources.followed)
     behind = _falls_behind(state, view)
     slowed = is_slow(speed, state.speed_before_trial, CLEARLY_FASTER**2)
-    steps = 1 if slowed or behind else state.steps + 1
+    steps = state.steps + 1
+    if slowed or behind:
+        steps = 1
     seconds_left = (view.size_bytes - view.held_bytes) / speed
     if steps > STEPS or seconds_left < _least_seconds(steps, source, speed, behind=behind):
         return state
@@ -160,12 +165,19 @@ def _begin_trial(state: LineState, view: View, speed: float) -> LineState:
     state = replace(state, steps=steps, speed_before_trial=speed)
     # A head at the hub may be reading some files from nodes that have them in other trees. Those
     # nodes then count as its current source, and the trial requests the same files from the hub.
-    skips = tuple(view.other_tree_nodes) if state.sources.hub else ()
-    for step, sources in enumerate(_upstream(state, view, seconds_left), start=bool(skips)):
+    skips: tuple[str, ...] = ()
+    first_step = 0
+    if state.sources.hub and view.other_tree_nodes:
+        skips = tuple(view.other_tree_nodes)
+        first_step = 1
+    for step, sources in enumerate(_upstream(state, view, seconds_left), start=first_step):
         if step == steps:
             share = _share_to_try(state, view) if sources.hub else None
             return replace(state, trial=sources, trial_skips=skips, trial_share=share)
-        skips += (sources.followed,) if sources.followed else nearest_ready(state, view)
+        if sources.followed:
+            skips += (sources.followed,)
+        else:
+            skips += nearest_ready(state, view)
     return state
 
 
@@ -208,7 +220,8 @@ def _judge_trial(state: LineState, view: View, before: _Speeds, during: _Speeds)
 
     If the trial fails and this node is falling behind, it marks itself as slow.
     """
-    base, behind = state.speed_before_trial, _falls_behind(state, view)
+    base = state.speed_before_trial
+    behind = _falls_behind(state, view)
     # `beside_head`: the node follows the head, and is trying the hub. If it receives faster than
     # the head does, it has caught up with the head, so the extra speed came from the hub.
     beside_head = state.trial.hub and state.trial_skips == (state.sources.followed,)
@@ -229,7 +242,8 @@ def _judge_trial(state: LineState, view: View, before: _Speeds, during: _Speeds)
     was_faster = is_slow(base, before.theirs) and not is_slow(before.theirs, during.theirs, 2)
     kept_back = was_faster and view.share is None
     to_blame = gets_little or passes_little or kept_back
-    if to_blame and is_slow(base, during.own, CLEARLY_FASTER if clear else FASTER):
+    needed_gain = CLEARLY_FASTER if clear else FASTER
+    if to_blame and is_slow(base, during.own, needed_gain):
         passed = state.passed.plus(state.trial_skips, view.now, BOTTLENECK_COOLDOWN_SECONDS)
         state = replace(state, passed=passed, steps=0, speed_before_trial=during.own)
         state = with_sources(state, state.trial)
@@ -249,7 +263,9 @@ def _upstream(state: LineState, view: View, seconds_left: float) -> Iterator[Sou
         if not (other.source or other.head) or other.source == view.node:
             return
         source = other.source
-    ready = () if state.sources.hub else nearest_ready(state, view)
+    ready: tuple[str, ...] = ()
+    if not state.sources.hub:
+        ready = nearest_ready(state, view)
     if ready:
         yield Sources(ready=ready[:READY_SOURCES])
     # With many ready nodes there can be many heads, and they must not all try the hub. One more of
