@@ -109,4 +109,8 @@ LIMITS: Final = {
         Outcome(0.9, 1.1, 2),
     ),
     "24 nodes in three zones, 65 GB": (CloudFleet(24, 65, zones=3), Outcome(0.41, 0.41, 1.05, 3.5)),
+    "24 nodes in three zones of which five are ready, 65 GB": (
+        CloudFleet(24, 65, zones=3, ready=5),
+        Outcome(0.41, 0.41, 0.05, 3.5),
+    ),
 }

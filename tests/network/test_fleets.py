@@ -82,6 +82,24 @@ def test_a_model_crosses_into_each_zone_about_once(ready, ready_zones, gigabytes
     assert found.slowest <= 1.1 * without_zones.slowest
 
 
+@pytest.mark.parametrize("seed", [5, 6, 7, 8])
+@pytest.mark.parametrize(("ready", "ready_zones"), [(3, 0), (5, 0), (8, 1)])
+def test_leads_from_the_first_seconds_do_not_mix_the_zones(ready, ready_zones, seed):
+    """The model takes eight seconds, so the two seconds before the line forms weigh much."""
+    kind = CloudFleet(24, 16, zones=3, ready=ready, ready_zones=ready_zones)
+    found = outcome(kind.build(seed))
+    assert found.crossed <= 4.2
+    assert found.slowest <= 0.55
+
+
+def test_a_resumed_download_does_not_wait_for_its_place_in_the_order():
+    fleet = CloudFleet(9, 65, zones=3, ready=1).build(1)
+    resumed = [node for node in fleet.nodes if not node.done][4]
+    resumed.offsets = tuple(size * 9 // 10 for size in fleet.sizes)
+    resumed.held = sum(resumed.offsets)
+    assert fleet.run([resumed]) <= 15
+
+
 @pytest.mark.parametrize("odd_nodes", [1, 12, 23])
 @pytest.mark.parametrize("oddity", ["an older plugin", "no zone"])
 @pytest.mark.parametrize("seed", TUNING_SEEDS)

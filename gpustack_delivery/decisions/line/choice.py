@@ -226,15 +226,25 @@ def _further_down(source: Neighbour, first: Neighbour, state: LineState, view: V
 
 
 def _leads(other: Neighbour, view: View) -> bool:
-    """Return whether this node should follow, or wait for, another downloading node.
-
-    A node that has new bytes leads if it is clearly ahead, or if no node is ready. A `whole_only`
-    node leads if it has more bytes. Otherwise the other node must be level with this one or still
-    be preparing. It must also be a head, or precede this node and have a source from which it could
-    read as a head: its hub or a ready node. If this node has no hub, the order does not matter.
-    """
+    """Return whether this node should follow, or wait for, another downloading node."""
     if other.whole_only and other.held_bytes > view.held_bytes:
         return True
+    if _goes_by_order(view) and not other.whole_only:
+        if other.precedes:
+            return True
+        if not other.head:
+            return False
+    return _leads_by_progress(other, view)
+
+
+def _leads_by_progress(other: Neighbour, view: View) -> bool:
+    """Return whether another node is far enough to lead this one.
+
+    A node that has new bytes leads if it is clearly ahead, or if no node is ready. Otherwise it
+    must be level with this one or still be preparing. It must also be a head, or precede this node
+    and have a source from which it could read as a head: its hub or a ready node. If this node has
+    no hub, the order does not matter.
+    """
     if other.has_new_bytes and not view.ready:
         return True
     if is_behind(view.held_bytes, other.held_bytes, view.size_bytes):
@@ -242,6 +252,16 @@ def _leads(other: Neighbour, view: View) -> bool:
     able = other.has_hub or bool(view.ready)
     goes_first = other.precedes or not view.has_hub
     return _keeps_up(other, view) and (other.head or (able and goes_first))
+
+
+def _goes_by_order(view: View) -> bool:
+    """Return whether the node is taking its first place, and must ignore the others' progress.
+
+    While the nodes gather, each gets a different amount from ready nodes. A line that was sorted
+    by those amounts would go back and forth between the zones.
+    """
+    has_just_gathered = view.now - view.began_at < PERIOD_SECONDS / 2
+    return has_just_gathered and view.node in view.zones and bool(view.ready)
 
 
 def _displaces(other: Neighbour, view: View) -> bool:
