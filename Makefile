@@ -180,8 +180,9 @@ tutorial: $(READY)
 kind: $(READY) ## run the specification on a kind cluster; needs Docker, kind and about three hours
 	$(BIN)/python -m tests.cluster kind
 
+KIND_CLUSTER := gpustack-$(or $(CLUSTER_NAME),delivery)
 kind-down:
-	kind delete cluster --name gpustack-$(or $(CLUSTER_NAME),delivery)
+	if kind get clusters 2>/dev/null | grep -qx $(KIND_CLUSTER); then kind delete cluster --name $(KIND_CLUSTER); fi
 
 # A killed run may have left half a cluster. After a failure the cluster stays, for a look at it.
 kind-anew: kind-down

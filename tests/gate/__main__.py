@@ -30,9 +30,20 @@ from tests.gate.runner import Runner, missing, say
 _INTERRUPTED: Final = 130
 """What a shell reports after Ctrl-C."""
 _NARROWING: Final = (
-    *("MAKEFLAGS", "GNUMAKEFLAGS", "PYTEST_ADDOPTS", "PYTEST_ARGS"),
-    *("CLUSTER_NAME", "CLUSTER_KUBERNETES"),
-    *("MANIFEST", "TARGET", "ONLY", "MUTANTS", "SOAK_ARGS", "SOAK_SECONDS"),
+    "MAKEFLAGS",
+    "GNUMAKEFLAGS",
+    "PYTEST_ADDOPTS",
+    "PYTEST_ARGS",
+    "CLUSTER_NAME",
+    "CLUSTER_KUBERNETES",
+    "CLUSTER_KEEP",
+    "MANIFEST",
+    "TARGET",
+    "ONLY",
+    "MUTANTS",
+    "SOAK_ARGS",
+    "SOAK_SECONDS",
+    "WALK_ARGS",
 )
 """Variables with which a part would pass without doing its work, as after `make -i` or `-k one`.
 

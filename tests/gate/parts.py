@@ -151,7 +151,7 @@ GATE: Final = (
     Part(
         "figures",
         code(),
-        "cluster-down figures CLUSTER_NAME=gate FIGURES={output}/performance.json",
+        "cluster-down kind-down figures CLUSTER_NAME=gate FIGURES={output}/performance.json",
         needs=("kernel-mounts", "iptables", "aria2c", "commit"),
         not_hosted="a benchmark needs a machine that nobody else uses",
         alone=True,

@@ -10,10 +10,13 @@ from typing import Final
 from spec_tests.registry import load
 from spec_tests.report import submitted
 from spec_tests.report.merging import merge
+from spec_tests.report.origin import SUITE_VERSION
+from tests.cluster.releases import LATEST_VERSION
 from tests.gate import results
 from tests.gate.inputs import Snapshot
 from tests.gate.parts import BY_NAME, KIND
 from tests.gate.results import output_folder
+from tests.gate.runner import say
 
 _DOCS: Final = Path("docs")
 
@@ -25,6 +28,9 @@ def main() -> None:
     found = {part.name: results.load(part, snapshot.hash_of(part)) for part in parts}
     if left := [name for name, result in found.items() if not result.passed]:
         sys.exit(f"nothing was stored: first run `make gate PARTS='{' '.join(left)}'`")
+    if SUITE_VERSION == LATEST_VERSION:
+        say(f"Nothing was stored, because {SUITE_VERSION} is released and keeps its own results.")
+        return
     on_kind = results.FOLDER / "kind-report"
     merge(
         [output_folder(part) for part in KIND],

@@ -30,7 +30,7 @@ slow:
 MEASURED = $(patsubst report,coverage,$(patsubst coverage-%,%,$@))
 %:
 \t@name=$(or $(word 2,$(subst /, ,$(filter .gate/kind-%,$(PYTEST_ARGS)))),$(MEASURED)); \\
-\t[ $@ != cluster-down ] || exit 0; echo $$name >>work/ran; [ ! -e work/$$name ] || . work/$$name
+\tcase $@ in *-down) exit;; esac; echo $$name >>work/ran; [ ! -e work/$$name ] || . work/$$name
 """
 _TESTS = """
 import pytest

@@ -177,9 +177,13 @@ def test_kinds_parts_are_stored_as_one_report_that_names_the_repeated_part(tmp_p
     for name in BY_NAME["store-results"].after:
         passed = results.Result(results.Outcome.PASSED, starts=2 if name == "kind-waits" else 1)
         results.store(BY_NAME[name], Snapshot().hash_of(BY_NAME[name]), passed)
-    storing.main()
-
     stored = tmp_path / "docs" / submitted.FOLDER
+    monkeypatch.setattr(storing, "LATEST_VERSION", origin.SUITE_VERSION)
+    storing.main()
+    assert list(stored.iterdir()) == []
+
+    monkeypatch.setattr(storing, "LATEST_VERSION", "0.0.1")
+    storing.main()
     merged = json.loads((stored / "gpustack-delivery-cluster.json").read_text())
     assert merged["run"]["repeated"] == ["kind-waits"]
     assert merged["summary"]["passed"] == len(rules)
