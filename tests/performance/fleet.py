@@ -1,7 +1,7 @@
 """Concurrent downloads of one model, with a rate-limited link for each node and for the hub.
 
-The links determine the time, so one round is enough. The baseline is `snapshot_download` on each
-node.
+The links determine the time, so most rows have one round. The baseline is `snapshot_download` on
+each node.
 """
 
 from __future__ import annotations
@@ -9,12 +9,14 @@ from __future__ import annotations
 import os
 import shutil
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Final
+from statistics import median
+from typing import Final, NamedTuple
 
 from gpustack_delivery.decisions.line.order import rank
 from spec_tests.targets.loopback import free_port
@@ -26,7 +28,9 @@ from tests.performance.rows import SNAPSHOT, MeasuredRow, Row
 from tests.performance.scenarios import SMALL, Scenario, random_file, serve_scenario
 from tests.performance.testbed import MIB, PluginProcess, ServedModel, Testbed, start_testbed
 
-_NODE_COUNTS: Final = (1, 4, 8)
+_NODES: Final = 8
+_NODE_COUNTS: Final = (1, 4, _NODES)
+_MOST_ROUNDS: Final = 3
 _LINK_BITS_PER_SECOND: Final = 100_000_000  # at twice that, eight plugins fill two cores
 _MODEL: Final = Scenario("four files of 64 MiB", 4, 64 << 20, tls=False, limits={})
 _ONE_FILE: Final = Scenario("one file of 256 MiB", 1, 256 << 20, tls=False, limits={})
@@ -43,50 +47,86 @@ _REVISION: Final = Row(
 _CHANGED_BYTES: Final = 1 << 20
 
 
+class _Run(NamedTuple):
+    """One model's size, and the time and the hub's traffic for us and for `snapshot_download`."""
+
+    size_mib: float
+    seconds: float
+    sent_mib: float
+    their_seconds: float
+    their_sent_mib: float
+
+
 def concurrent(bench: Bench) -> list[MeasuredRow]:
-    """Deliver to one node, to four and to eight, with node-to-node sync."""
-    nodes, port = max(_NODE_COUNTS), free_port()
+    """Deliver to one node, to four and to eight, and then to fleets with slow and ready nodes."""
+    # The README shows one node and eight, so those are repeated. A round takes five minutes.
+    rounds = [_at_once(bench, _NODE_COUNTS)]
+    for _ in range(min(bench.rounds, _MOST_ROUNDS) - 1):
+        rounds.append(_at_once(bench, (1, _NODES)))
+    rows = []
+    for count in _NODE_COUNTS:
+        rows += _rows(count, [each for each in rounds if count in each])
+    one_node_seconds = median(each[1].seconds for each in rounds)
+    return rows + _other_fleets(bench, one_node_seconds)
+
+
+@contextmanager
+def _new_fleet(bench: Bench) -> Iterator[tuple[Testbed, Links, Path]]:
+    """Start plugins with empty caches, and yield them with their links and a folder for models."""
     with (
         bench.scratch() as folder,
-        start_testbed(nodes=nodes, peer_port=port, networks=folder) as testbed,
+        start_testbed(nodes=_NODES, peer_port=free_port(), networks=folder) as testbed,
+        links(folder, _names(testbed.plugins), _LINK_BITS_PER_SECOND) as network,
     ):
-        names = [plugin.node.name for plugin in testbed.plugins]
-        with links(folder, names, _LINK_BITS_PER_SECOND) as network:
-            models = [
-                serve_scenario(testbed, _MODEL, folder / f"for-{n}", bench.scale)
-                for n in _NODE_COUNTS
-            ]
-            warm_up(testbed, folder)
-            ours, theirs = {}, {}
-            for count, model in zip(_NODE_COUNTS, models, strict=True):
-                bench.log(f"fleet: nodes at once: {count}")
-                ours[count] = measure(testbed, partial(deliver, testbed.plugins[:count], model))
-                theirs[count] = _baseline(bench, testbed, names[:count], model, network)
-            bench.log(f"fleet: {_IN_ONE_FILE.name}")
-            single = serve_scenario(testbed, _ONE_FILE, folder / "single", bench.scale)
-            in_one_file = deliver(testbed.plugins, single)
-            bench.log("fleet: the next revision, on another node")
-            revised = _next_revision(testbed, models[1], folder / "for-4")
-            bench.log("fleet: seven more nodes, from one ready peer")
-            scaled = _from_peers(testbed, testbed.plugins[1:], models[_NODE_COUNTS.index(1)])
-            bench.log("fleet: one more node, from four ready peers")
-            for name in names[:4]:
-                network.limit(name, _LINK_BITS_PER_SECOND // 4)
-            late = _from_peers(testbed, testbed.plugins[-1:], models[_NODE_COUNTS.index(4)])
-            for name in names[:4]:
-                network.limit(name, _LINK_BITS_PER_SECOND)
-            beside_slow = {}
-            for place, row in _BESIDE_SLOW.items():
-                bench.log(f"fleet: {row.name}")
-                other = serve_scenario(testbed, _MODEL, folder / f"slow-{place}", bench.scale)
-                beside_slow[row] = _beside_a_slow_node(testbed, network, other, place)
-    size_mib = sum(size for size, _ in model.source.files.values()) / MIB
-    rows = [row for count in _NODE_COUNTS for row in _rows(count, size_mib, ours, theirs)]
-    one = [ours[1][0]]
-    rows.append(_IN_ONE_FILE.compare([in_one_file], one))
-    rows += [row.compare([seconds], one) for row, seconds in beside_slow.items()]
-    rows.append(_REVISION.compare([revised], [_CHANGED_BYTES / MIB]))
-    return [*rows, _SCALED_OUT.compare([scaled], one), _FROM_PEERS.compare([late], one)]
+        warm_up(testbed, folder)
+        yield testbed, network, folder
+
+
+def _names(plugins: Sequence[PluginProcess]) -> list[str]:
+    return [plugin.node.name for plugin in plugins]
+
+
+def _at_once(bench: Bench, counts: Sequence[int]) -> dict[int, _Run]:
+    """Deliver a new model to each number of nodes, with the plugin and with `snapshot_download`."""
+    runs = {}
+    with _new_fleet(bench) as (testbed, network, folder):
+        for count in counts:
+            bench.log(f"fleet: nodes at once: {count}")
+            plugins = testbed.plugins[:count]
+            model = serve_scenario(testbed, _MODEL, folder / f"for-{count}", bench.scale)
+            ours = measure(testbed, partial(deliver, plugins, model))
+            theirs = _baseline(bench, testbed, _names(plugins), model, network)
+            runs[count] = _Run(model.source.size_bytes / MIB, *ours, *theirs)
+    return runs
+
+
+def _other_fleets(bench: Bench, one_node_seconds: float) -> list[MeasuredRow]:
+    """Measure a model in one file, slow nodes, ready peers and a new revision, once each."""
+    seconds = {}
+    with _new_fleet(bench) as (testbed, network, folder):
+        plugins = testbed.plugins
+
+        def model_for(row: Row, name: str, scenario: Scenario = _MODEL) -> ServedModel:
+            bench.log(f"fleet: {row.name}")
+            return serve_scenario(testbed, scenario, folder / name, bench.scale)
+
+        seconds[_IN_ONE_FILE] = deliver(plugins, model_for(_IN_ONE_FILE, "single", _ONE_FILE))
+        for place, row in _BESIDE_SLOW.items():
+            model = model_for(row, f"slow-{place}")
+            seconds[row] = _beside_a_slow_node(testbed, network, model, place)
+
+        model = model_for(_SCALED_OUT, "on-one")
+        deliver(plugins[:1], model)
+        seconds[_SCALED_OUT] = _from_peers(testbed, plugins[1:], model)
+
+        model = model_for(_FROM_PEERS, "on-four")
+        deliver(plugins[:4], model)
+        revised_mib = _next_revision(testbed, model, folder / "on-four")
+        for name in _names(plugins[:4]):
+            network.limit(name, _LINK_BITS_PER_SECOND // 4)
+        seconds[_FROM_PEERS] = _from_peers(testbed, plugins[-1:], model)
+    rows = [row.compare([taken], [one_node_seconds]) for row, taken in seconds.items()]
+    return [*rows, _REVISION.compare([revised_mib], [_CHANGED_BYTES / MIB])]
 
 
 def _baseline(
@@ -133,22 +173,22 @@ def _beside_a_slow_node(testbed: Testbed, network: Links, model: ServedModel, pl
     return seconds
 
 
-def _rows(
-    count: int,
-    size_mib: float,
-    ours: dict[int, tuple[float, float]],
-    theirs: dict[int, tuple[float, float]],
-) -> list[MeasuredRow]:
-    (seconds, sent_mib), (their_seconds, their_mib) = ours[count], theirs[count]
+def _rows(count: int, rounds: Sequence[Mapping[int, _Run]]) -> list[MeasuredRow]:
+    """Summarize the rounds for one number of nodes."""
+    runs = [each[count] for each in rounds]
+    seconds = [run.seconds for run in runs]
+    sent_mib = [run.sent_mib for run in runs]
     what = f"{count} nodes at once" if count > 1 else "one node"
-    time_row, sent_row = Row(what, "s", SNAPSHOT), Row(f"{what}: sent by the hub", "MiB", SNAPSHOT)
+    sent = f"{what}: sent by the hub"
+    copies = Row(sent, "MiB", "the model's size", at_most=1.05)
     rows = [
-        time_row.compare([seconds], [their_seconds]),
-        sent_row.compare([sent_mib], [their_mib]),
-        Row(sent_row.name, "MiB", "the model's size", at_most=1.05).compare([sent_mib], [size_mib]),
+        Row(what, "s", SNAPSHOT).compare(seconds, [run.their_seconds for run in runs]),
+        Row(sent, "MiB", SNAPSHOT).compare(sent_mib, [run.their_sent_mib for run in runs]),
+        copies.compare(sent_mib, [run.size_mib for run in runs]),
     ]
     if count > 1:
-        rows.append(Row(what, "s", "one node", at_most=1.3).compare([seconds], [ours[1][0]]))
+        alone = [each[1].seconds for each in rounds]
+        rows.append(Row(what, "s", "one node", at_most=1.3).compare(seconds, alone))
     return rows
 
 
