@@ -234,14 +234,20 @@ def _cause(patience: Patience) -> Cause | None:
     first = patience.window[0]
     seen = patience.window[-1]
     speed = _speed(first, seen)
-    keeps_up = seen.missing_bytes <= first.unoffered_bytes
+    # A node that has moved down the line cannot expect what its previous source offered.
+    keeps_up = seen.missing_bytes <= max(first.unoffered_bytes, seen.unoffered_bytes)
     if keeps_up and seen.source_stalled:
         return Cause.UPSTREAM
     if speed >= _least_speed(patience):
         return Cause.CROWDED if _is_crowded(patience) else None
     if not seen.has_source:
         return Cause.NO_SOURCE
-    if not keeps_up or (speed == 0 and seen.source_stalled is None):
+    # On a slow network, a short pause or a second reader is enough to fall below the least speed.
+    # The source is to blame only if it also passes on much less than it receives.
+    passes_enough = 0 < patience.source_speed < FASTER * speed
+    if not (keeps_up or passes_enough):
+        return Cause.SOURCE
+    if speed == 0 and seen.source_stalled is None:
         return Cause.SOURCE
     return _slow_line_cause(patience, speed)
 

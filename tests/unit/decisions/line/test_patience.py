@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from gpustack_delivery.decisions.line.patience import Observation, Patience, observe
+from gpustack_delivery.decisions.line.patience import Cause, Observation, Patience, observe
 
 SIZE = 100_000_000
 
@@ -25,3 +25,39 @@ def test_no_second_counts_twice_while_a_line_recovers():
         patience = observe(patience, seen)
         assert patience.detour is None
         assert patience.lost_seconds + (patience.stall.seconds if patience.stall else 0) <= now
+
+
+def _causes(received_mb, offered_mb):
+    """Return why a follower stalls, given its own and its source's MB in each second."""
+    patience = Patience()
+    causes = set()
+    for now, (received, offered) in enumerate(zip(received_mb, offered_mb, strict=True)):
+        seen = Observation(
+            now,
+            began_at=0,
+            received_bytes=received * 10**6,
+            missing_bytes=3 * SIZE - received * 10**6,
+            backlog_bytes=max(offered - received, 0) * 10**6,
+            has_source=True,
+            source_stalled=False,
+            position=3,
+            confirmed_at=now,
+        )
+        patience = observe(patience, seen)
+        if patience.stall:
+            causes.add(patience.stall.cause)
+    return causes
+
+
+def test_a_source_on_a_slow_network_may_serve_two_readers():
+    assert _causes(range(0, 60, 6), range(0, 120, 12)) == set()
+
+
+def test_a_source_that_passes_on_a_quarter_is_blamed():
+    assert _causes(range(0, 30, 3), range(0, 120, 12)) == {Cause.SOURCE}
+
+
+def test_a_new_source_is_not_blamed_for_what_the_previous_one_offered():
+    received = [0, 12, 24, 36, 36, 36, 36, 48]
+    offered = [24, 36, 48, 60, 12, 24, 36, 48]
+    assert _causes(received, offered) == set()
