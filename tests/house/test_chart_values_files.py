@@ -58,7 +58,7 @@ def values_within(body: Any) -> Iterator[Any]:
 
 
 def test_no_values_file_of_ours_has_a_list() -> None:
-    """Helm would replace the user's list with it, or ours with the user's, without a word."""
+    """Helm does not merge lists, so either ours or the user's would be lost silently."""
     found = {
         file.name: list(lists_in(yaml.safe_load(file.read_text("utf-8"))))
         for file in CHART.glob("values-*.yaml")
@@ -68,7 +68,6 @@ def test_no_values_file_of_ours_has_a_list() -> None:
 
 
 def test_no_snippet_of_the_manual_replaces_a_list() -> None:
-    """Neither a block of values nor a flag of Helm."""
     found: set[str] = set()
     for page in PAGES:
         text = page.read_text("utf-8")
@@ -83,7 +82,6 @@ def test_no_snippet_of_the_manual_replaces_a_list() -> None:
 
 
 def test_our_files_and_a_users_own_combine_in_any_order() -> None:
-    """Each keeps its effect."""
     orders = permutations([LARGE_NODES, LEAST_PRIVILEGE, OWN])
     values, *others = (reduce(merge_values, files) for files in orders)
     assert others == [values] * 5
@@ -105,7 +103,7 @@ def test_our_files_and_a_users_own_combine_in_any_order() -> None:
     ids=["beside the file for large nodes", "as after --reuse-values"],
 )
 def test_a_users_own_seed_and_flag_win(engine: Any, below: dict[str, Any]) -> None:
-    """That is how 0.4.0's file set them. Server-side apply refuses a variable that comes twice."""
+    """Copies of 0.4.0's values file set both. Server-side apply refuses a duplicate variable."""
     own = {
         "worker": {"env": [{"name": STREAMS, "value": "32"}]},
         "modelManager": {"extraArgs": ["--download-buffer-mib=4"]},
@@ -120,7 +118,6 @@ def test_a_users_own_seed_and_flag_win(engine: Any, below: dict[str, Any]) -> No
     assert parser.parse_args(flags).download_buffer_mib == 4
 
 
-def test_only_a_variables_name_replaces_a_seed() -> None:
-    """Not a longer name that begins with it."""
+def test_a_variable_with_a_longer_name_does_not_replace_a_seed() -> None:
     values = {"worker": {"env": [{"name": f"{MODE}_NOTE", "value": "x"}]}}
     assert {"name": MODE, "value": "Node"} in container(pod(values, "Deployment"), "main")["env"]

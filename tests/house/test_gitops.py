@@ -15,8 +15,8 @@ from tests.house.test_recipes import examples, page
 pytestmark = pytest.mark.manual
 
 
-def test_argo_cd_outlasts_the_workers_start_and_takes_a_correction() -> None:
-    """It gives a commit up after the last retry, and without `refresh` retries the faulty one."""
+def test_argo_cd_retries_without_limit_and_with_the_newest_commit() -> None:
+    """Argo CD abandons a commit after the last retry, which may precede the worker's start."""
     _, models = examples("gitops", "kind: Application")
     retry = models["spec"]["syncPolicy"]["retry"]
     assert retry["limit"] < 0
@@ -24,7 +24,7 @@ def test_argo_cd_outlasts_the_workers_start_and_takes_a_correction() -> None:
 
 
 def test_flux_keeps_the_namespace_for_the_post_delete_job() -> None:
-    """Otherwise it deletes the namespace together with the release, and the Job is refused."""
+    """The Job would be refused if Flux deleted the namespace together with the release."""
     (namespace,) = examples("gitops", "kind: Namespace")
     (release,) = examples("gitops", "kind: HelmRelease")
     assert namespace["metadata"]["name"] == release["metadata"]["namespace"]
@@ -32,7 +32,7 @@ def test_flux_keeps_the_namespace_for_the_post_delete_job() -> None:
 
 
 def test_both_tools_install_the_worker_that_a_role_is_granted_to() -> None:
-    """Each names the release after its own object, but Flux prefixes a `targetNamespace`."""
+    """Both tools name the release after their object, but Flux prefixes a `targetNamespace`."""
     (flux,) = examples("gitops", "kind: HelmRelease")
     argo, _ = examples("gitops", "kind: Application")
     (binding,) = (one for one in examples("short-lived-logins") if one["kind"] == "RoleBinding")
@@ -58,7 +58,7 @@ def test_git_holds_no_field_that_the_worker_writes() -> None:
 
 @pytest.mark.needs("helm-4")
 def test_the_page_deletes_every_hook_that_argo_cd_may_leave() -> None:
-    """They include the right to patch every artifact."""
+    """A leftover hook would keep the right to patch every artifact."""
     command = [helm("4"), "template", RELEASE, str(CHART), "-n", NAMESPACE]
     rendered = subprocess.check_output(command, text=True)  # noqa: S603 - helm and our own chart
     hooks = {

@@ -31,8 +31,12 @@ PAGE = PATH.read_text("utf-8")
 BLOCKS = re.findall(r"```yaml\n(.*?)```", PAGE, re.DOTALL)
 (EXAMPLE,) = (block for block in BLOCKS if "kind: Deployment" in block)
 MANIFESTS = {body["kind"]: body for body in yaml.safe_load_all(EXAMPLE)}
-WAIT, GO_ON, FAIL = "Progressing", "Healthy", "Degraded"
-READY, WAITING, FAILED = TargetState.READY, TargetState.WAITING, TargetState.FAILED
+WAIT = "Progressing"
+GO_ON = "Healthy"
+FAIL = "Degraded"
+READY = TargetState.READY
+WAITING = TargetState.WAITING
+FAILED = TargetState.FAILED
 
 
 def block(word):
@@ -50,7 +54,8 @@ def in_lua(value):
 
 def argo_cd(bodies):
     """Run the scripts without the standard libraries, which Argo CD withholds."""
-    scripts, program = block("resource.customizations"), ""
+    scripts = block("resource.customizations")
+    program = ""
     for body in bodies:
         script = scripts[f"resource.customizations.health.worker.gpustack.ai_{body['kind']}"]
         scope = f"{{obj={in_lua(body)}, ipairs=ipairs}}"
@@ -115,13 +120,12 @@ def test_an_artifact_is_waited_for_only_while_it_resolves(tool):
     assert tool(bodies + refused) == [WAIT, WAIT, GO_ON] + [FAIL] * len(refused)
 
 
-def test_the_pages_prefetch_does_not_hold_a_rollout(tool):
-    """Neither a pool at zero nodes does, nor a node that is down or fails."""
+def test_an_empty_pool_or_one_bad_node_does_not_block_a_rollout(tool):
     assert tool([prefetch(), prefetch(READY, WAITING), prefetch(READY, FAILED)]) == [GO_ON] * 3
 
 
-def test_a_prefetch_is_waited_for_only_while_nodes_are_to_come(tool):
-    """All states of up to three nodes, with and without minReady."""
+def test_a_prefetch_is_waited_for_only_while_nodes_are_downloading(tool):
+    """This tries all states of up to three nodes, with and without minReady."""
     bodies = [new("ModelPrefetch"), prefetch(READY) | new("ModelPrefetch", generation=2)]
     bodies += [prefetch(WAITING, missing=True), prefetch(missing=True), prefetch(fault="invalid")]
     bodies.append(prefetch(WAITING, bound=False))
@@ -137,14 +141,14 @@ def test_a_prefetch_is_waited_for_only_while_nodes_are_to_come(tool):
 
 
 def test_flux_waits_for_no_other_kind():
-    """Without an expression, it would wait for Ready; Argo CD has no such default."""
+    """Flux waits for the Ready condition of any kind that has no expression."""
     unready = {"status": {"conditions": [{"type": "Ready", "status": "False"}]}}
     others = MANIFESTS.keys() - {"ModelArtifact", "ModelPrefetch", "Deployment"}
     assert flux([new(kind) | unready for kind in others]) == [GO_ON] * 2
 
 
 def test_a_secret_comes_before_its_artifact():
-    """In a later wave it would wait for the artifact that waits for it."""
+    """A Secret in a later wave would never be applied, because its artifact needs it."""
     (wave,) = re.findall(r"^\| \d \| .*\bSecret\b.* \| `(-\d)` \| `models` \|$", PAGE, re.MULTILINE)
     annotations = MANIFESTS["ModelArtifact"]["metadata"]["annotations"]
     assert int(wave) < int(annotations["argocd.argoproj.io/sync-wave"])

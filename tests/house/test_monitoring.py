@@ -34,18 +34,17 @@ def alerts(groups: Any) -> dict[str, Any]:
 
 
 def test_every_alert_has_its_runbook() -> None:
-    """Its address is a heading of a page in the checkout."""
     page = (ROOT / "docs" / "alerts.md").read_text()
     found = alerts(yaml.safe_load(ALERTS.read_text()))
     assert set(re.findall(r"^## (.+)$", page, re.MULTILINE)) == found.keys()
     for name, rule in found.items():
         address, _, anchor = rule["annotations"]["runbook_url"].partition("#")
         assert address == "docs/alerts.md"
-        assert (anchor, anchor in anchors(page)) == (name.lower(), True)
+        assert anchor == name.lower()
+        assert anchor in anchors(page)
 
 
-def test_metrics_asked_for_exist() -> None:
-    """Neither an alert nor a panel waits for a metric that nobody exports."""
+def test_alerts_and_panels_use_only_exported_metrics() -> None:
     known = {f"{name}{part}" for name in exported() for part in ("", "_bucket", "_sum", "_count")}
     for file in (ALERTS, DASHBOARD):
         asked = set(re.findall(r"gpustack_(?:model_manager|worker)_\w+", file.read_text()))
@@ -61,7 +60,7 @@ def test_monitoring_is_off_by_default() -> None:
 
 
 def test_the_monitor_finds_both_programs() -> None:
-    """By ports that their Pods have; and the plugins' policy lets the operator's Prometheus in."""
+    """The PodMonitor names ports that exist, and the plugins' policy admits Prometheus."""
     found = ours(EVERYTHING)
     monitor = found["PodMonitor gpustack-delivery"]["spec"]
     wanted = {one["port"] for one in monitor["podMetricsEndpoints"]}
@@ -75,8 +74,7 @@ def test_the_monitor_finds_both_programs() -> None:
     assert "prometheus" in json.dumps(policy["from"])
 
 
-def test_the_chart_carries_the_files_whole() -> None:
-    """The rules with the runbook that was named, and the dashboard byte for byte."""
+def test_the_chart_installs_the_alerts_and_the_dashboard() -> None:
     found = ours(EVERYTHING)
     rules = alerts(found["PrometheusRule gpustack-delivery"]["spec"])
     for name, rule in alerts(yaml.safe_load(ALERTS.read_text())).items():
@@ -88,7 +86,6 @@ def test_the_chart_carries_the_files_whole() -> None:
 
 
 def test_a_disabled_worker_has_no_alerts() -> None:
-    """Its alerts go with it."""
     found = ours(EVERYTHING | {"worker": {"enabled": False}})
     names = alerts(found["PrometheusRule gpustack-delivery"]["spec"])
     assert "GpustackPluginDown" in names
@@ -96,15 +93,14 @@ def test_a_disabled_worker_has_no_alerts() -> None:
 
 
 @pytest.mark.needs("promtool")
-def test_prometheus_takes_the_alerts() -> None:
-    """Each fires when it should, and none on an ordinary day."""
+def test_alerts_fire_only_when_they_should() -> None:
     command = ["promtool", "test", "rules", str(ROOT / "tests" / "house" / "alerts.yaml")]
     done = subprocess.run(command, capture_output=True, text=True, check=False)  # noqa: S603
     assert done.returncode == 0, done.stdout + done.stderr
 
 
 @pytest.mark.needs("promtool")
-def test_the_first_row_shows_a_bad_day(tmp_path) -> None:
+def test_the_dashboards_first_row_shows_failures(tmp_path) -> None:
     """Prometheus evaluates the panels' queries. What only a leader knows is unknown without one."""
     panels = json.loads(DASHBOARD.read_text())["panels"]
     queries = {one["title"]: one["targets"][0]["expr"].replace("$node", ".*") for one in panels}
@@ -137,14 +133,15 @@ def test_the_first_row_shows_a_bad_day(tmp_path) -> None:
             for title, time, values in shown
         ],
     }
-    (file := tmp_path / "panels.yaml").write_text(yaml.safe_dump({"tests": [test]}))
+    file = tmp_path / "panels.yaml"
+    file.write_text(yaml.safe_dump({"tests": [test]}))
     command = ["promtool", "test", "rules", str(file)]
     done = subprocess.run(command, capture_output=True, text=True, check=False)  # noqa: S603
     assert done.returncode == 0, done.stdout + done.stderr
 
 
 def test_doctor_looks_at_every_kind_of_the_chart() -> None:
-    """Helm's record names what is absent, but only these kinds are seen without one."""
+    """Without Helm's release record, doctor sees only the kinds that it lists itself."""
     kinds = {key.split(" ")[0] for key in ours(EVERYTHING)} - {"CustomResourceDefinition", "Job"}
     assert kinds <= {kind for group in KINDS.values() for kind in group}
 
@@ -161,7 +158,6 @@ def test_doctor_looks_at_every_kind_of_the_chart() -> None:
     ],
 )
 def test_the_workloads_name_the_objects_that_only_doctor_would_miss(values: Any) -> None:
-    """All that they name are rendered, and all of these kinds are named."""
     objects = ours(values).values()
     rendered = {f"{one['kind']}/{one['metadata']['name']}" for one in objects}
     kinds = ("PodDisruptionBudget", "NetworkPolicy", "PodMonitor", "PrometheusRule", "ConfigMap")

@@ -75,7 +75,8 @@ class Release:
     def allows(self, client: str, server: str, port: int) -> bool:
         """Return whether a TCP connection may both leave its client and enter its server."""
         policies = self.policies_after_uninstall if client == "uninstall Job" else self.policies
-        source, target = self.parties[client], self.parties[server]
+        source = self.parties[client]
+        target = self.parties[server]
         spellings = {port, *(name for name, number in target.ports.items() if number == port)}
 
         def passes(pod: Party, direction: str, peers: str, other: Party) -> bool:
@@ -167,7 +168,7 @@ def test_the_policies_follow_changed_ports() -> None:
 
 
 def test_the_manuals_rule_admits_a_worker_on_the_hosts_network() -> None:
-    """Whether it arrives from its node's address or from a tunnel's; peer sync stays closed."""
+    """The worker may connect from a node's or a tunnel's address. The peer port stays closed."""
     (rule,) = re.findall(r"Add the rule\s+`(.*?)`", _PAGE)
     policy = {"networkPolicy": {"extraIngress": [yaml.safe_load(rule)]}}
     release = Release({"worker": {"hostNetwork": True}, "modelManager": policy})

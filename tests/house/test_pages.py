@@ -35,7 +35,7 @@ _RELEASED_ADDRESSES: Final = (
     "`Beside gpustack-operator` in docs/installing.md",
     "`Platform requirements` in docs/installing.md",
 )
-# Calls by the name of what is called, and which argument is the reason.
+# For each function that takes a reason, this gives the position of that argument.
 _REASON_ARGUMENT: Final = {
     "_warn": 1,
     "Condition": 2,
@@ -96,8 +96,7 @@ def exported() -> set[str]:
     return {name for name, _ in families if not name.endswith("_created")}
 
 
-def test_pages_speak_of_metrics_that_exist() -> None:
-    """No page has an alert on a metric that nobody exports."""
+def test_pages_mention_only_exported_metrics() -> None:
     known = exported()
     parts = {f"{name}{part}" for name in known for part in ("_bucket", "_sum", "_count")}
     for page in _DOCS.glob("*.md"):
@@ -110,7 +109,9 @@ def test_pages_speak_of_metrics_that_exist() -> None:
 
 def _called(call: ast.Call) -> str:
     name = call.func
-    return name.attr if isinstance(name, ast.Attribute) else getattr(name, "id", "")
+    if isinstance(name, ast.Attribute):
+        return name.attr
+    return getattr(name, "id", "")
 
 
 def _calls(source: SourceFile) -> Iterator[tuple[str, list[ast.expr]]]:
@@ -125,7 +126,9 @@ def _reasons() -> set[str]:
     for source in sources("gpustack_delivery"):
         for called, arguments in _calls(source):
             place = _REASON_ARGUMENT.get(called, len(arguments))
-            reason = arguments[place] if place < len(arguments) else None
+            if place >= len(arguments):
+                continue
+            reason = arguments[place]
             if isinstance(reason, ast.Constant) and isinstance(reason.value, str):
                 assert _REASON.fullmatch(reason.value), (source.module, reason.value)
                 found.add(reason.value)
@@ -134,7 +137,8 @@ def _reasons() -> set[str]:
 
 def test_every_reason_has_its_row() -> None:
     """troubleshooting.md says what each reason of a condition, an event or an attempt means."""
-    reasons, page = _reasons(), _page("troubleshooting.md")
+    reasons = _reasons()
+    page = _page("troubleshooting.md")
     assert {"Resolving", "NothingToRemove", "InvalidTemplate", "AccessDenied"} <= reasons
     named = {
         word for row in _rows(page) for cell in row[:2] for word in re.findall(r"`(\w+)`", cell)
@@ -155,7 +159,9 @@ def anchors(page: str) -> set[str]:
 @cache
 def _anchors_of(file: Path) -> set[str]:
     text = file.read_text(encoding="utf-8")
-    return {name for name, _ in functions(text)} if file.suffix == ".py" else anchors(text)
+    if file.suffix == ".py":
+        return {name for name, _ in functions(text)}
+    return anchors(text)
 
 
 def test_links_between_pages_lead_somewhere() -> None:
@@ -182,8 +188,7 @@ def test_addresses_in_messages_lead_somewhere() -> None:
         assert not anchor or anchor in anchors(_page(name)), (name, anchor)
 
 
-def test_commands_in_pods_name_what_the_chart_makes() -> None:
-    """A line that is pasted as it is finds a Pod, in the pages and in the help of commands."""
+def test_kubectl_exec_examples_name_the_charts_plugin() -> None:
     plugin = f"daemonset/{RELEASE}-model-manager"
     assert f"DaemonSet {RELEASE}-model-manager" in ours({})
     texts = [*_DOCS.glob("*.md"), *(ROOT / "gpustack_delivery").rglob("*.py")]

@@ -44,7 +44,8 @@ def paste(script: str, home: Path, **variables: str) -> int:
 
 def rehearse(script: str, home: Path, failing: str = "") -> str:
     """Return the calls that a script makes, if those that contain `failing` fail."""
-    if not (programs := home / "bin").exists():
+    programs = home / "bin"
+    if not programs.exists():
         programs.mkdir()
         for name in HARMLESS:
             (programs / name).symlink_to(str(shutil.which(name)))
@@ -68,7 +69,6 @@ def rehearse(script: str, home: Path, failing: str = "") -> str:
     ],
 )
 def test_a_failed_step_stops_the_risky_one(tmp_path, page, failing, risky):
-    """The risky step does run when nothing fails."""
     (tmp_path / "ranker").mkdir()
     assert risky in rehearse(block(page, risky), tmp_path)
     assert risky not in rehearse(block(page, risky), tmp_path, failing)
@@ -90,7 +90,7 @@ def test_a_missing_or_empty_file_stops_the_risky_step(tmp_path, page, file, risk
 
 
 def test_a_missing_or_empty_folder_is_not_pushed_over_a_model(tmp_path):
-    """The tag would then name an artifact without files."""
+    """Pushing an empty folder would move the tag to an artifact without files."""
     script = block("own-weights", "oras push")
     assert "oras" not in rehearse(script, tmp_path)
     (tmp_path / "ranker").mkdir()
@@ -99,7 +99,7 @@ def test_a_missing_or_empty_folder_is_not_pushed_over_a_model(tmp_path):
 
 
 def test_a_signing_key_is_not_overwritten(tmp_path):
-    """The block is pasted again for each model."""
+    """Users paste the signing commands again for each model."""
     script = block("signed-models", "-genkey")
     assert "-genkey" in rehearse(script, tmp_path)
     assert "-genkey" not in rehearse(f"echo key > release.key\n{script}", tmp_path)
@@ -107,13 +107,14 @@ def test_a_signing_key_is_not_overwritten(tmp_path):
 
 def test_a_failed_export_keeps_the_previous_archive(tmp_path):
     """A shell empties the target of a redirection before it runs the command."""
-    (archive := tmp_path / "models.tar").write_text("earlier")
+    archive = tmp_path / "models.tar"
+    archive.write_text("earlier")
     assert "export -" in rehearse(block("air-gap", "export -"), tmp_path, "export")
     assert archive.read_text() == "earlier"
 
 
 def test_doctor_does_not_install_the_chart_without_its_values(tmp_path):
-    """They may hold the signature policy, or restrict the worker's permissions."""
+    """The values may hold the signature policy, or restrict the worker's permissions."""
     installation = Installation(EmulatedKube())
     installation.objects = []
     (script,) = installation.homelessness.commands
@@ -123,11 +124,12 @@ def test_doctor_does_not_install_the_chart_without_its_values(tmp_path):
 
 @pytest.mark.needs("kubectl")
 def test_no_missing_or_blank_file_switches_the_signature_policy_off(tmp_path):
-    """The real kubectl fails, and the stored policy stays."""
-    script, file = block("signed-models", "policy.yaml"), tmp_path / "policy.yaml"
+    script = block("signed-models", "policy.yaml")
+    file = tmp_path / "policy.yaml"
     with installed(kubernetes="1.32") as run:
         variables = {"PATH": os.environ["PATH"], "KUBECONFIG": str(run.cluster.kubeconfig())}
-        file.write_text(text := policy(Key("release").signer))
+        text = policy(Key("release").signer)
+        file.write_text(text)
         wait = "kubectl wait apiservice --all --for=condition=Available --timeout=60s\n"
         assert paste(wait + script, tmp_path, **variables) == 0
         for spoil in ("rm", ": >", r"printf '   \n\n' >", "echo '# to do' >"):

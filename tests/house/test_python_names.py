@@ -64,7 +64,7 @@ def today(name: str, objects: dict[str, Any]) -> str:
     return f"{name}({', '.join(words)})"
 
 
-def test_the_list_is_true(objects: dict[str, Any]) -> None:
+def test_listed_names_match_their_signatures(objects: dict[str, Any]) -> None:
     """Each name exists with exactly these arguments: add a new one to the page, and remove none."""
     assert LISTED
     assert {name: today(name, objects) for name in LISTED} == LISTED

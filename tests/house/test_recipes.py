@@ -34,7 +34,8 @@ def examples(name: str, word: str = "") -> list[Any]:
 def test_vllm_finds_its_model_by_name() -> None:
     """The volume has the cache's layout, is where the client looks, and no hub is asked."""
     (spec,) = examples("stacks", "HF_HUB_CACHE")
-    (engine,), (volume,) = spec["containers"], spec["volumes"]
+    (engine,) = spec["containers"]
+    (volume,) = spec["volumes"]
     wanted = claimed(volume)
     assert wanted is not None
     assert wanted.layout == HUB_CACHE
@@ -46,7 +47,7 @@ def test_vllm_finds_its_model_by_name() -> None:
 
 
 def test_the_scheduler_of_a_released_kserve_gets_no_weights() -> None:
-    """KServe 0.20 has no `scheduler.tokenizer`, and keeps a volume that has the name of its own."""
+    """KServe 0.20 has no `scheduler.tokenizer`, but keeps a volume named `kserve-pvc-source`."""
     (service,) = examples("stacks", "kind: LLMInferenceService")
     scheduler = service["spec"]["router"]["scheduler"]
     assert list(scheduler) == ["template"]
@@ -85,17 +86,16 @@ def test_what_renews_a_login_is_synced_before_the_artifact() -> None:
     ],
 )
 def test_the_generators_get_their_annotations(annotation: str) -> None:
-    """External Secrets writes no login without them."""
+    """External Secrets writes no login unless the ServiceAccount has these annotations."""
     assert annotation in page("short-lived-logins")
 
 
 def test_the_zero_expiry_of_googles_generator_is_unknown() -> None:
-    """It is Go's zero time, which must not count as a credential that has expired."""
+    """The generator writes Go's zero time, which must not count as an expired credential."""
     assert expiry_of({"expiry": "-62135596800"}, None) is None
 
 
 def test_a_backup_leaves_out_models_and_the_workers_pods() -> None:
-    """The page's driver and labels are the product's."""
     (config,) = examples("backup", "volumePolicies")
     (text,) = config["data"].values()
     (policy,) = yaml.safe_load(text)["volumePolicies"]
@@ -104,6 +104,6 @@ def test_a_backup_leaves_out_models_and_the_workers_pods() -> None:
     assert left_out == {LABEL_PREFETCH, CONSUMER_LABEL, PULL_POD_LABEL}
 
 
-def test_the_cron_job_writes_its_keys_under_a_name_of_its_own() -> None:
+def test_the_cron_job_has_its_own_field_manager() -> None:
     """Flux removes the fields of every manager whose name starts with `kubectl`."""
     assert re.search(r"\[patch, secret, .*--field-manager=(?!kubectl)", page("short-lived-logins"))
