@@ -1,1 +1,1 @@
-"""What makes the manual: its generated pages, its chart and the site."""
+"""The generators of the manual's reference pages, its benchmark figures and its site."""

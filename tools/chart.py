@@ -41,7 +41,9 @@ _LONGEST_BAR: Final = 320
 
 def draw(stored: Mapping[str, Any]) -> str:
     """Return the chart as SVG. Each panel has a scale of its own, from zero."""
-    shapes, told, top = [], [], 28
+    shapes = []
+    told = []
+    top = 28
     for name, (row, title, method) in PANELS.items():
         bars = sorted(_bars(stored["measurements"][name]["rows"], row), key=lambda bar: bar[1])
         told.append(f"{title}: " + ", ".join(f"{label} {value:.1f} s" for label, value in bars))

@@ -38,7 +38,8 @@ Json = Mapping[str, Any]
 
 def generated() -> dict[Path, str]:
     """Return the page and the chart, as the stored run makes them."""
-    stored, page = json.loads(STORED.read_text("utf-8")), DOCS / "benchmarks.md"
+    stored = json.loads(STORED.read_text("utf-8"))
+    page = DOCS / "benchmarks.md"
     return {
         page: fill(page.read_text("utf-8"), stored),
         DOCS / "pictures/headline.svg": chart.draw(stored),
@@ -73,11 +74,16 @@ def _table(names: Sequence[str], measurements: Json) -> Iterator[str]:
 
 
 def _cells(measurement: str, row: Json) -> tuple[str, ...]:
-    unit, compared = row["unit"], row["theirs"] is not None
+    unit = row["unit"]
+    compared = row["theirs"] is not None
     name = " / ".join(filter(None, (row["row"].removeprefix(f"{measurement}: "), row["peer"])))
-    ours, theirs, ratio, limit = f"{_number(row['ours'])} {unit}", "", "", ""
+    ours = f"{_number(row['ours'])} {unit}"
+    theirs = ""
+    ratio = ""
+    limit = ""
     if compared:
-        theirs, ratio = f"{_number(row['theirs'])} {unit}", f"{row['judged']:.2f}"
+        theirs = f"{_number(row['theirs'])} {unit}"
+        ratio = f"{row['judged']:.2f}"
     if row["atMost"] is not None:
         limit = f"{row['atMost']:g}"
     elif row["atLeast"] is not None:

@@ -38,8 +38,8 @@ _VERSION_COPIES: Final = {
     "docs/installing.md": _IN_A_NAME,
     "docs/air-gap.md": _IN_A_NAME,
 }
+_SCOPES: Final = {"Namespaced": "namespaced", "Cluster": "cluster-scoped"}
 _LIMITS: Final = {
-    "default": "default `{}`",
     "minimum": "at least {}",
     "maximum": "at most {}",
     "maxLength": "at most {} characters",
@@ -84,7 +84,7 @@ def _table(columns: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
 
 
 def _prose(text: str) -> str:
-    """Return plain text as Markdown that reads the same."""
+    """Convert a help text to Markdown, with literal words as code and manual pages as links."""
     marked = _LITERAL.sub(lambda found: f"`{found[0].strip('`')}`", " ".join(text.split()))
     return re.sub(r"\bdocs/([\w-]+\.md(#[\w-]+)?)", r"[\g<0>](../\1)", marked)
 
@@ -94,32 +94,39 @@ def _objects() -> Iterator[tuple[str, str]]:
         if made["kind"] != "CustomResourceDefinition":
             continue
         spec = made["spec"]
-        names, (version,) = spec["names"], spec["versions"]
-        schema = version["schema"]["openAPIV3Schema"]
-        short = "".join(f", short name `{name}`" for name in names.get("shortNames", ()))
-        parts = [
-            _prose(schema["description"]),
-            f"`{spec['group']}/{version['name']}`, "
-            f"{'namespaced' if spec['scope'] == 'Namespaced' else 'cluster-scoped'}{short}. "
-            f"`kubectl explain {names['singular']}.spec` gives the same text.",
-        ]
-        for name, below in schema["properties"].items():
-            if "properties" in below:
-                parts += _fields(name, below)
-        yield names["singular"], _page(names["kind"], "the chart's CRDs", *parts)
+        yield spec["names"]["singular"], _crd_page(spec)
+
+
+def _crd_page(spec: Mapping[str, Any]) -> str:
+    names = spec["names"]
+    (version,) = spec["versions"]
+    schema = version["schema"]["openAPIV3Schema"]
+    short = "".join(f", short name `{name}`" for name in names.get("shortNames", ()))
+    parts = [
+        _prose(schema["description"]),
+        f"`{spec['group']}/{version['name']}`, {_SCOPES[spec['scope']]}{short}. "
+        f"`kubectl explain {names['singular']}.spec` gives the same text.",
+    ]
+    for name, below in schema["properties"].items():
+        if "properties" in below:
+            parts += _fields(name, below)
+    return _page(names["kind"], "the chart's CRDs", *parts)
 
 
 def _fields(path: str, schema: Mapping[str, Any]) -> Iterator[str]:
     """Yield a section for an object, and then for each object within it."""
     element = schema.get("items", schema)
-    rows, nested = [], {}
+    rows = []
+    nested = {}
     for name, field in element["properties"].items():
         shown = f"`{name}`"
         if "properties" in field.get("items", field):
             nested[f"{path}.{name}"] = field
             shown = f"[{shown}](#{path.replace('.', '').lower()}{name.lower()})"
-        required = ", required" * (name in element.get("required", ()))
-        rows.append((shown, _type(field) + required, _explanation(field)))
+        kind = _type(field)
+        if name in element.get("required", ()):
+            kind += ", required"
+        rows.append((shown, kind, _explanation(field)))
     yield f"## {path}"
     if "." not in path:  # the others are explained in their row
         yield _prose(schema["description"])
@@ -139,21 +146,23 @@ def _type(field: Mapping[str, Any]) -> str:
 
 
 def _explanation(field: Mapping[str, Any]) -> str:
-    limits = [
-        text.format(json.dumps(field[key]) if key == "default" else field[key])
-        for key, text in _LIMITS.items()
-        if key in field
-    ]
+    limits = []
+    if "default" in field:
+        limits.append(f"default `{json.dumps(field['default'])}`")
+    limits += [text.format(field[key]) for key, text in _LIMITS.items() if key in field]
     if "enum" in field:
         limits.append("one of " + ", ".join(f"`{value}`" for value in field["enum"]))
-    return _prose(field["description"]) + (f" *({'; '.join(limits)})*" if limits else "")
+    explanation = _prose(field["description"])
+    if limits:
+        explanation += f" *({'; '.join(limits)})*"
+    return explanation
 
 
 def _settings() -> str:
-    rows = (
-        (f"`{one.name}`", f"`{one.default}`" if one.default else "blank", _prose(one.description))
-        for one in SETTINGS
-    )
+    rows = []
+    for setting in SETTINGS:
+        default = f"`{setting.default}`" if setting.default else "blank"
+        rows.append((f"`{setting.name}`", default, _prose(setting.description)))
     fields = _without_crd("Setting")["properties"]
     return _page(
         "Settings",
@@ -163,7 +172,8 @@ def _settings() -> str:
         _table(("Setting", "default", "description"), rows),
         "The [public API](../public-api.md) serves each as an object of `gpustack.ai/v1` in the "
         "release's namespace, with the fields below.",
-        *(part for name in ("spec", "status") for part in _fields(name, fields[name])),
+        *_fields("spec", fields["spec"]),
+        *_fields("status", fields["status"]),
     )
 
 
@@ -199,7 +209,8 @@ def chart_values() -> Iterator[tuple[str, Any, str]]:
             while first and lines[first - 1].lstrip().startswith("#"):
                 first -= 1
             comment = " ".join(line.strip(" #") for line in lines[first:last])
-            value, known = values[key.value], schema["properties"][key.value]
+            value = values[key.value]
+            known = schema["properties"][key.value]
             if value and "properties" in known:
                 yield path + key.value, ..., comment
                 yield from walk(below, value, known, f"{path}{key.value}.")
@@ -215,10 +226,12 @@ def _values() -> str:
     headings = {"": "## General"}
     for path, default, comment in chart_values():
         if default is ... and "." not in path:
-            sections[path], headings[path] = [], f"## {path}\n\n{_prose(comment)}"
+            sections[path] = []
+            headings[path] = f"## {path}\n\n{_prose(comment)}"
         elif default is not ...:
             row = (f"`{path}`", f"`{json.dumps(default)}`", _prose(comment))
-            sections[path.partition(".")[0] if "." in path else ""].append(row)
+            section = path.partition(".")[0] if "." in path else ""
+            sections[section].append(row)
     return _page(
         "Chart values",
         "chart/values.yaml",
@@ -260,10 +273,19 @@ def _commands() -> str:
     return _page("Commands", "the commands' argument parsers", *parts)
 
 
+def _value_name(action: argparse.Action) -> str:
+    """Return the placeholder for an argument's value, or "" for a flag that takes none."""
+    if action.nargs == 0:
+        return ""
+    if action.metavar:
+        return str(action.metavar)
+    if action.choices:
+        return "{" + ",".join(map(str, action.choices)) + "}"
+    return action.dest.upper()
+
+
 def _argument(action: argparse.Action) -> tuple[str, str]:
-    choices = "{" + ",".join(map(str, action.choices)) + "}" if action.choices else ""
-    value = "" if action.nargs == 0 else action.metavar or choices or action.dest.upper()
-    shown = f"{', '.join(action.option_strings)} {value}".strip()
+    shown = f"{', '.join(action.option_strings)} {_value_name(action)}".strip()
     return f"`{shown}`", _prose((action.help or "") % vars(action))
 
 
@@ -274,9 +296,13 @@ def _metrics() -> str:
         # A scrape omits the labels of a metric that has no series yet.
         for collector in metrics._registry._collector_to_names:
             (family,) = collector.describe()
-            name = family.name + "_total" * (family.type == "counter")
+            name = family.name
+            if family.type == "counter":
+                name += "_total"
             labels = ", ".join(f"`{label}`" for label in collector._labelnames)
-            kind = f"{family.type} by {labels}" if labels else family.type
+            kind = family.type
+            if labels:
+                kind += f" by {labels}"
             rows.append((f"`{name}`", kind, _prose(family.documentation)))
         parts += [f"## {title}", _table(("metric", "type", "description"), rows)]
     return _page("Metrics", "the metrics' help texts", *parts)
@@ -299,7 +325,9 @@ def _alerts() -> str:
 
 
 def _placeholder(found: re.Match[str]) -> str:
-    return "N" if found[1] == "value" else found[1].upper()
+    if found[1] == "value":
+        return "N"
+    return found[1].upper()
 
 
 if __name__ == "__main__":

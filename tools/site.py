@@ -38,7 +38,8 @@ def build(site: Path) -> None:
     """Write the site into a folder, in place of an earlier one."""
     linked: set[Path] = set()
     with tempfile.TemporaryDirectory() as scratch:
-        source, config = Path(scratch, "source"), Path(scratch, "mkdocs.yml")
+        source = Path(scratch, "source")
+        config = Path(scratch, "mkdocs.yml")
         shutil.copytree(_DOCS, source / "docs")
         shutil.copytree(_THEME / "assets", source / "assets")
         for page in (*ROOT.glob("*.md"), *_DOCS.rglob("*.md"), *ROOT.glob("conformance/*/*.md")):
@@ -76,15 +77,23 @@ def _to_source_page(page: Path, linked: set[Path], link: re.Match[str]) -> str:
 
 
 def _reindented(text: str) -> Iterator[str]:
-    """Yield the lines of a git host's Markdown as Python-Markdown needs them."""
-    fenced, padding, in_list = False, "", False
+    """Yield the lines of a page, converted from GitHub's Markdown to that of Python-Markdown.
+
+    The latter needs indents in multiples of four, a blank line before a list, and no backslash
+    before a `|` in the code of a table.
+    """
+    fenced = False
+    padding = ""
+    in_list = False
     for line in text.splitlines():
         if not fenced:
-            padding = " " * (-(len(line) - len(line.lstrip())) % 4)
+            indent = len(line) - len(line.lstrip())
+            padding = " " * (-indent % 4)
             if _LIST_ITEM.match(line) and not in_list:
                 yield ""
             in_list = bool(_LIST_ITEM.match(line)) or (in_list and line.startswith(" "))
-        fenced ^= line.lstrip().startswith("```")
+        if line.lstrip().startswith("```"):
+            fenced = not fenced
         if line.startswith("|") and not fenced:
             yield re.sub(r"`[^`]*`", lambda code: code[0].replace(r"\|", "|"), line)
         else:
@@ -93,10 +102,14 @@ def _reindented(text: str) -> Iterator[str]:
 
 def _navigation() -> list[dict[str, Any]]:
     index = _DOCS / "index.md"
-    sections = [part.partition("\n") for part in index.read_text("utf-8").split("\n## ")[1:]]
-    found = [{title: list(_entries(index, body))} for title, _, body in sections]
-    next(iter(found[0].values())).append({"All pages": "docs/index.md"})
-    return found
+    tabs: list[dict[str, Any]] = []
+    for section in index.read_text("utf-8").split("\n## ")[1:]:
+        title, _, body = section.partition("\n")
+        entries = list(_entries(index, body))
+        if not tabs:
+            entries.append({"All pages": "docs/index.md"})
+        tabs.append({title: entries})
+    return tabs
 
 
 def _entries(index: Path, text: str) -> Iterator[dict[str, Any]]:
@@ -123,11 +136,12 @@ def broken_links(site: Path) -> list[str]:
             url = urlsplit(html.unescape(link))
             target = os.path.normpath(page.parent / (unquote(url.path) or page.name))
             if url.scheme or url.netloc:
-                whole = tag == "a" or url.scheme == "data"
+                works = tag == "a" or url.scheme == "data"
+            elif Path(target).is_file():
+                works = not url.fragment or url.fragment in anchors(target)
             else:
-                whole = Path(target).is_file()
-                whole = whole and (not url.fragment or url.fragment in anchors(target))
-            if not whole:
+                works = False
+            if not works:
                 broken.add(f"{page.relative_to(site)}: {link}")
     return sorted(broken)
 
@@ -136,4 +150,6 @@ if __name__ == "__main__":
     folder = ROOT / "build" / "site"
     build(folder)
     sys.stdout.write(f"Open {folder / 'index.html'}\n")
-    sys.exit("\n".join(f"broken link in {each}" for each in broken_links(folder)) or 0)
+    problems = [f"broken link in {each}" for each in broken_links(folder)]
+    if problems:
+        sys.exit("\n".join(problems))

@@ -62,7 +62,8 @@ def write(root: Path, linked: Iterable[Path], site: Path) -> None:
                 (site / f"{path}.txt").write_text(text, "utf-8-sig")
                 download = f' <a href="{file.name}.txt">Plain text</a>'
         page.write_text(_PAGE.format(path=path, top=top, download=download, body=body), "utf-8")
-    light, dark = (_token_colours(style) for style in ("default", "github-dark"))
+    light = _token_colours("default")
+    dark = _token_colours("github-dark")
     (site / "assets" / "tokens.css").write_text(
         f"@media not (prefers-color-scheme: dark) {{\n{light}\n}}\n"
         f"@media (prefers-color-scheme: dark) {{\n{dark}\n}}\n"
@@ -71,20 +72,24 @@ def write(root: Path, linked: Iterable[Path], site: Path) -> None:
 
 def highlighted(name: str, text: str) -> str:
     """Return a file as HTML, with an element for each line and one around each function."""
-    lexer = (find_lexer_class_for_filename(name) or TextLexer)(stripnl=False)
+    lexer_class = find_lexer_class_for_filename(name) or TextLexer
+    lexer = lexer_class(stripnl=False)
     tokens = highlight(text, lexer, HtmlFormatter(nowrap=True)).removesuffix("\n").split("\n")
     lines = [f'<i id="L{number}">{line}\n</i>' for number, line in enumerate(tokens, 1)]
-    for anchor, function in functions(text) if name.endswith(".py") else ():
-        first = min(node.lineno for node in (function, *function.decorator_list))
-        lines[first - 1] = f'<span class="function" id="{anchor}">{lines[first - 1]}'
-        lines[function.end_lineno - 1] += "</span>"
+    if name.endswith(".py"):
+        for anchor, function in functions(text):
+            first = min(node.lineno for node in (function, *function.decorator_list))
+            lines[first - 1] = f'<span class="function" id="{anchor}">{lines[first - 1]}'
+            lines[function.end_lineno - 1] += "</span>"
     return f"<pre>{''.join(lines)}</pre>"
 
 
 def _with_rule_links(body: str, rules: Mapping[str, str], top: str) -> str:
     def link(found: re.Match[str]) -> str:
         rule = found[0]
-        return f'<a href="{top}{rules[rule]}">{rule}</a>' if rule in rules else rule
+        if rule not in rules:
+            return rule
+        return f'<a href="{top}{rules[rule]}">{rule}</a>'
 
     return _RULE.sub(link, body)
 

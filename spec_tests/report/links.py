@@ -15,7 +15,7 @@ REVISION: Final = "0421f1cc6b1b9c75df6e4c23fd8fd12136607e98"
 
 _CONTRACT: Final = f"https://github.com/gpustack/gpustack-operator/blob/{REVISION}/docs/modules"
 _FOLDERS: Final = {"scheduling": "topology"}
-"""Pages of the contract that lie in another folder than its others."""
+"""The folders of the contract's pages that are not in `model-delivery`."""
 _ANCHORS: Final = {
     "node-store#configuration-ownership": "who-writes-what",
     "node-store#download-and-verification": "materialization",
@@ -34,11 +34,13 @@ def page(rule: Rule, folder: str = "docs/rules") -> str:
 
 
 def rules_from(folder: Path) -> str:
-    """Return the way from a folder of a checkout to the rules' pages; "" from any other."""
-    checkout, start = Path(__file__).resolve().parents[2], folder.resolve()
+    """Return the relative path from a folder to docs/rules, or "" outside the checkout."""
+    checkout = Path(__file__).resolve().parents[2]
+    start = folder.resolve()
     index = checkout / RULES
-    known = index.exists() and start.is_relative_to(checkout)
-    return os.path.relpath(index.parent, start) if known else ""
+    if not index.exists() or not start.is_relative_to(checkout):
+        return ""
+    return os.path.relpath(index.parent, start)
 
 
 def contract(rule: Rule) -> str:

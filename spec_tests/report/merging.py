@@ -1,4 +1,4 @@
-"""Reads reports back, and adds the parts of a run up to one."""
+"""Reads report.json files, and merges the reports of a run's parts into one."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ Document = Mapping[str, Any]
 
 
 def read_run(document: Document) -> SuiteRun:
-    """Return the run of a report.json, with the rules as they read then."""
+    """Return the run of a report.json, with the wording that its rules had at the time."""
     rules = tuple(
         RuleResult(
             Rule(rule["id"], rule["doc"], rule["text"], (), adds=rule.get("adds", "")),
@@ -48,10 +48,19 @@ def read_run(document: Document) -> SuiteRun:
 
 
 def _test(rule: str, test: Document) -> TestResult:
-    evidence = (("evidence", test["evidence"]),) if "evidence" in test else ()
-    outcome, reason = TestOutcome(test["outcome"]), test.get("reason", "")
-    result = TestResult(test["nodeid"], (rule,), outcome, test["seconds"], reason, evidence)
-    return replace(result, proves=test.get("description", ""), addition=test.get("addition", False))
+    evidence = []
+    if "evidence" in test:
+        evidence.append(("evidence", test["evidence"]))
+    return TestResult(
+        nodeid=test["nodeid"],
+        rules=(rule,),
+        outcome=TestOutcome(test["outcome"]),
+        seconds=test["seconds"],
+        reason=test.get("reason", ""),
+        evidence=tuple(evidence),
+        proves=test.get("description", ""),
+        addition=test.get("addition", False),
+    )
 
 
 def merge(
@@ -62,7 +71,7 @@ def merge(
     repeated: Sequence[str] = (),
     any_commit: bool = False,
 ) -> SuiteRun:
-    """Write one report of several. A test that ran in more than one keeps its worst outcome.
+    """Merge reports and write the result. A test that ran twice keeps its worse outcome.
 
     Args:
         parts: the reports, or their folders.
@@ -80,38 +89,62 @@ def merge(
         same_suite = any_commit or document["suite"] == first["suite"]
         if document["target"] != first["target"] or not same_suite:
             raise ValueError(f"{part} is of another target or commit than {parts[0]}")
-    results = [result for document in documents for result in read_run(document).rules]
-    listed = {r.rule.id for r in results if r.tests and not any(map(_stands_for_others, r.tests))}
-    tests: dict[tuple[str, ...], TestResult] = {}
-    for test in sorted((test for result in results for test in result.tests), key=_weight):
-        if not (_stands_for_others(test) and test.rules[0] in listed):
-            tests.setdefault((*test.rules, test.nodeid), test)
-    lists = (document["run"].get("expected-failures", {}) for document in documents)
-    expected = {rule: why for each in lists for rule, why in each.items()}
-    run = judge(registry, sorted(tests.values(), key=lambda test: test.nodeid), expected)
-    run = replace(run, complete=run.complete and not any(map(_is_open, tests.values())))
-    info = RunInfo(
-        **{key: first["target"][key] for key in ("kind", "name", "version")},
-        features=tuple(first["target"]["features"]),
-        command="; ".join(dict.fromkeys(each["run"]["command"] for each in documents)),
-        date=min(datetime.fromisoformat(each["run"]["date"]).timestamp() for each in documents),
-        cluster=first["target"].get("cluster", {}),
-        clock=first["target"].get("clock", ""),
-        repeated=[
-            *repeated,
-            *(name for each in documents for name in each["run"].get("repeated", ())),
-        ],
-        contract=first["target"].get("contract", ""),
-    )
-    write(folder, info, registry, run, commit=first["suite"]["commit"])
+    results: list[RuleResult] = []
+    expected: dict[str, str] = {}
+    for document in documents:
+        results += read_run(document).rules
+        expected |= document["run"].get("expected-failures", {})
+    tests = _deciding_results(results)
+    run = judge(registry, tests, expected)
+    if any(map(_has_yet_to_run, tests)):
+        run = replace(run, complete=False)
+    write(folder, _merged_info(documents, repeated), registry, run, commit=first["suite"]["commit"])
     return run
 
 
+def _deciding_results(results: Sequence[RuleResult]) -> list[TestResult]:
+    """Return one result for each test of each rule, sorted by the test's name."""
+    candidates: list[TestResult] = []
+    fully_listed = set()
+    for result in results:
+        candidates += result.tests
+        if result.tests and not any(map(_is_placeholder, result.tests)):
+            fully_listed.add(result.rule.id)
+    deciding: dict[tuple[str, ...], TestResult] = {}
+    for test in sorted(candidates, key=_precedence):
+        if _is_placeholder(test) and test.rules[0] in fully_listed:
+            continue
+        deciding.setdefault((*test.rules, test.nodeid), test)
+    return sorted(deciding.values(), key=lambda test: test.nodeid)
+
+
+def _merged_info(documents: Sequence[Document], repeated: Sequence[str]) -> RunInfo:
+    """Return the metadata of a merged run, with every part's command and the earliest start."""
+    target = documents[0]["target"]
+    runs = [document["run"] for document in documents]
+    all_repeated = list(repeated)
+    for run in runs:
+        all_repeated += run.get("repeated", ())
+    return RunInfo(
+        kind=target["kind"],
+        name=target["name"],
+        version=target["version"],
+        features=tuple(target["features"]),
+        command="; ".join(dict.fromkeys(run["command"] for run in runs)),
+        date=min(datetime.fromisoformat(run["date"]).timestamp() for run in runs),
+        cluster=target.get("cluster", {}),
+        clock=target.get("clock", ""),
+        repeated=all_repeated,
+        contract=target.get("contract", ""),
+    )
+
+
 def announce(parts: Sequence[Path], folder: Path) -> int:
-    """Merge, print the summary, and return 1 if a rule fails."""
+    """Merge reports, print the summary, and return 1 if a rule fails."""
     run = merge(parts, folder, load())
     verdicts = counted(result.verdict for result in run.rules)
-    lines = [*overview(reported_rules(run)), verdicts, *(f"BREACH {b}" for b in run.breaches)]
+    lines = [*overview(reported_rules(run)), verdicts]
+    lines += [f"BREACH {breach}" for breach in run.breaches]
     lines.append(f"report: {folder / 'index.html'}")
     sys.stdout.write("\n".join(lines) + "\n")
     return int(not run.ok)
@@ -129,16 +162,20 @@ def _read(part: Path, registry: RuleCatalogue) -> Document:
     return document
 
 
-def _stands_for_others(test: TestResult) -> bool:
+def _is_placeholder(test: TestResult) -> bool:
+    """Return whether a result stands for the tests of a rule that a run never started."""
     return test.nodeid.endswith(NOT_STARTED)
 
 
-def _is_open(test: TestResult) -> bool:
+def _has_yet_to_run(test: TestResult) -> bool:
     return test.reason == OTHER_PART or test.outcome is TestOutcome.NOT_RUN
 
 
-def _weight(test: TestResult) -> tuple[bool, int, bool]:
-    """Sort the result first that decides; a pass in full beats one whose wait was cut short."""
+def _precedence(test: TestResult) -> tuple[bool, int, bool]:
+    """Return a sort key that puts first the result to keep, if a test has several.
+
+    That is the worst one, except that a full pass replaces a pass whose wait was cut short.
+    """
     order: list[TestOutcome] = [
         outcome for outcome in TestOutcome if outcome is not TestOutcome.PASSED_IN_PART
     ]

@@ -33,18 +33,24 @@ def commit() -> str:
 def archived_commit(suite: Path) -> str:
     """Return the commit that `git archive` has written into a copy of the suite, or ""."""
     written = (suite / "report" / "archive.txt").read_text("ascii").strip()
-    return written[:12] if re.fullmatch("[0-9a-f]{40,}", written) else ""
+    if not re.fullmatch("[0-9a-f]{40,}", written):
+        return ""
+    return written[:12]
 
 
 def installed_commit(installed: Mapping[str, Any]) -> str:
-    """Return the commit for pip's direct_url.json; a checkout's only while it has these tests."""
+    """Return the commit that pip installed, given its direct_url.json, or "" if it is unknown.
+
+    The commit of a local checkout counts only while that checkout still has the installed tests.
+    """
     if "vcs_info" in installed:
         return str(installed["vcs_info"].get("commit_id", ""))[:12]
     source = Path(unquote(urlsplit(installed.get("url", "")).path))
     if "archive_info" in installed:  # `make release` leaves the wheel in the checkout's dist/
         source = source.parent.parent
-    same = source.is_absolute() and _fingerprint(source / _SUITE.name) == tests_fingerprint()
-    return _commit_of(source) if same else ""
+    if not source.is_absolute() or _fingerprint(source / _SUITE.name) != tests_fingerprint():
+        return ""
+    return _commit_of(source)
 
 
 def _commit_of(checkout: Path) -> str:
@@ -72,7 +78,7 @@ def _fingerprint(suite: Path) -> str:
 
 
 def checksum(document: Mapping[str, Any]) -> str:
-    """Return the hash of a report. It shows an edit, such as a rename, but no forgery."""
+    """Return the hash of a report. It reveals a careless edit, but anyone can compute it anew."""
     content = {key: value for key, value in document.items() if key != CHECKSUM}
     return hashlib.sha256(json.dumps(content, sort_keys=True).encode()).hexdigest()
 
@@ -93,7 +99,7 @@ def local_folders(implementation: Iterable[Path]) -> Mapping[str, str]:
 
 
 def without_folders(text: str, folders: Mapping[str, str]) -> str:
-    """Return a text in which paths begin with the names of `local_folders`."""
+    """Replace this machine's folders in a text with their placeholders, such as `<tmp>`."""
     pattern = "|".join(map(re.escape, folders))
     start = r"(?:(?<![\w./>-])|(?<=://)|(?<=\\[nt]))"
     return re.sub(rf"{start}({pattern})(?![\w-]|\.\w)", lambda found: folders[found[1]], text)

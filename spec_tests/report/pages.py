@@ -4,8 +4,7 @@
 
 The verdicts come from the last complete run of the suite here,
 `build/spec-report/in-process/report.json`. They are kept beside the pages in `verdicts.json`, so
-that the pages can be made again, and compared, without a run. Called by `make docs` and compared
-with the committed pages by a house test.
+that the pages can be made again, and compared, without a run. `make docs` runs this module.
 """
 
 from __future__ import annotations
@@ -43,14 +42,15 @@ _NOTE: Final = "<!-- Made by `make docs` from spec_tests/rules; an edit here is 
 
 
 def read_verdicts(report: Path) -> dict[str, str]:
-    """Return rule identifier and verdict of a written report."""
+    """Return the verdicts of a report.json, by rule identifier."""
     document = json.loads(report.read_text(encoding="utf-8"))
     return {rule["id"]: rule["verdict"] for rule in document["rules"]}
 
 
 def render(root: Path, registry: RuleCatalogue, verdicts: Mapping[str, str]) -> dict[str, str]:
     """Return the content of every generated page, by its path from docs/rules."""
-    implemented, tested = implementations(root), marked_tests(root)
+    implemented = implementations(root)
+    tested = marked_tests(root)
     reports = submitted.read(root / "docs")
     pages = {"index.md": _index(registry, verdicts)}
     for page, title in TITLES.items():
@@ -126,7 +126,10 @@ def _links(rule: Rule, code: Sequence[Place], tests: Sequence[Place]) -> Iterato
         numbered = (_link(f"test&nbsp;{number}", place) for number, place in enumerate(tests, 1))
         yield ", ".join(numbered)
     yield f"level {level_of(rule.id)}"
-    yield f"seen at {', '.join(rule.seen)}" + (", over time" if rule.clock else "")
+    seen = f"seen at {', '.join(rule.seen)}"
+    if rule.clock:
+        seen += ", over time"
+    yield seen
 
 
 def _label(place: Place) -> str:
@@ -134,7 +137,9 @@ def _label(place: Place) -> str:
     file = PurePosixPath(place.path)
     if not place.function:
         return file.name
-    return place.function if "." in place.function else f"{file.stem}.{place.function}"
+    if "." in place.function:
+        return place.function
+    return f"{file.stem}.{place.function}"
 
 
 def _link(text: str, place: Place) -> str:
@@ -168,7 +173,9 @@ def _index(registry: RuleCatalogue, verdicts: Mapping[str, str]) -> str:
 
 
 def _counts(verdicts: Sequence[str]) -> str:
-    passed, partly, untested = map(verdicts.count, ("passed", "passed-in-part", "untested"))
+    passed = verdicts.count("passed")
+    partly = verdicts.count("passed-in-part")
+    untested = verdicts.count("untested")
     others = len(verdicts) - passed - partly - untested
     return f"| {len(verdicts)} | {passed} | {partly} | {others} | {untested} |"
 
@@ -188,9 +195,11 @@ def main(arguments: Sequence[str]) -> int:
     folder.mkdir(parents=True, exist_ok=True)
     kept = folder / _VERDICTS
     report = _ROOT / _REPORT
-    verdicts = json.loads(kept.read_text(encoding="utf-8")) if kept.exists() else {}
+    verdicts = {}
     if report.exists():
         verdicts = read_verdicts(report)
+    elif kept.exists():
+        verdicts = json.loads(kept.read_text(encoding="utf-8"))
     kept.write_text(json.dumps(verdicts, indent=1) + "\n", encoding="utf-8")
     for name, content in render(_ROOT, load(), verdicts).items():
         (folder / name).write_text(content, encoding="utf-8")

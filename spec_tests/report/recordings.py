@@ -14,16 +14,17 @@ END: Final = "<!-- end -->"
 
 
 def fill(root: Path, page: str) -> str:
-    """Return a page with the tables between its marks. Raises ValueError without them."""
+    """Return the text of docs/recordings.md with its tables generated anew."""
     tests = root / "tests" / "emulator"
     return between_marks(page, [*_recordings(tests), "", *_deviations(tests)])
 
 
 def between_marks(page: str, lines: Iterable[str]) -> str:
-    """Return a page with other lines between its marks. Raises ValueError without them."""
+    """Replace a page's text between `BEGIN` and `END`. Raise ValueError if either is missing."""
     if BEGIN not in page or END not in page:
         raise ValueError(f"the page needs the lines {BEGIN} and {END}")
-    head, tail = page.partition(BEGIN)[0], page.partition(END)[2]
+    head = page.partition(BEGIN)[0]
+    tail = page.partition(END)[2]
     return f"{head}{BEGIN}\n" + "\n".join(lines) + f"\n{END}{tail}"
 
 
@@ -40,7 +41,8 @@ def _recordings(tests: Path) -> Iterator[str]:
             for source, text in sources.items()
             if f'"{path.stem}"' in text or f'"{path.name}"' in text
         ]
-        title, count = document["title"].replace("|", "/"), len(document["exchanges"])
+        title = document["title"].replace("|", "/")
+        count = len(document["exchanges"])
         yield f"| {path.stem} | {title} | {count} | {', '.join(users) or 'nothing yet'} |"
 
 

@@ -1,12 +1,12 @@
 """Collects the test results, prints the verdicts and writes the report.
 
-Lives in the process that reports; `plugin` registers it. Against a manifest's programs every rule
-is printed as soon as it is decided: when its last test has ended, or when one has failed.
+`spec_tests.plugin` registers this in pytest's main process. When a manifest's programs are tested,
+each rule is printed as soon as its last test has ended, or one of its tests has failed.
 
-A run of all rules writes its report to `build/spec-report/<target>/`; one that was stopped, or of a
-part, leaves that alone and writes to `<target>-part`. The run fails when a rule failed, when the
-suite broke, when a pending rule has a passing test, or when one that was expected to fail passes.
-One that tried no rule, and one that was stopped, end with a status of their own.
+A complete run writes its report to `build/spec-report/<target>/`, and a partial or stopped run to
+`<target>-part`. The run fails if a rule failed, if the suite broke, if a pending rule has a passing
+test, or if a rule that was expected to fail passes. A run that tried no rule and a run that was
+stopped each have their own exit status.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ from spec_tests.targets.preflight import run_trial
 
 NOTHING_TRIED: Final = pytest.ExitCode.NO_TESTS_COLLECTED
 STOPPED: Final = 130
-"""What a shell reports after Ctrl-C."""
+"""The exit status of a stopped run, which is what a shell reports after Ctrl-C."""
 _COLOURS: Final = {Verdict.PASSED: "green", Verdict.FAILED: "red", Verdict.SUITE_ERROR: "red"}
 
 _CHECKED_AFTERWARDS: Final = {
@@ -54,7 +54,7 @@ _CHECKED_AFTERWARDS: Final = {
 
 
 class Results:
-    """The pytest plugin of the reporting process."""
+    """The pytest plugin that collects the results of all tests and reports the rules' verdicts."""
 
     def __init__(self, config: pytest.Config) -> None:
         self._config = config
@@ -77,10 +77,12 @@ class Results:
         if self._live:  # the report names what was loaded, whatever the checkout holds by then
             commit()
             tests_fingerprint()
-        starts_programs = option.target == "processes" and not option.collectonly
-        if starts_programs and (why := obstacle(self._config.stash[MANIFEST])):
-            self._warn(why)
-        if starts_programs and not option.no_trial:
+        if option.target != "processes" or option.collectonly:
+            return
+        clock_obstacle = obstacle(self._config.stash[MANIFEST])
+        if clock_obstacle:
+            self._warn(clock_obstacle)
+        if not option.no_trial:
             file: Path = self._config.getoption("--manifest")
             try:
                 message = run_trial(file, self._warn)
@@ -90,7 +92,8 @@ class Results:
                 raise pytest.UsageError(f"{file}: no test can begin: {message}")
 
     def _warn(self, line: str) -> None:
-        if terminal := self._config.pluginmanager.get_plugin("terminalreporter"):
+        terminal = self._config.pluginmanager.get_plugin("terminalreporter")
+        if terminal:
             terminal.line(line, yellow=True)
 
     @pytest.hookimpl(wrapper=True)
@@ -135,11 +138,12 @@ class Results:
     def pytest_report_teststatus(
         self, report: pytest.CollectReport | pytest.TestReport
     ) -> tuple[str, str, str] | None:
-        """Print no letters for tests where rules are printed."""
+        """Suppress pytest's progress characters in a run that prints each rule's verdict."""
         if not self._live or not isinstance(report, pytest.TestReport):
             return None
-        ended = report.when == "call" or report.outcome != "passed"
-        return (report.outcome if ended else "", "", "")
+        if report.when == "call" or report.outcome != "passed":
+            return (report.outcome, "", "")
+        return ("", "", "")
 
     def _print_verdict(self, rule: str) -> None:
         """Print a rule when it is decided, and again if the checks after a later test fail it.
@@ -178,17 +182,14 @@ class Results:
 
     @pytest.hookimpl(trylast=True)
     def pytest_sessionfinish(self, session: pytest.Session) -> None:
-        """Judge, and write the report, of an interrupted run too."""
+        """Compute the verdicts and write the report, even if the run was interrupted."""
         if self._stopped:
             session.exitstatus = STOPPED
         if not self._reports:
             return
         config = self._config
         registry = config.stash[REGISTRY]
-        tests = [result for reports in self._reports.values() for result in results_of(reports)]
-        manifest = config.stash.get(MANIFEST, None)
-        folders = local_folders([manifest.folder] if manifest else [])
-        tests = [_publishable(test, folders) for test in tests]
+        tests = self._publishable_results()
         others = [*self._never_started(tests), *self._unclaimed(tests)]
         run = judge(registry, [*tests, *others], expected_failures(config))
         interrupted = self._stopped or session.exitstatus == pytest.ExitCode.INTERRUPTED
@@ -207,6 +208,16 @@ class Results:
             session.exitstatus = pytest.ExitCode.TESTS_FAILED
         if _tried_nothing(run) and session.exitstatus == pytest.ExitCode.OK:
             session.exitstatus = NOTHING_TRIED
+
+    def _publishable_results(self) -> list[TestResult]:
+        """Return the results of all tests, with placeholders for this machine's folders."""
+        manifest = self._config.stash.get(MANIFEST, None)
+        implementation = [manifest.folder] if manifest else []
+        folders = local_folders(implementation)
+        tests = []
+        for reports in self._reports.values():
+            tests += [_publishable(test, folders) for test in results_of(reports)]
+        return tests
 
     def _never_started(self, tests: list[TestResult]) -> Iterator[TestResult]:
         """Yield a result for each rule of which only some tests ran."""
@@ -242,7 +253,9 @@ class Results:
         if self._config.getoption("--rule"):  # a few rules say nothing about a level
             lines = [*gap_lines(selected), counted(rule["verdict"] for rule in selected)]
         else:
-            lines = list(overview(reported_rules(run))) if self._live else []
+            lines = []
+            if self._live:
+                lines += overview(reported_rules(run))
             lines.append(counted(result.verdict for result in run.rules))
         terminalreporter.line("\n".join(lines))
         for breach in run.breaches:
@@ -275,7 +288,10 @@ def _publishable(test: TestResult, folders: Mapping[str, str]) -> TestResult:
 
 
 def results_of(reports: list[pytest.TestReport]) -> list[TestResult]:
-    """Return a test's result, which is its worst phase, and others for what its teardown found."""
+    """Return the result of a test, which is that of its worst phase.
+
+    If the teardown found a leaked secret or a broken invariant, a failed result for each follows.
+    """
     phases = [_phase(report) for report in reports]
     found = [phase for phase in phases if phase[0] is not TestOutcome.PASSED]
     if not found and not any(report.when == "call" for report in reports):
@@ -289,6 +305,7 @@ def results_of(reports: list[pytest.TestReport]) -> list[TestResult]:
     failed = [report for report in reports if report.failed]
     # The teardown searches for leaks, after the rules were given their own outcomes.
     torn_down = all(report.passed for report in reports if report.when == "teardown")
+    by_rule = properties.get("by-rule", {}) if torn_down else {}
     test = TestResult(
         nodeid=reports[0].nodeid,
         rules=tuple(str(value) for key, value in reports[0].user_properties if key == "rule"),
@@ -296,18 +313,17 @@ def results_of(reports: list[pytest.TestReport]) -> list[TestResult]:
         seconds=sum(report.duration for report in reports),
         reason=reason,
         evidence=tuple(section for report in failed for section in _evidence(report)),
-        by_rule=properties.get("by-rule", {}) if torn_down else {},
+        by_rule=by_rule,
         proves=str(properties.get("proves", "")),
         addition=bool(properties.get("addition")),
     )
-    if why := properties.get("shortened"):
-        test = _in_part(test, why)
-    afterwards = (
-        _failure_afterwards(test, title, properties[key])
-        for key, title in _CHECKED_AFTERWARDS.items()
-        if properties.get(key)
-    )
-    return [test, *afterwards]
+    if properties.get("shortened"):
+        test = _in_part(test, properties["shortened"])
+    results = [test]
+    for key, title in _CHECKED_AFTERWARDS.items():
+        if properties.get(key):
+            results.append(_failure_afterwards(test, title, properties[key]))
+    return results
 
 
 def _failure_afterwards(
@@ -321,7 +337,7 @@ def _failure_afterwards(
 
 
 def _in_part(test: TestResult, why: str) -> TestResult:
-    """Return a result in which nothing has passed in full."""
+    """Return a copy of a result in which each rule that passed has only passed in part."""
     passed = [rule for rule in test.rules if test.of(rule)[0] is TestOutcome.PASSED]
     partly = dict.fromkeys(passed, (TestOutcome.PASSED_IN_PART.value, why))
     return replace(test, by_rule={**test.by_rule, **partly})
@@ -352,4 +368,7 @@ def _evidence(report: pytest.TestReport) -> list[tuple[str, str]]:
 def _without_long_lines(text: str, most: int = 400) -> Iterator[str]:
     """Yield the lines of a text, truncating long ones."""
     for line in text.splitlines():
-        yield line if len(line) <= most else f"{line[:most]}… ({len(line)} characters)"
+        if len(line) <= most:
+            yield line
+        else:
+            yield f"{line[:most]}… ({len(line)} characters)"

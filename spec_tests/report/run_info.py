@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final, Self
 
 COMMAND: Final = "CONFORMANCE_COMMAND"
-"""The variable with the user's command line, where that started pytest in another process."""
+"""The environment variable that passes the user's command line to pytest, for the report."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,7 +24,7 @@ class RunInfo:
     command: str
     date: float
     cluster: Mapping[str, Any] = field(default_factory=dict)
-    """What a real cluster is made of."""
+    """The platform and the nodes, if the run was on a real cluster."""
     clock: str = ""
     """The manifest's `clock`, if it had an effect."""
     repeated: Sequence[str] = ()
@@ -34,5 +34,5 @@ class RunInfo:
 
     @classmethod
     def from_wire(cls, wire: Mapping[str, Any]) -> Self:
-        """Read the result of `asdict`."""
+        """Rebuild an instance from the dictionary that `dataclasses.asdict` made of it."""
         return cls(**{**wire, "features": tuple(wire["features"])})

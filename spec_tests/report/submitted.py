@@ -59,7 +59,9 @@ class SubmittedReport:
     @property
     def label(self) -> str:
         """Return a name that is short enough to stand beside every rule."""
-        return _plain(self.document["target"]["kind"] if self.is_ours else self.stem)
+        if self.is_ours:
+            return _plain(self.document["target"]["kind"])
+        return _plain(self.stem)
 
     @property
     def page(self) -> str:
@@ -68,7 +70,7 @@ class SubmittedReport:
 
     @property
     def html(self) -> str:
-        """Return the path of its HTML. The suffix avoids the name that the site gives `page`."""
+        """Return the path of its HTML page. On the site, STEM.html is its Markdown page."""
         return f"{FOLDER}/{self.stem}-report.html"
 
     @property
@@ -126,7 +128,8 @@ def table(reports: Sequence[SubmittedReport]) -> Iterator[str]:
 
 def pages(reports: Sequence[SubmittedReport], registry: RuleCatalogue) -> dict[str, str]:
     """Return each report as Markdown and as HTML, and their comparison, by path from docs."""
-    made, columns = {}, {}
+    made = {}
+    columns = {}
     for report in reports:
         shown = Report(report.document, read_run(report.document))
         made[report.page] = _page(report, registry)
@@ -138,7 +141,8 @@ def pages(reports: Sequence[SubmittedReport], registry: RuleCatalogue) -> dict[s
 def _page(report: SubmittedReport, registry: RuleCatalogue) -> str:
     """Return a report as a page that links each rule to docs/rules."""
     document = report.document
-    suite, run = document["suite"], document.get("run", {})
+    suite = document["suite"]
+    run = document.get("run", {})
     lines = [
         f"# {report.name}",
         "",
@@ -179,9 +183,12 @@ def _cluster(cluster: Mapping[str, Any] | None) -> Iterator[str]:
 
 
 def _row(rule: ReportedRule, registry: RuleCatalogue) -> str:
-    name, tests = _plain(rule["id"]), rule["tests"]
+    name = _plain(rule["id"])
+    tests = rule["tests"]
     known = registry.rules.get(rule["id"])
-    link = f'<a id="{name}"></a>[{name}](../../rules/{known.page}.md#{name})' if known else name
+    link = name
+    if known:
+        link = f'<a id="{name}"></a>[{name}](../../rules/{known.page}.md#{name})'
     passed = sum(test["outcome"] == "passed" for test in tests)
     reasons = dict.fromkeys(_plain(test["reason"]) for test in tests if test.get("reason"))
     return f"| {link} | {rule['verdict']} | {passed} of {len(tests)} | {'; '.join(reasons)} |"

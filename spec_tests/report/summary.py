@@ -21,7 +21,7 @@ OMISSIONS: Final = {
     "emulator-only": "Tests that no real cluster can run",
     "not-applicable": "Tests that do not apply",
 }
-"""The kinds of such tests: their names in report.json, and their headings."""
+"""The heading for each kind of omitted test, by the kind's name in report.json."""
 _COLUMNS: Final = 100
 _WORDS: Final = {
     "passed": "passed",
@@ -81,7 +81,10 @@ def _result(level: str, rules: Sequence[ReportedRule]) -> str:
         return "not met"
     if any(not_claimed(level) in _gaps(rule) for rule in rules):
         return "not claimed"
-    return "met" if verdicts - NOT_TRIED and all(map(_is_kept, rules)) else "incomplete"
+    any_tried = bool(verdicts - NOT_TRIED)
+    if any_tried and all(map(_is_kept, rules)):
+        return "met"
+    return "incomplete"
 
 
 def unmet(levels: Mapping[str, str]) -> list[str]:
@@ -92,7 +95,8 @@ def unmet(levels: Mapping[str, str]) -> list[str]:
 def counted(verdicts: Iterable[str]) -> str:
     """Return verdicts as `37 passed, 2 passed in part`."""
     counts = Counter(_WORDS[verdict] for verdict in verdicts)
-    return ", ".join(f"{counts[w]} {w}" for w in dict.fromkeys(_WORDS.values()) if counts[w])
+    in_order = dict.fromkeys(_WORDS.values())
+    return ", ".join(f"{counts[word]} {word}" for word in in_order if counts[word])
 
 
 def _is_kept(rule: ReportedRule) -> bool:
@@ -101,15 +105,18 @@ def _is_kept(rule: ReportedRule) -> bool:
 
 
 def _is_obstacle(test: Mapping[str, Any]) -> bool:
+    """Return whether a test's outcome keeps its level from being met."""
     excused = Inapplicable.PREFIX, WITHOUT_A_STEP
     optional = test.get("addition") or test.get("reason", "").startswith(excused)
     return test["outcome"] != "passed" and not optional
 
 
 def obstacles(rules: Sequence[ReportedRule], levels: Sequence[str]) -> Iterator[str]:
-    """Yield a line for each test that keeps one of some levels from being met."""
+    """Yield a line for each test that keeps one of the given levels from being met."""
     for rule in rules:
-        for test in filter(_is_obstacle, rule["tests"] if level_of(rule["id"]) in levels else ()):
+        if level_of(rule["id"]) not in levels:
+            continue
+        for test in filter(_is_obstacle, rule["tests"]):
             yield f"    {rule['id']} {test['outcome']}: {test.get('reason', '')}"
 
 
@@ -117,8 +124,9 @@ def _gaps(rule: ReportedRule) -> list[str]:
     """Return why tests of a rule were left out or cut short."""
     if rule["verdict"] == "passed":
         return []
-    gaps = [test["reason"] for test in rule["tests"] if test["outcome"] in GAPS]
-    return gaps if rule["tests"] else ["no test of it ran"]
+    if not rule["tests"]:
+        return ["no test of it ran"]
+    return [test["reason"] for test in rule["tests"] if test["outcome"] in GAPS]
 
 
 def by_reason(rules: Sequence[ReportedRule]) -> list[tuple[str, list[str]]]:
@@ -134,17 +142,20 @@ def omission(reason: str) -> str:
     """Return the key of `OMISSIONS` for the reason why a test was left out or cut short."""
     if reason.startswith(Inapplicable.PREFIX) or reason in map(not_claimed, LEVELS):
         return "not-applicable"
-    return "emulator-only" if reason.endswith(EmulatorOnly.SUFFIX) else "this-run"
+    if reason.endswith(EmulatorOnly.SUFFIX):
+        return "emulator-only"
+    return "this-run"
 
 
 def by_omission(rules: Sequence[ReportedRule]) -> Mapping[str, list[tuple[str, list[str]]]]:
-    """Return the entries of `by_reason` under those headings of `OMISSIONS` that have any."""
+    """Return the reasons for omitted tests, each with its rules, grouped by kind of omission."""
     reasons = by_reason(rules)
-    return {
-        heading: found
-        for key, heading in OMISSIONS.items()
-        if (found := [entry for entry in reasons if omission(entry[0]) == key])
-    }
+    groups = {}
+    for kind, heading in OMISSIONS.items():
+        of_kind = [(reason, found) for reason, found in reasons if omission(reason) == kind]
+        if of_kind:
+            groups[heading] = of_kind
+    return groups
 
 
 def overview(rules: Sequence[ReportedRule]) -> Iterator[str]:

@@ -35,9 +35,9 @@ class TestOutcome(StrEnum):
 
 
 NOT_STARTED: Final = "::its other tests"
-"""Ends the name of the result that stands for the tests that a stopped run did not reach."""
+"""The suffix of a placeholder's name. It stands for the tests of a rule that never started."""
 WITHOUT_ADDITIONS: Final = "the feature additions is not declared"
-"""Ends the reason of a test that takes nothing from its rule's verdict by being left out."""
+"""A test that is left out with a reason that ends like this does not lower its rule's verdict."""
 OTHER_PART: Final = "it belongs to another --part of the run"
 
 
@@ -91,17 +91,20 @@ class RuleResult:
 
     @property
     def reason(self) -> str:
-        """Return why the rule did not simply pass."""
+        """Return why the rule did not pass in full, or "" if no test gives a reason."""
         partly = {*_NOT_TRIED, TestOutcome.PASSED_IN_PART}
         worst = {Verdict.PASSED_IN_PART: partly, Verdict.UNTESTED: _NOT_TRIED}
         wanted = worst.get(self.verdict, {self.verdict.value})
-        outcomes = (test.of(self.rule.id) for test in self.tests)
-        return next((why for outcome, why in outcomes if outcome in wanted and why), "")
+        for test in self.tests:
+            outcome, reason = test.of(self.rule.id)
+            if outcome in wanted and reason:
+                return reason
+        return ""
 
 
 @dataclass(frozen=True, slots=True)
 class SuiteRun:
-    """The verdicts and strict-list violations of one run."""
+    """A run's verdicts. `breaches` names wrong entries of lists, such as the expected failures."""
 
     rules: tuple[RuleResult, ...]
     breaches: tuple[str, ...]
@@ -130,7 +133,7 @@ def judge(
     Args:
         registry: the catalogue, with the pending list.
         tests: the result of every test of the run.
-        expected_failures: rule identifiers and the reason each is known to fail; strict.
+        expected_failures: the rules that are known to fail, each with the reason.
     """
     by_rule: dict[str, list[TestResult]] = {identifier: [] for identifier in registry.rules}
     for test in tests:
@@ -157,17 +160,23 @@ def judge(
 def verdict(identifier: str, tests: Iterable[TestResult], *, expected: bool) -> Verdict:
     """Return the verdict of a rule's tests; `expected` says that it is known to fail."""
     results = [test.of(identifier) for test in tests]
-    asked = [outcome for outcome, reason in results if not reason.endswith(WITHOUT_ADDITIONS)]
-    outcomes = set(asked or (outcome for outcome, _ in results))
+    outcomes = {outcome for outcome, reason in results if not reason.endswith(WITHOUT_ADDITIONS)}
+    if not outcomes:
+        # The rule has no tests but those of undeclared additions.
+        outcomes = {outcome for outcome, _ in results}
     if expected and TestOutcome.FAILED in outcomes:
-        outcomes = outcomes - {TestOutcome.FAILED} | {TestOutcome.EXPECTED_FAILURE}
+        outcomes.remove(TestOutcome.FAILED)
+        outcomes.add(TestOutcome.EXPECTED_FAILURE)
     elif not expected and TestOutcome.EXPECTED_FAILURE in outcomes:
         # Another rule of the same test was expected to fail; this one was not.
         outcomes.add(TestOutcome.FAILED)
     found = {outcome.value for outcome in outcomes}
     if TestOutcome.PASSED in outcomes and outcomes & _NOT_TRIED:
         found.add(Verdict.PASSED_IN_PART.value)
-    return next((verdict for verdict in Verdict if verdict.value in found), Verdict.UNTESTED)
+    for worst in Verdict:
+        if worst.value in found:
+            return worst
+    return Verdict.UNTESTED
 
 
 def _pending_breaches(

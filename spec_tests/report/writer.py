@@ -1,7 +1,6 @@
 """Writes a run's report: report.json, junit.xml for build servers, index.html for people.
 
-The form of report.json is a contract, stated in docs/conformance.md. Called by `results` when a run
-ends.
+The format of report.json is stable, and docs/conformance-reports.md describes it.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ from spec_tests.report import links, origin
 from spec_tests.report.html import Report, as_html
 from spec_tests.report.run_info import RunInfo
 from spec_tests.report.summary import GAPS, ReportedRule, by_level, omission
-from spec_tests.report.verdicts import SuiteRun, TestOutcome, TestResult, Verdict
+from spec_tests.report.verdicts import RuleResult, SuiteRun, TestOutcome, TestResult, Verdict
 
 _FAILURES: Final = {TestOutcome.FAILED, TestOutcome.SUITE_ERROR}
 # XML 1.0 has no place for most control characters, and a failure's text may hold any.
@@ -28,9 +27,11 @@ _UNPRINTABLE: Final = {code: "�" for code in range(32) if chr(code) not in "\t
 def write(
     folder: Path, info: RunInfo, registry: RuleCatalogue, run: SuiteRun, commit: str | None = None
 ) -> None:
-    """Write the three files into a folder that is made when it is missing."""
+    """Write report.json, junit.xml and index.html into a folder, which is created if needed."""
     folder.mkdir(parents=True, exist_ok=True)
-    document = as_json(info, registry, run, origin.commit() if commit is None else commit)
+    if commit is None:
+        commit = origin.commit()
+    document = as_json(info, registry, run, commit)
     text = json.dumps(document, ensure_ascii=False, indent=2) + "\n"
     (folder / "report.json").write_text(text, encoding="utf-8")
     (folder / "junit.xml").write_bytes(as_junit(info, run))
@@ -51,22 +52,8 @@ def as_json(
             "contract": links.REVISION,
             "tests": origin.tests_fingerprint(),
         },
-        "run": {
-            "date": datetime.fromtimestamp(info.date, UTC).strftime("%Y-%m-%dT%H:%M:%SZ"),
-            "command": info.command,
-            "complete": run.complete,
-            **({"repeated": list(info.repeated)} if info.repeated else {}),
-            **({"expected-failures": run.expected_failures} if run.expected_failures else {}),
-        },
-        "target": {
-            "kind": info.kind,
-            "name": info.name,
-            "version": info.version,
-            "features": sorted(info.features),
-            **({"clock": info.clock} if info.clock else {}),
-            **({"contract": info.contract} if info.contract else {}),
-            **({"cluster": info.cluster} if info.cluster else {}),
-        },
+        "run": _run_json(info, run),
+        "target": _target_json(info),
         "summary": {
             verdict.value: run.count(verdict)
             for verdict in (
@@ -85,23 +72,52 @@ def as_json(
     return {**document, origin.CHECKSUM: origin.checksum(document)}
 
 
+def _run_json(info: RunInfo, run: SuiteRun) -> Mapping[str, Any]:
+    shown: dict[str, Any] = {
+        "date": datetime.fromtimestamp(info.date, UTC).strftime("%Y-%m-%dT%H:%M:%SZ"),
+        "command": info.command,
+        "complete": run.complete,
+    }
+    if info.repeated:
+        shown["repeated"] = list(info.repeated)
+    if run.expected_failures:
+        shown["expected-failures"] = run.expected_failures
+    return shown
+
+
+def _target_json(info: RunInfo) -> Mapping[str, Any]:
+    shown: dict[str, Any] = {
+        "kind": info.kind,
+        "name": info.name,
+        "version": info.version,
+        "features": sorted(info.features),
+    }
+    if info.clock:
+        shown["clock"] = info.clock
+    if info.contract:
+        shown["contract"] = info.contract
+    if info.cluster:
+        shown["cluster"] = info.cluster
+    return shown
+
+
 def reported_rules(run: SuiteRun) -> list[ReportedRule]:
-    """Return `rules` of report.json."""
-    return [
-        {
-            "id": result.rule.id,
-            "doc": result.rule.doc,
-            "text": result.rule.text,
-            **({"adds": result.rule.adds} if result.rule.adds else {}),
-            "verdict": result.verdict.value,
-            "tests": [_test_json(test, result.rule.id) for test in result.tests],
-        }
-        for result in run.rules
-    ]
+    """Return the list `rules` of report.json."""
+    return [_rule_json(result) for result in run.rules]
+
+
+def _rule_json(result: RuleResult) -> ReportedRule:
+    rule = result.rule
+    shown: dict[str, Any] = {"id": rule.id, "doc": rule.doc, "text": rule.text}
+    if rule.adds:
+        shown["adds"] = rule.adds
+    shown["verdict"] = result.verdict.value
+    shown["tests"] = [_test_json(test, rule.id) for test in result.tests]
+    return shown
 
 
 def _test_json(test: TestResult, rule: str) -> Mapping[str, Any]:
-    """Return a test as one of its rules sees it."""
+    """Return a test's entry in report.json, with its outcome for the given rule."""
     outcome, reason = test.of(rule)
     shown: dict[str, Any] = {
         "nodeid": test.nodeid,
@@ -122,12 +138,12 @@ def _test_json(test: TestResult, rule: str) -> Mapping[str, Any]:
 
 
 def _as_text(test: TestResult) -> str:
-    """Return a failure's evidence as one text, its headings in it."""
+    """Return a failure's evidence as one text, with a heading above each section."""
     return "\n\n".join(f"-- {title}\n{text}" for title, text in test.evidence)
 
 
 def as_junit(info: RunInfo, run: SuiteRun) -> bytes:
-    """Return the run as JUnit XML, one case a test, its rules among the properties."""
+    """Return the run as JUnit XML. Each test is a test case, whose properties name its rules."""
     results = [test for result in run.rules for test in result.tests]
     # A leak, and each rule of a merged report, is another result under the same node ID.
     # A gap overrides a pass, and a failure overrides both.
