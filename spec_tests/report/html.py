@@ -8,10 +8,10 @@ style sheet evaluates. Jinja escapes all text that comes from a report.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
-from functools import cache, cached_property
-from typing import Any, Final
+from functools import cache
+from typing import Final
 
 from jinja2 import Environment, PackageLoader, StrictUndefined
 
@@ -19,79 +19,20 @@ from spec_tests.assertions import observation
 from spec_tests.levels import LEVELS, level_of
 from spec_tests.registry import Rule, RuleCatalogue
 from spec_tests.report import links
-from spec_tests.report.summary import NOT_TRIED, LevelResult, by_omission, stated_levels, suite_name
-from spec_tests.report.verdicts import BAD, RuleResult, SuiteRun
+from spec_tests.report.combined import Combined, Report, combine
+from spec_tests.report.summary import by_omission
+from spec_tests.report.verdicts import BAD, RuleResult
 
 _MARKS: Final = {
-    "passed": "Every test of the rule passed.",
-    "passed-in-part": "No test failed, but one was left out, in whole or in part.",
+    "passed": "Every test of the rule passed, except those of additions that are not declared.",
+    "passed-in-part": "No test failed, but one was left out, was cut short, or lacked a step.",
     "failed": "The observed behaviour violates the rule.",
     "expected-failure": "The rule failed, and was on the run's list of expected failures.",
     "suite-error": "The suite broke, so nothing is known about the rule.",
     "not-tried": "No test gave a result: the verdict is unsupported or untested.",
 }
-"""The legend. A mark is a verdict, except that the verdicts of `NOT_TRIED` share one mark."""
+"""The legend. A mark is a verdict, except that `unsupported` and `untested` share one mark."""
 _DIFFERENT: Final = "reports-differ"
-
-
-@dataclass(frozen=True)
-class Report:
-    """A report.json with what the pages derive from it."""
-
-    document: Mapping[str, Any]
-    run: SuiteRun
-
-    @cached_property
-    def levels(self) -> Mapping[str, LevelResult]:
-        """Return the result of every level."""
-        return stated_levels(self.document)
-
-    @property
-    def suite(self) -> str:
-        """Return the version and the commit of the suite that made it."""
-        return suite_name(self.document)
-
-    @property
-    def headline(self) -> str:
-        """Return how many of the claimed levels are met, and what became of the others."""
-        if all(result.verdict in NOT_TRIED for result in self.run.rules):
-            return "No rule was tried"
-        words = Counter(level.word for level in self.levels.values())
-        claimed = words.total() - words["not claimed"]
-        noun = "claimed level" if words["not claimed"] else "level"
-        parts = [f"{words['met']} of {claimed} {noun}{'' if claimed == 1 else 's'} met"]
-        parts += [
-            f"{words[word]} {word}"
-            for word in ("not met", "incomplete", "not claimed")
-            if words[word]
-        ]
-        # A failed addition, an error of the suite or a breached list makes no level "not met".
-        if not self.run.ok and not words["not met"]:
-            parts.append("but the run failed")
-        return ", ".join(parts)
-
-    @property
-    def tone(self) -> str:
-        """Return the level result whose colour the headline has, which is the worst one."""
-        words = {level.word for level in self.levels.values()} - {"not claimed"}
-        if "not met" in words or not self.run.ok:
-            return "not met"
-        return "met" if words == {"met"} else "incomplete"
-
-    @property
-    def marks(self) -> Mapping[str, int]:
-        """Return how many rules have each mark that occurs, in the order of the legend."""
-        counts = Counter(_mark(result.verdict) for result in self.run.rules)
-        return {mark: counts[mark] for mark in _MARKS if counts[mark]}
-
-    def leaves_out(self, rule: Rule, result: RuleResult | None) -> bool:
-        """Return whether a rule was not tried and belongs to a level that is not claimed."""
-        tried = result is not None and result.verdict not in NOT_TRIED
-        return not tried and self.levels[level_of(rule.id)].word == "not claimed"
-
-    def of_level(self, level: str) -> list[RuleResult]:
-        """Return the results of a level's rules."""
-        return [result for result in self.run.rules if level_of(result.rule.id) == level]
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,19 +45,28 @@ class _Row:
     """The choices of the verdict filter that show this row."""
 
 
-def as_html(report: Report, rule_pages: str, comparison: str = "") -> str:
+def as_html(
+    report: Report, rule_pages: str, comparison: str = "", combined: Combined | None = None
+) -> str:
     """Return the page of one report.
 
     Args:
         report: what to show.
         rule_pages: the relative URL of docs/rules, or "" to link to no page of the manual.
         comparison: the relative URL of a comparison that includes this report, if there is one.
+        combined: the stored reports of the same implementation, with which the page opens.
     """
     rows = [_Row(result.rule, [result], [_mark(result.verdict)]) for result in report.run.rules]
+    combined = combined or Combined([report])
+    marks: set[str] = set()
+    for shown in combined.reports:
+        marks.update(map(_mark, shown.verdicts.values()))
     return _render(
         "index.html.j2",
         rows,
         report=report,
+        combined=combined,
+        marks=marks,
         rule_pages=rule_pages,
         comparison=comparison,
         failed=[result for result in report.run.rules if result.verdict in BAD],
@@ -124,33 +74,41 @@ def as_html(report: Report, rule_pages: str, comparison: str = "") -> str:
     )
 
 
-def side_by_side(reports: Mapping[str, Report], registry: RuleCatalogue, rule_pages: str) -> str:
+def side_by_side(reports: Sequence[Report], registry: RuleCatalogue, rule_pages: str) -> str:
     """Return a page with one column for each report and one row for each of today's rules.
 
     Args:
-        reports: the reports, by the relative URLs of their own pages.
+        reports: the stored reports, whose pages are in the folder `reports` beside this page.
         registry: today's rules.
         rule_pages: the relative URL of docs/rules.
     """
-    columns = [{each.rule.id: each for each in report.run.rules} for report in reports.values()]
+    columns = [{each.rule.id: each for each in report.run.rules} for report in reports]
     rows = []
     for rule in registry:
         results = [column.get(rule.id) for column in columns]
-        marks = {
-            result and _mark(result.verdict)
-            for result, report in zip(results, reports.values(), strict=True)
+        claimed = [
+            result
+            for result, report in zip(results, reports, strict=True)
             if not report.leaves_out(rule, result)
-        }
-        tags = sorted(mark for mark in marks if mark)
-        if len(marks) > 1 or None in marks:
+        ]
+        tags = sorted({_mark(result.verdict) for result in claimed if result})
+        if len(tags) > 1 or None in claimed:
             tags.append(_DIFFERENT)
         rows.append(_Row(rule, results, tags))
-    return _render("comparison.html.j2", rows, reports=reports, rule_pages=rule_pages)
+    return _render(
+        "comparison.html.j2",
+        rows,
+        reports=reports,
+        implementations=combine(reports),
+        rule_pages=rule_pages,
+    )
 
 
 def _mark(verdict: str) -> str:
     """Return the mark of a rule's verdict or of a test's outcome."""
-    return str(verdict) if verdict in _MARKS else "not-tried"
+    if verdict in _MARKS:
+        return str(verdict)
+    return "not-tried"
 
 
 def _render(template: str, rows: Sequence[_Row], **values: object) -> str:

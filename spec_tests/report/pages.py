@@ -72,8 +72,8 @@ def _legend(reports: Sequence[submitted.SubmittedReport]) -> str:
     """Return the paragraph that says where a page's verdicts come from."""
     stored = [f"[{report.name}](../{report.page}) ({report.suite})" for report in reports]
     sentences = [
-        "Each rule shows its [verdict](../conformance.md#verdicts) for our implementation on the "
-        "target `in-process`."
+        "Each rule shows its [verdict](../conformance-reports.md#verdicts) for our implementation "
+        "on the target `in-process`."
     ]
     if stored:
         sentences.append(
@@ -81,8 +81,8 @@ def _legend(reports: Sequence[submitted.SubmittedReport]) -> str:
             f"those name: {'; '.join(stored)}."
         )
     sentences.append(
-        "The conformance page explains [levels](../conformance.md#levels) and "
-        "[*seen at*](../conformance.md#rules).\n"
+        "The manual explains [levels](../conformance-reports.md#levels) and "
+        "[*seen at*](../conformance-reports.md#rules).\n"
     )
     return " ".join(sentences)
 
@@ -96,7 +96,7 @@ def _rule(rule: Rule, badges: Iterable[str], links: Iterable[str]) -> str:
         rule.text,
     ]
     if rule.adds:
-        parts.append(f"*[Our addition](../conformance.md#our-additions):* {rule.adds}")
+        parts.append(f"*[Our addition](../conformance-reports.md#our-additions):* {rule.adds}")
     parts += [f"<sub data-search-exclude>{' · '.join(links)}</sub>", "</div>\n"]
     return "\n\n".join(parts)
 
@@ -157,9 +157,10 @@ def _index(registry: RuleCatalogue, verdicts: Mapping[str, str]) -> str:
         "The *contract* is the model delivery that gpustack-operator documents. These pages "
         "restate it as rules that can be tested from outside. Each rule links to its section of "
         "the contract, to the functions that enforce it in our implementation, and to its tests.\n",
-        "The table counts the [verdicts](../conformance.md#verdicts) for our implementation on the "
-        f"target `in-process`. [All stored reports](../{submitted.COMPARISON}) are shown side by "
-        "side on a page of their own.\n",
+        "The table counts the [verdicts](../conformance-reports.md#verdicts) for our "
+        "implementation on the target `in-process`. "
+        f"[All stored reports](../{submitted.COMPARISON}) are shown side by side on a page of "
+        "their own.\n",
         f"Specification: {registry.specification}. The links to the contract lead to "
         f"gpustack-operator at commit `{REVISION[:12]}`.\n",
         "| page | rules | passed | passed in part | other verdicts | untested |",

@@ -249,15 +249,7 @@ class Results:
             terminalreporter.line("the run was stopped; these are the verdicts so far", yellow=True)
         elif _tried_nothing(run):
             terminalreporter.line("no rule could be tried", red=True)
-        selected = [rule for rule in reported_rules(run) if rule["id"] in self._by_rule]
-        if self._config.getoption("--rule"):  # a few rules say nothing about a level
-            lines = [*gap_lines(selected), counted(rule["verdict"] for rule in selected)]
-        else:
-            lines = []
-            if self._live:
-                lines += overview(reported_rules(run))
-            lines.append(counted(result.verdict for result in run.rules))
-        terminalreporter.line("\n".join(lines))
+        terminalreporter.line("\n".join(self._verdict_lines(run)))
         for breach in run.breaches:
             terminalreporter.line(f"BREACH {breach}", red=True)
         if run.complete and not self._config.getoption("--idle-rights"):
@@ -270,6 +262,18 @@ class Results:
             terminalreporter.line(
                 "report: not written, a part of the suite ran (--spec-report DIR writes one)"
             )
+
+    def _verdict_lines(self, run: SuiteRun) -> Iterator[str]:
+        """Yield the summary's lines about levels, omitted tests and the counts of verdicts."""
+        rules = reported_rules(run)
+        if self._config.getoption("--rule"):  # a few rules say nothing about a level
+            selected = [rule for rule in rules if rule["id"] in self._by_rule]
+            yield from gap_lines(selected)
+            yield counted(rule["verdict"] for rule in selected)
+            return
+        if self._live:
+            yield from overview(rules)
+        yield counted(result.verdict for result in run.rules)
 
 
 def _tried_nothing(run: SuiteRun) -> bool:

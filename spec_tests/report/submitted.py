@@ -16,16 +16,10 @@ from typing import Any, Final
 
 from spec_tests.registry import RuleCatalogue
 from spec_tests.report import origin
-from spec_tests.report.html import Report, as_html, side_by_side
+from spec_tests.report.combined import Combined, Report, combine
+from spec_tests.report.html import as_html, side_by_side
 from spec_tests.report.merging import read_run
-from spec_tests.report.summary import (
-    RESULTS,
-    ReportedRule,
-    by_omission,
-    counted,
-    stated_levels,
-    suite_name,
-)
+from spec_tests.report.summary import RESULTS, ReportedRule, by_omission, counted, suite_name
 
 FOLDER: Final = Path("conformance/reports")
 """Relative to docs."""
@@ -89,6 +83,10 @@ class SubmittedReport:
             made += f"; repeated: {_plain(', '.join(run['repeated']))}"
         return made
 
+    def parsed(self) -> Report:
+        """Return the report in the form from which its pages are made."""
+        return Report(self.document, read_run(self.document), Path(self.html).name)
+
 
 def read(docs: Path) -> list[SubmittedReport]:
     """Return our reports and then the others, each in the order of their names.
@@ -114,63 +112,97 @@ def table(reports: Sequence[SubmittedReport]) -> Iterator[str]:
     if not reports:
         yield "No report has been submitted yet."
         return
-    yield "| implementation, target | run | levels | rules |"
+    yield "| implementation, target | run | claimed levels | rules |"
     yield "| --- | --- | --- | --- |"
-    for report in reports:
-        rules = report.document["rules"]
-        levels = stated_levels(report.document)
-        named = {word: [name for name in levels if levels[name].word == word] for word in RESULTS}
-        results = "; ".join(f"**{word}:** {', '.join(of)}" for word, of in named.items() if of)
-        link = f"[{report.name}]({report.html}) ([as text]({report.page}))"
-        cells = [link, report.made, results]
-        yield f"| {' | '.join(cells)} | {counted(rule['verdict'] for rule in rules)} |"
+    stored = {Path(report.html).name: report for report in reports}
+    for combined in combine(report.parsed() for report in reports):
+        if combined.has_several:
+            link = f"**[{_plain(combined.name)}, all targets]({COMPARISON})**"
+            yield _table_row(link, f"the next {len(combined.reports)} rows together", combined)
+        for parsed in combined.reports:
+            report = stored[parsed.file]
+            link = f"[{report.name}]({report.html}) ([as text]({report.page}))"
+            yield _table_row(link, report.made, Combined([parsed]))
+
+
+def _table_row(link: str, run: str, combined: Combined) -> str:
+    results = []
+    for word in RESULTS:
+        levels = [name for name, result in combined.levels.items() if result == word]
+        if len(levels) == len(combined.levels):
+            results.append(f"**{word}:** all")
+        elif levels and word != "not claimed":
+            results.append(f"**{word}:** {', '.join(levels)}")
+    return _line(link, run, "; ".join(results), counted(combined.verdicts.values()))
 
 
 def pages(reports: Sequence[SubmittedReport], registry: RuleCatalogue) -> dict[str, str]:
     """Return each report as Markdown and as HTML, and their comparison, by path from docs."""
-    made = {}
-    columns = {}
-    for report in reports:
-        shown = Report(report.document, read_run(report.document))
-        made[report.page] = _page(report, registry)
-        made[report.html] = as_html(shown, "../../rules", f"../../{COMPARISON}") + "\n"
-        columns[f"../{report.html}"] = shown
-    return {**made, COMPARISON: side_by_side(columns, registry, "../rules") + "\n"}
+    stored = {Path(report.html).name: report for report in reports}
+    columns = [report.parsed() for report in reports]
+    made = {COMPARISON: side_by_side(columns, registry, "../rules") + "\n"}
+    for combined in combine(columns):
+        for parsed in combined.reports:
+            report = stored[parsed.file]
+            made[report.page] = _page(report, combined, registry)
+            page = as_html(parsed, "../../rules", f"../../{COMPARISON}", combined)
+            made[report.html] = page + "\n"
+    return made
 
 
-def _page(report: SubmittedReport, registry: RuleCatalogue) -> str:
-    """Return a report as a page that links each rule to docs/rules."""
+def _page(report: SubmittedReport, combined: Combined, registry: RuleCatalogue) -> str:
+    """Return a report as a Markdown page that links each rule to docs/rules."""
     document = report.document
-    suite = document["suite"]
     run = document.get("run", {})
     lines = [
         f"# {report.name}",
         "",
         f"<!-- Made by `make docs` from {report.stem}.json; an edit here is lost. -->",
         "",
-        f"- Made: {report.made}",
-        f"- Specification: {_plain(suite['specification'])}",
-        f"- Command: {_plain(run.get('command', 'unknown'))}",
-        f"- Features: {_plain(', '.join(document['target']['features'])) or 'none'}",
-        f"- [HTML]({report.stem}-report.html), [the tests and the evidence]({report.stem}.json), "
-        "[what the verdicts mean](../../conformance.md#verdicts)",
-        *_cluster(document["target"].get("cluster")),
+        *_levels(combined),
         "",
-        "| level | result | rules |",
-        "| --- | --- | --- |",
+        "A level that is met can have rules that passed in part or were not tried: see "
+        "[what the results mean](../../conformance-reports.md#levels).",
+        "",
+        "## This run",
+        "",
+        f"- Made: {report.made}",
+        f"- Specification: {_plain(document['suite']['specification'])}",
+        f"- Features: {_plain(', '.join(document['target']['features'])) or 'none'}",
+        f"- [HTML]({report.stem}-report.html), [the tests and the evidence]({report.stem}.json)",
+        *_cluster(document["target"].get("cluster")),
     ]
-    levels = stated_levels(document)
-    lines += [f"| {name} | {level.word} | {level.counts} |" for name, level in levels.items()]
     for heading, reasons in by_omission(document["rules"]).items():
         lines += ["", f"| rules | {heading.lower()} |", "| --: | --- |"]
-        lines += [f"| {len(of)} | {_plain(reason)} |" for reason, of in reasons]
+        lines += [f"| {len(rules)} | {_plain(reason)} |" for reason, rules in reasons]
     lines += [
+        "",
+        "## Rules",
         "",
         "| rule | verdict | tests passed | why not the others |",
         "| --- | --- | --- | --- |",
     ]
     lines += [_row(rule, registry) for rule in document["rules"]]
+    lines += ["", "## Command", "", _plain(run.get("command", "unknown"))]
     return "\n".join(lines) + "\n"
+
+
+def _levels(combined: Combined) -> Iterator[str]:
+    """Yield an implementation's headline, and a table of its levels on each target."""
+    yield f"**{combined.headline}.**"
+    if combined.has_several:
+        yield _plain(combined.summary)
+    yield ""
+    targets = [f"[{_plain(report.kind)}]({report.file})" for report in combined.reports]
+    yield _line("level", *targets)
+    yield _line("---", *("---" for _ in targets))
+    for name in combined.levels:
+        results = [report.levels[name] for report in combined.reports]
+        yield _line(name, *(f"**{level.word}:** {level.counts}" for level in results))
+
+
+def _line(*cells: str) -> str:
+    return f"| {' | '.join(cells)} |"
 
 
 def _cluster(cluster: Mapping[str, Any] | None) -> Iterator[str]:
@@ -178,8 +210,8 @@ def _cluster(cluster: Mapping[str, Any] | None) -> Iterator[str]:
         yield f"- Cluster: {_plain(cluster['platform'])}"
         yield from ("", "| node | runtime | GPU labels and resources |", "| --- | --- | --- |")
         for node in cluster["nodes"]:
-            cells = node["name"], node["runtime"], ", ".join(node["accelerators"]) or "none"
-            yield f"| {' | '.join(map(_plain, cells))} |"
+            accelerators = ", ".join(node["accelerators"]) or "none"
+            yield _line(_plain(node["name"]), _plain(node["runtime"]), _plain(accelerators))
 
 
 def _row(rule: ReportedRule, registry: RuleCatalogue) -> str:

@@ -14,7 +14,8 @@ from xml.etree import ElementTree
 
 from spec_tests.registry import RuleCatalogue
 from spec_tests.report import links, origin
-from spec_tests.report.html import Report, as_html
+from spec_tests.report.combined import Report
+from spec_tests.report.html import as_html
 from spec_tests.report.run_info import RunInfo
 from spec_tests.report.summary import GAPS, ReportedRule, by_level, omission
 from spec_tests.report.verdicts import RuleResult, SuiteRun, TestOutcome, TestResult, Verdict

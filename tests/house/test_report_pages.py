@@ -1,4 +1,4 @@
-"""The HTML report and the comparison of reports say what their data says."""
+"""Tests of the HTML report, and of the pages that show several reports together."""
 
 from __future__ import annotations
 
@@ -10,7 +10,8 @@ import pytest
 from spec_tests.levels import LEVELS, level_of, not_claimed
 from spec_tests.registry import load
 from spec_tests.report import submitted
-from spec_tests.report.html import Report, as_html, side_by_side
+from spec_tests.report.combined import Report, combine
+from spec_tests.report.html import as_html, side_by_side
 from spec_tests.report.merging import read_run
 from spec_tests.report.summary import overview
 from spec_tests.targets import EmulatorOnly
@@ -43,8 +44,14 @@ def document(changes):
     }
 
 
-def report(data):
-    return Report(data, read_run(data))
+def report(data, file=""):
+    return Report(data, read_run(data), file)
+
+
+def headlines(page):
+    """Return the colour and the text of each headline of a page, from the top."""
+    found = re.findall(r'<p class="headline ([a-z-]+)">(.*?)</p>', page)
+    return [(colour, re.sub("<.*?>", "", text).strip()) for colour, text in found]
 
 
 def tagged(page, tag):
@@ -81,12 +88,57 @@ def tagged(page, tag):
 )
 def test_the_headline_is_green_only_if_every_claimed_level_is_met(changes, headline, tone):
     page = as_html(report(document(changes)), "")
-    ((colour, text),) = re.findall(r'<p class="headline ([a-z-]+)">(.*?)</p>', page)
-    assert (re.sub("<.*?>", "", text).strip(), colour) == (headline, tone.replace(" ", "-"))
+    assert headlines(page) == [(tone.replace(" ", "-"), headline)]
 
 
-def test_a_breached_list_is_shown_and_fails_the_headline():
-    """report.json has only the list, so the page of a stored report finds the breach again."""
+def test_a_stored_report_opens_with_all_targets_and_keeps_its_own_verdicts():
+    data = document({"NS-GC-02": TOO_LONG, "NS-GC-03": TOO_LONG})
+    data["target"]["kind"] = "cluster"
+    on_cluster = submitted.SubmittedReport("a", data)
+    as_processes = submitted.SubmittedReport("b", document({}))
+    pages = submitted.pages([on_cluster, as_processes], REGISTRY)
+    together = ("met", "10 of 10 levels met on at least one target")
+    page = pages[on_cluster.html]
+    assert headlines(page) == [together, ("incomplete", "9 of 10 levels met, 1 incomplete")]
+    assert tagged(page, "not-tried") == {"NS-GC-02", "NS-GC-03"}
+    assert 'href="b-report.html#NS-GC-02"><span class="verdict passed">' in page
+    assert headlines(pages[submitted.COMPARISON]) == [together]
+    for name in on_cluster.html, on_cluster.page, submitted.COMPARISON:
+        assert "“cluster”, 2 of 2 passed on another." in pages[name]
+
+
+@pytest.mark.parametrize("outcome", ["failed", "expected-failure", "suite-error"])
+@pytest.mark.parametrize("addition", [False, True])
+def test_a_pass_on_one_target_does_not_hide_a_failure_on_another(outcome, addition):
+    passing = report(document({}))
+    failing = report(document({"NS-AUT-05": FAILED | {"outcome": outcome, "addition": addition}}))
+    (combined,) = combine([passing, failing, passing])
+    assert combined.verdicts["NS-AUT-05"] == outcome
+    assert combined.tone == failing.tone
+    assert "No rule failed" not in combined.summary
+    assert "passed on another" not in combined.summary
+
+
+def test_a_level_that_is_incomplete_on_every_target_stays_incomplete():
+    reports = [report(document({rule: TOO_LONG})) for rule in ("NS-GC-02", "NS-GC-03")]
+    (combined,) = combine(reports)
+    assert combined.levels["capacity"] == "incomplete"
+
+
+@pytest.mark.parametrize(
+    ("section", "key"), [("target", "name"), ("target", "version"), ("suite", "specification")]
+)
+def test_a_report_of_another_version_or_other_rules_does_not_change_a_stored_page(section, key):
+    stored = submitted.SubmittedReport("a", document({"NS-GC-02": TOO_LONG}))
+    later = document({})
+    later[section][key] = "another"
+    alone = submitted.pages([stored], REGISTRY)
+    beside = submitted.pages([stored, submitted.SubmittedReport("b", later)], REGISTRY)
+    assert beside[stored.html] == alone[stored.html]
+    assert beside[stored.page] == alone[stored.page]
+
+
+def test_an_expected_failure_that_passes_is_shown_and_turns_the_headline_red():
     data = document({})
     data["run"]["expected-failures"] = {"NS-GC-02": "a known fault"}
     breached = report(data)
@@ -96,13 +148,13 @@ def test_a_breached_list_is_shown_and_fails_the_headline():
 
 def test_the_filters_select_by_level_and_by_verdict():
     page = as_html(report(document({"NS-GC-02": TOO_LONG, "NS-AUT-05": FAILED})), "")
-    assert (tagged(page, "failed"), tagged(page, "not-tried")) == ({"NS-AUT-05"}, {"NS-GC-02"})
+    assert tagged(page, "failed") == {"NS-AUT-05"}
+    assert tagged(page, "not-tried") == {"NS-GC-02"}
     for level in LEVELS:
         assert tagged(page, level) == {rule.id for rule in REGISTRY if level_of(rule.id) == level}
 
 
-def test_a_report_needs_no_other_file():
-    """Outside a checkout it links only to its own anchors and to the contract."""
+def test_a_report_outside_a_checkout_links_only_to_itself_and_the_contract():
     page = as_html(report(document({"NS-GC-02": TOO_LONG, "NS-AUT-05": FAILED})), "")
     anchors = re.findall(r' id="([^"]+)"', page)
     assert len(anchors) == len(set(anchors))
@@ -117,38 +169,34 @@ def test_a_submitted_report_cannot_add_markup():
     node = {"name": "<u>", "runtime": "<u>", "accelerators": ["<u>"]}
     data["target"] |= {"name": "<u>", "cluster": {"platform": "<u>", "nodes": [node]}}
     data["rules"][0] |= {"id": '"><u>', "text": "<u>"}
-    for page in as_html(report(data), ""), side_by_side({"a.html": report(data)}, REGISTRY, "."):
+    for page in as_html(report(data), ""), side_by_side([report(data)], REGISTRY, "."):
         assert "&lt;u&gt;" in page
         assert "<u>" not in page
 
 
-def test_the_comparison_marks_the_rules_on_which_reports_differ():
-    """A rule that an older report lacks is one of them, and a reworded rule is pointed out."""
+def test_the_comparison_marks_rules_that_differ_are_missing_or_were_reworded():
     older = document({"NS-GC-02": TOO_LONG})
     missing = older["rules"].pop()["id"]
     older["rules"][0]["text"] = "An earlier sentence."
-    reports = {"new.html": report(document({})), "old.html": report(older)}
+    reports = [report(document({}), "new.html"), report(older, "old.html")]
     page = side_by_side(reports, REGISTRY, ".")
     assert tagged(page, "reports-differ") == {"NS-GC-02", missing}
     assert tagged(page, "passed") == set(REGISTRY.rules)
-    assert 'href="old.html#NS-GC-02"><span class="verdict not-tried">' in page
-    assert (page.count("not in this report"), page.count("wording has changed")) == (1, 1)
+    assert 'href="reports/old.html#NS-GC-02"><span class="verdict not-tried">' in page
+    assert page.count("not in this report") == 1
+    assert page.count("wording has changed") == 1
 
 
-def test_a_level_that_is_not_claimed_makes_no_difference():
-    """Otherwise the reports of a plugin alone and a worker alone would differ on every rule."""
-    reports = {
-        "all.html": document({}),
-        "core.html": document(OTHER_LEVELS | {"NS-AUT-05": FAILED}),
-    }
-    page = side_by_side({name: report(data) for name, data in reports.items()}, REGISTRY, ".")
+def test_the_comparison_does_not_count_an_unclaimed_level_as_a_difference():
+    all_levels = report(document({}))
+    only_core = report(document(OTHER_LEVELS | {"NS-AUT-05": FAILED}))
+    page = side_by_side([all_levels, only_core], REGISTRY, ".")
     assert tagged(page, "reports-differ") == {"NS-AUT-05"}
     assert "only-not-tried" not in page
     assert page.count(">not claimed</td>") == len(OTHER_LEVELS)
 
 
-def test_a_report_of_the_first_release_is_still_shown(tmp_path):
-    """It has no `run`, no commit, no fingerprint of the tests and no checksum."""
+def test_an_old_report_without_a_date_a_commit_or_a_checksum_is_still_shown(tmp_path):
     data = document({})
     del data["run"], data["suite"]["commit"], data["suite"]["tests"]
     (tmp_path / submitted.FOLDER).mkdir(parents=True)
@@ -161,7 +209,7 @@ def test_a_report_of_the_first_release_is_still_shown(tmp_path):
 
 
 def test_a_stored_report_keeps_the_levels_that_its_own_suite_gave():
-    """Today's suite would call the level incomplete, as after a rule has moved into it."""
+    """A rule may later move to another level, which must not change what an old report says."""
     data = document({"NS-AUT-05": TOO_LONG})
     data["levels"] = dict.fromkeys(LEVELS, "met")
     assert report(data).headline == "10 of 10 levels met"
@@ -181,8 +229,7 @@ def test_all_links_to_the_contract_name_the_commit_that_the_report_states():
     assert f"commit <code>{revision[:12]}</code>" in page
 
 
-def test_what_no_cluster_can_run_is_told_from_what_this_run_left_out():
-    """Neither counts as passed, and the levels that are not claimed take one line."""
+def test_tests_that_need_the_emulator_are_listed_apart_from_other_omitted_tests():
     never = {"outcome": "unsupported", "reason": str(EmulatorOnly("it stops kubelet"))}
     data = document(OTHER_LEVELS | {"NS-AUT-04": TOO_LONG, "NS-AUT-05": never})
     level, unclaimed, *gaps = overview(data["rules"])
