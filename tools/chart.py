@@ -24,13 +24,15 @@ PANELS: Final = {
         "256 MiB; nodes and hub have links of 100 Mbit/s",
     ),
 }
-# What a row is compared with, by the beginning of its name.
+_OURS: Final = "gpustack-delivery"
+# The label of each baseline, by the beginning of its name.
 _OTHERS: Final = {
     "aria2c": "aria2c with checksums",
     "huggingface_hub": "huggingface_hub, unverified",
     "curl |": "curl, tee and openssl",
     "curl": "curl, unverified",
-    "what the links allow": "what the links allow",
+    "s5cmd": "s5cmd, unverified",
+    "the first": "ours, for the first revision",
     "one node": "ours, on a single node",
 }
 # The chart is as narrow as a phone, with each label on its bar, so that its text is never shrunk.
@@ -44,8 +46,8 @@ def draw(stored: Mapping[str, Any]) -> str:
     shapes = []
     told = []
     top = 28
-    for name, (row, title, method) in PANELS.items():
-        bars = sorted(_bars(stored["measurements"][name]["rows"], row), key=lambda bar: bar[1])
+    for name, (_, title, method) in PANELS.items():
+        bars = sorted(_bars(drawn_rows(stored, name)), key=lambda bar: bar[1])
         told.append(f"{title}: " + ", ".join(f"{label} {value:.1f} s" for label, value in bars))
         shapes += [
             f'<text x="{_MARGIN}" y="{top}" font-size="16" font-weight="600">{title}</text>',
@@ -53,15 +55,7 @@ def draw(stored: Mapping[str, Any]) -> str:
         ]
         top += 28
         for label, value in bars:
-            length = round(_LONGEST_BAR * value / bars[-1][1])
-            ours = label == "gpustack-delivery"
-            colour, weight = ("#aab6f5", 600) if ours else ("#e1e5ea", 400)
-            text = f'y="{top + 16}" font-weight="{weight}"'
-            shapes += [
-                f'<rect x="{_MARGIN}" y="{top}" width="{length}" height="22" fill="{colour}"/>',
-                f'<text x="{_MARGIN + 6}" {text}>{escape(label)}</text>',
-                f'<text x="{_WIDTH - _MARGIN}" {text} text-anchor="end">{value:.1f} s</text>',
-            ]
+            shapes += _bar(label, value, longest=bars[-1][1], top=top)
             top += 26
         top += 28
     cores = stored["machine"].partition(" of ")[0]
@@ -78,13 +72,41 @@ def draw(stored: Mapping[str, Any]) -> str:
     return "\n".join((*head, *shapes, "</svg>\n"))
 
 
+def drawn_rows(stored: Mapping[str, Any], measurement: str) -> list[Mapping[str, Any]]:
+    """Return the rows of a measurement that its panel of the chart shows."""
+    name = PANELS[measurement][0]
+    rows = stored["measurements"][measurement]["rows"]
+    return [row for row in rows if row["row"].partition(", first byte")[0] == name]
+
+
+def _bar(label: str, seconds: float, *, longest: float, top: int) -> list[str]:
+    length = round(_LONGEST_BAR * seconds / longest)
+    colour = "#e1e5ea"
+    weight = 400
+    if label == _OURS:
+        colour = "#aab6f5"
+        weight = 600
+    text = f'y="{top + 16}" font-weight="{weight}"'
+    return [
+        f'<rect x="{_MARGIN}" y="{top}" width="{length}" height="22" fill="{colour}"/>',
+        f'<text x="{_MARGIN + 6}" {text}>{escape(label)}</text>',
+        f'<text x="{_WIDTH - _MARGIN}" {text} text-anchor="end">{seconds:.1f} s</text>',
+    ]
+
+
 def _note(text: str, baseline: int) -> str:
     return f'<text x="{_MARGIN}" y="{baseline}" fill="#59636e" font-size="12">{text}</text>'
 
 
-def _bars(rows: Sequence[Mapping[str, Any]], name: str) -> Iterator[tuple[str, float]]:
-    timed = [row for row in rows if row["row"].partition(", first byte")[0] == name]
-    yield "gpustack-delivery", timed[0]["ours"]
-    for row in timed:
-        known = (label for start, label in _OTHERS.items() if row["peer"].startswith(start))
-        yield next(known, row["peer"]), row["theirs"]
+def _bars(rows: Sequence[Mapping[str, Any]]) -> Iterator[tuple[str, float]]:
+    yield _OURS, rows[0]["ours"]
+    for row in rows:
+        yield baseline_label(row["peer"]), row["theirs"]
+
+
+def baseline_label(baseline: str) -> str:
+    """Return a readable name for the tool or limit with which a benchmark compares us."""
+    for start, label in _OTHERS.items():
+        if baseline.startswith(start):
+            return label
+    return baseline

@@ -1,7 +1,7 @@
-"""Generates the tables of docs/benchmarks.md and the README's chart from one stored run.
+"""Generates the benchmark's summary, its full tables and the README's chart from one stored run.
 
-`tools.measure` makes that run. In the page, a line `<!-- figures: NAME -->` begins a generated
-block, and `<!-- end -->` ends it.
+`tools.measure` makes that run. In docs/benchmarks.md, a line `<!-- figures: NAME -->` begins a
+generated block, and `<!-- end -->` ends it.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
@@ -23,50 +24,177 @@ TABLES: Final = {
     "fleets": ("fleet", "shared hub", "uneven", "network faults"),
     "large fleets": ("many nodes", "slow node", "cloud fleets", "lookups"),
     "loopback": (
-        *("one file of 2 GiB, http", "one file of 1 GiB, https", "30 shards of 64 MiB, http"),
-        *("5000 files of 4 KiB, http", "memory", "memory by shape", "resume", "hash"),
-        *("first read", "revision", "start"),
+        "one file of 2 GiB, http",
+        "one file of 1 GiB, https",
+        "30 shards of 64 MiB, http",
+        "5000 files of 4 KiB, http",
+        "memory",
+        "memory by shape",
+        "resume",
+        "hash",
+        "first read",
+        "revision",
+        "start",
     ),
     "pods": ("pods", "early pull", "hits"),
 }
 """The benchmark's measurements that each table shows."""
+_HEADINGS: Final = {
+    "far": "From a far hub",
+    "large nodes": "On large nodes",
+    "fleets": "In fleets",
+    "large fleets": "In simulated fleets",
+    "loopback": "On loopback",
+    "pods": "Pods and cache hits",
+}
+_INTRODUCTION: Final = """# Benchmark results
+
+<!-- Made by `make docs` from docs/performance.json; an edit here is lost. -->
+
+These are all rows of [the stored run](../performance.json). [Benchmarks](../benchmarks.md) has a
+summary, the scenarios and the method. Where a row names two things, the ratio is the first divided
+by the second, and the limit applies to that ratio. It is the median of the rounds' ratios, so it
+may differ from the quotient of the two columns."""
 _BLOCK: Final = re.compile(r"(<!-- figures: ([a-z ]+) -->\n).*?(<!-- end -->)", re.DOTALL)
 _ABSENT: Final = "it is not part of the stored run"
 
 Json = Mapping[str, Any]
 
 
+@dataclass(frozen=True, slots=True)
+class _Highlight:
+    """A row of the summary: its title, and the names that find its row in the stored run."""
+
+    title: str
+    measurement: str
+    row: str
+    baseline: str = ""
+    """The beginning of the name of what the row is compared with."""
+
+    def find(self, stored: Json) -> Json | None:
+        """Return the stored row, or None if the run does not have it."""
+        for row in stored["measurements"][self.measurement]["rows"]:
+            if row["row"] == self.row and row["peer"].startswith(self.baseline):
+                return row
+        return None
+
+
+_SUMMARY: Final = (
+    _Highlight(
+        "1.5 GiB in eight files, from a hub 100 ms away",
+        "far shards",
+        "8 x 192 MiB, first byte after 100 ms, 8 x 30 MiB/s",
+        "aria2c",
+    ),
+    _Highlight(
+        "One file of 1 GiB, over https on loopback",
+        "one file of 1 GiB, https",
+        "one file of 1 GiB, https",
+        "huggingface_hub",
+    ),
+    _Highlight(
+        "5,000 files of 4 KiB, on loopback",
+        "5000 files of 4 KiB, http",
+        "5000 files of 4 KiB, http",
+        "aria2c",
+    ),
+    _Highlight(
+        "512 MiB from an S3 bucket, at 400 Mbit/s",
+        "bucket",
+        "4 files of 128 MiB from MinIO",
+        "s5cmd",
+    ),
+    _Highlight("256 MiB to one node, at 100 Mbit/s", "fleet", "one node", "huggingface_hub"),
+    _Highlight("The same to eight nodes at once", "fleet", "8 nodes at once", "huggingface_hub"),
+    _Highlight(
+        "What the hub sends to those eight nodes",
+        "fleet",
+        "8 nodes at once: sent by the hub",
+        "huggingface_hub",
+    ),
+    _Highlight(
+        "What the hub sends for a revision that changes one small file",
+        "revision",
+        "a revision with one other small file, 2 GiB: sent by the hub",
+    ),
+    _Highlight("Mounting a cached model, median", "hits", "mount of a hit, p50"),
+    _Highlight(
+        "The plugin's peak memory for one file of 2 GiB",
+        "one file of 2 GiB, http",
+        "one file of 2 GiB, http: peak memory of the plugin",
+    ),
+)
+
+
 def generated() -> dict[Path, str]:
-    """Return the page and the chart, as the stored run makes them."""
+    """Return the content of each file that is generated from the stored run."""
     stored = json.loads(STORED.read_text("utf-8"))
     page = DOCS / "benchmarks.md"
     return {
         page: fill(page.read_text("utf-8"), stored),
+        DOCS / "reference/benchmarks.md": all_results(stored),
         DOCS / "pictures/headline.svg": chart.draw(stored),
     }
 
 
 def fill(page: str, stored: Json) -> str:
-    """Return a page with its blocks made anew."""
-    blocks = {name: _table(names, stored["measurements"]) for name, names in TABLES.items()}
+    """Return the text of docs/benchmarks.md with its generated blocks made anew."""
+    blocks = {"run": _origin(stored), "summary": "\n".join(_summary(stored))}
+    return _BLOCK.sub(lambda old: f"{old[1]}\n{blocks[old[2]]}\n\n{old[3]}", page)
+
+
+def all_results(stored: Json) -> str:
+    """Return the reference page that has every row of a run."""
+    parts = [_INTRODUCTION, _origin(stored)]
+    for table, names in TABLES.items():
+        parts.append(f"## {_HEADINGS[table]}")
+        parts.append("\n".join(_table(names, stored["measurements"])).strip())
+    parts.append("## One worker, thousands of nodes")
+    parts.append("\n".join(_scale(stored["scale"])))
+    return "\n\n".join(parts) + "\n"
+
+
+def _origin(stored: Json) -> str:
+    """Return sentences that name a run's version and machine, and count its missed limits."""
     version = stored["version"].partition("+")[0]  # the stored output has the commit
-    blocks["run"] = [f"They were measured with version {version} on {stored['machine']}."]
-    blocks["scale"] = _scale(stored["scale"])
-    texts = {name: "\n".join(lines).strip() for name, lines in blocks.items()}
-    return _BLOCK.sub(lambda old: f"{old[1]}\n{texts[old[2]]}\n\n{old[3]}", page)
+    text = f"The figures were measured with version {version} on {stored['machine']}."
+    missed = 0
+    for measurement in stored["measurements"].values():
+        missed += sum(not row["ok"] for row in measurement["rows"])
+    if stored["scale"]:
+        missed += sum(limit["measured"] > limit["at_most"] for limit in stored["scale"]["limits"])
+    if missed:
+        text += f" The run missed {missed} of its limits, which the full results mark."
+    return text
+
+
+def _summary(stored: Json) -> Iterator[str]:
+    yield "| what was measured | gpustack-delivery | compared with | its result | rounds |"
+    yield "| --- | --: | --- | --: | --: |"
+    for highlight in _SUMMARY:
+        row = highlight.find(stored)
+        if row is None:
+            yield _line(highlight.title, "not measured", "", "", "")
+            continue
+        ours = _quantity(row["ours"], row["unit"])
+        theirs = _quantity(row["theirs"], row["unit"])
+        baseline = chart.baseline_label(row["peer"])
+        yield _line(highlight.title, ours, baseline, theirs, str(row["rounds"]))
 
 
 def _table(names: Sequence[str], measurements: Json) -> Iterator[str]:
-    """Yield a table of some measurements, and then what is missing from it."""
+    """Yield a table of the named measurements, and then a note on those that were not made."""
     absent = {"rows": [], "notRun": [_ABSENT]}
     chosen = {name: measurements.get(name, absent) for name in names}
     if any(each["rows"] for each in chosen.values()):
-        yield "| `--only` | row | ours | theirs | ratio | limit | rounds |"
+        yield "| measurement | row | ours | theirs | ratio | limit | rounds |"
         yield "| --- | --- | --: | --: | --: | --: | --: |"
     omitted: dict[str, list[str]] = {}
     for name, measurement in chosen.items():
-        for number, row in enumerate(measurement["rows"]):
-            yield _line("" if number else f"`{name}`", *_cells(name, row))
+        first_cell = f"`{name}`"
+        for row in measurement["rows"]:
+            yield _line(first_cell, *_cells(name, row))
+            first_cell = ""
         for reason in measurement["notRun"]:
             omitted.setdefault(reason, []).append(f"`{name}`")
     for reason, of in omitted.items():
@@ -74,16 +202,15 @@ def _table(names: Sequence[str], measurements: Json) -> Iterator[str]:
 
 
 def _cells(measurement: str, row: Json) -> tuple[str, ...]:
-    unit = row["unit"]
-    compared = row["theirs"] is not None
-    name = " / ".join(filter(None, (row["row"].removeprefix(f"{measurement}: "), row["peer"])))
-    ours = f"{_number(row['ours'])} {unit}"
-    theirs = ""
+    name = row["row"].removeprefix(f"{measurement}: ")
+    if row["peer"]:
+        name += f" / {row['peer']}"
+    ours = _quantity(row["ours"], row["unit"])
+    theirs = _quantity(row["theirs"], row["unit"])
     ratio = ""
-    limit = ""
-    if compared:
-        theirs = f"{_number(row['theirs'])} {unit}"
+    if theirs:
         ratio = f"{row['judged']:.2f}"
+    limit = ""
     if row["atMost"] is not None:
         limit = f"{row['atMost']:g}"
     elif row["atLeast"] is not None:
@@ -100,9 +227,14 @@ def _scale(report: Json | None) -> Iterator[str]:
     yield f"| {large['nodes']:,} nodes ({small['nodes']:,}) | seconds | requests | CPU seconds |"
     yield "| --- | --: | --: | --: |"
     for phase in large["costs"]:
-        costs = (Cost(**cluster["costs"][phase]) for cluster in (large, small))
-        columns = zip(*((c.seconds, c.total, c.cpu_seconds) for c in costs), strict=True)
-        yield _line(phase, *(f"{_number(many)} ({_number(few)})" for many, few in columns))
+        many = Cost(**large["costs"][phase])
+        few = Cost(**small["costs"][phase])
+        yield _line(
+            phase,
+            f"{_number(many.seconds)} ({_number(few.seconds)})",
+            f"{_number(many.total)} ({_number(few.total)})",
+            f"{_number(many.cpu_seconds)} ({_number(few.cpu_seconds)})",
+        )
     yield "\n| on the large cluster | ours | limit |"
     yield "| --- | --: | --: |"
     for limit in report["limits"]:
@@ -114,10 +246,19 @@ def _marked(limit: str, *, met: bool) -> str:
     return limit if met else f"**{limit}, missed**"
 
 
+def _quantity(value: float | None, unit: str) -> str:
+    if value is None:
+        return ""
+    return f"{_number(value)} {unit}"
+
+
 def _number(value: float) -> str:
-    """Return about three significant digits, and whole numbers as they are."""
-    places = 0 if abs(value) >= 100 or value == int(value) else 1 if abs(value) >= 10 else 2
-    return f"{value:,.{places}f}"
+    """Format a number with about three significant digits, or without decimals if it is whole."""
+    if abs(value) >= 100 or value == int(value):
+        return f"{value:,.0f}"
+    if abs(value) >= 10:
+        return f"{value:.1f}"
+    return f"{value:.2f}"
 
 
 def _line(*cells: str) -> str:

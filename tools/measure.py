@@ -5,9 +5,10 @@
 With a file, the run is stored there, and the manual is left as it is.
 
 A row that misses its limit is stored like any other, and fails the command only if a release has to
-meet that limit. If a measurement breaks, the others go on, but the run is not published. Every run
-saves its results so far in a file of its own under build/. It cannot be resumed, because the
-published figures come from one run.
+meet that limit. If a measurement breaks, the others go on, but the run is not published. Nor is
+a run in which a figure of the README has fewer than three rounds. Every run saves its results so
+far in a file of its own under build/. It cannot be resumed, because the published figures come from
+one run.
 
 The measurements on the real cluster come first, so that a machine that cannot run one fails early.
 The cluster is then removed, because even an idle one takes CPU from the other measurements.
@@ -36,7 +37,7 @@ from tests.gate.inputs import clean_commit
 from tests.performance import buckets, gil
 from tests.performance.bench import sha256_bytes_per_second
 from tests.performance.contenders import CONTENDERS
-from tools import figures
+from tools import chart, figures
 
 _ROUNDS: Final = 3
 _ON_A_CLUSTER: Final = figures.TABLES["pods"]
@@ -64,7 +65,8 @@ def main(file: Path | None = None) -> int:
         sys.exit("run this as root, in a checkout without changes: the figures name their commit")
     if Config.from_environment().pid("api-server", CONTROL_PLANE):
         sys.exit("this starts and removes a cluster of its own: run `make cluster-down` first")
-    if missing := sorted(name for name in _PROGRAMS if not shutil.which(name, path=_PATH)):
+    missing = sorted(name for name in _PROGRAMS if not shutil.which(name, path=_PATH))
+    if missing:
         sys.exit(f"the figures need programs that are not on PATH: install {', '.join(missing)}")
     run: dict[str, Any] = {"version": build_version(), "machine": _machine()}
     try:
@@ -81,28 +83,44 @@ def main(file: Path | None = None) -> int:
 
 def publish(run: dict[str, Any], *, changed: bool, file: Path | None = None) -> int:
     """Store a run and generate the figures, unless it is incomplete or the files changed."""
-    lacking = [name for name, found in run["measurements"].items() if not found["rows"]]
-    if not run["scale"]:
-        lacking.append("scale")
-    if changed or lacking:
+    obstacles = _shortcomings(run)
+    if changed:
+        obstacles = ["the files have changed"]
+    if obstacles:
         _write(run, _UNPUBLISHED)
-        why = "the files have changed" if changed else f"it lacks {', '.join(lacking)}"
+        why = " and ".join(obstacles)
         sys.stderr.write(f"not published, because {why}; the results are in {_UNPUBLISHED}\n")
         return 1
     _write(run, file or figures.STORED)
     if not file:
         for page, content in figures.generated().items():
             page.write_text(content, "utf-8")
-        sys.stdout.write("Commit the changes under docs/; benchmarks.md marks missed limits.\n")
-    missed = [
-        row["row"]
-        for name, found in run["measurements"].items()
-        for row in found["rows"]
-        if name.startswith(_FOR_A_RELEASE) and not row["ok"]
-    ]
+        sys.stdout.write(
+            "Commit the changes under docs/; reference/benchmarks.md marks missed limits.\n"
+        )
+    missed = []
+    for name, found in run["measurements"].items():
+        if name.startswith(_FOR_A_RELEASE):
+            missed += [row["row"] for row in found["rows"] if not row["ok"]]
     if missed:
         sys.stderr.write(f"a release has to meet the limits of: {'; '.join(missed)}\n")
-    return int(bool(missed))
+        return 1
+    return 0
+
+
+def _shortcomings(run: dict[str, Any]) -> list[str]:
+    """Return the reasons why a run has too few measurements or rounds to be published."""
+    lacking = [name for name, found in run["measurements"].items() if not found["rows"]]
+    if not run["scale"]:
+        lacking.append("scale")
+    if lacking:
+        return [f"it lacks {', '.join(lacking)}"]
+    reasons = []
+    for name in chart.PANELS:
+        rounds = min((row["rounds"] for row in chart.drawn_rows(run, name)), default=0)
+        if rounds < _ROUNDS:
+            reasons.append(f"the README's figure of `{name}` has {rounds} of {_ROUNDS} rounds")
+    return reasons
 
 
 def _measure(run: dict[str, Any], names: Iterable[str]) -> None:
@@ -128,7 +146,9 @@ def _json(module: str, *arguments: str) -> dict[str, Any] | None:
     """Return the object that a benchmark prints at its end, None if it did not get there."""
     output = _python(module, "--json", *arguments, stdout=subprocess.PIPE).stdout
     last = output.rstrip().rpartition("\n")[2]
-    return json.loads(last) if last.startswith("{") else None
+    if not last.startswith("{"):
+        return None
+    return json.loads(last)
 
 
 def _python(
