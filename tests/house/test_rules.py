@@ -38,30 +38,24 @@ def outer():
 
 
 def test_every_rule_has_a_test_or_is_pending() -> None:
-    """A rule outside pending.txt is named by a test of the suite, and a pending one by none."""
     named = rule_sources.tests(ROOT).keys()
     assert named - REGISTRY.rules.keys() == set()
     assert REGISTRY.rules.keys() - REGISTRY.pending - named == set(), "no test and not pending"
     assert REGISTRY.pending & named == set(), "tested: remove from spec_tests/pending.txt"
 
 
-def test_every_tested_rule_is_implemented() -> None:
-    """A rule outside pending.txt is cited by a function, or by a file of the chart."""
-    assert (
-        REGISTRY.rules.keys() - REGISTRY.pending - rule_sources.implementations(ROOT).keys()
-        == set()
-    )
+def test_every_tested_rule_is_cited_by_a_function_or_the_chart() -> None:
+    cited = rule_sources.implementations(ROOT).keys()
+    assert REGISTRY.rules.keys() - REGISTRY.pending - cited == set()
 
 
-def test_every_claim_is_a_rule() -> None:
-    """Every word of a citation is the identifier of a rule."""
+def test_every_citation_names_an_existing_rule() -> None:
     claims = rule_sources.implementations(ROOT)
     strays = {rule: where for rule, where in claims.items() if rule not in REGISTRY.rules}
     assert strays == {}
 
 
-def test_claims_are_read_as_written() -> None:
-    """A paragraph ends at a blank line, and a range or a typo is kept so that it is reported."""
+def test_a_citation_ends_at_a_blank_line_and_keeps_malformed_identifiers() -> None:
     text = "Story of NS-GC-01.\n\nRules: NS-AUT-01..03, NS-DL-1,\nNS-MNT-05.\n\nSee NS-GC-02."
     assert list(rule_sources.claimed(text)) == ["NS-AUT-01..03", "NS-DL-1", "NS-MNT-05"]
 
@@ -104,7 +98,6 @@ def test_a_citation_belongs_to_its_function(tmp_path: Path) -> None:
 
 @pytest.mark.needs("git")
 def test_the_pending_list_only_shrinks() -> None:
-    """No version of pending.txt names a rule that the version before it did not name."""
     versions = [(ROOT / "spec_tests/pending.txt").read_text(encoding="utf-8")]
     git = shutil.which("git")
     assert git is not None
@@ -121,8 +114,7 @@ def _git(git: str, *arguments: str) -> str:
     return done.stdout
 
 
-def test_the_pages_are_current() -> None:
-    """The generated pages are what `make docs` writes from rules, sources and kept verdicts."""
+def test_the_generated_pages_of_rules_and_reports_are_current() -> None:
     folder = ROOT / "docs" / "rules"
     verdicts = json.loads((folder / "verdicts.json").read_text(encoding="utf-8"))
     for name, content in pages.render(ROOT, REGISTRY, verdicts).items():
@@ -136,8 +128,7 @@ def test_the_pages_are_current() -> None:
     )
 
 
-def test_every_test_of_the_specification_says_what_it_proves() -> None:
-    """The report shows the docstring beside the verdict."""
+def test_every_test_of_the_specification_has_a_docstring_for_the_report() -> None:
     silent = [
         f"{source.path.relative_to(ROOT)}:{node.lineno} {node.name}"
         for source in sources("spec_tests")

@@ -16,14 +16,13 @@ pytestmark = pytest.mark.manual
 
 @pytest.fixture(scope="module")
 def built(tmp_path_factory):
-    """The folder of a site that was built from this checkout."""
+    """Build the site from this checkout, and return its folder."""
     folder = tmp_path_factory.mktemp("site")
     site.build(folder)
     return folder
 
 
-def test_the_site_is_whole(built):
-    """Each link of each page and report finds its file and anchor."""
+def test_the_site_has_no_broken_link_and_its_search_has_the_rules(built):
     assert site.broken_links(built) == []
     assert "NS-AUT-01" in (built / "search.js").read_text("utf-8")
 
@@ -44,7 +43,6 @@ def test_a_search_for_an_identifier_finds_its_rule(built):
 
 
 def test_a_rule_and_its_code_link_to_each_other(built):
-    """A rule's links open functions and tests whose text links back to the rule."""
     folder = built / "docs" / "rules"
     entry = (folder / "node-store.html").read_text("utf-8").partition('id="NS-AUT-05"')[2]
     links = re.findall(r'href="([^"]+\.py\.html)#([^"]+)"', entry.partition("</div>")[0])
@@ -55,7 +53,6 @@ def test_a_rule_and_its_code_link_to_each_other(built):
 
 
 def test_a_function_is_marked_from_its_decorator_to_its_last_line():
-    """Blank lines at the top and strings of several lines do not shift it; code is escaped."""
     text = '\n"""a\n\nb"""\nclass A:\n    @cache\n    def f(self):\n        return "<b>"\nx = 1\n'
     page = site_sources.highlighted("a.py", text)
     marked = page.partition('id="A.f"')[2].partition("</i></span>")[0]
@@ -64,8 +61,7 @@ def test_a_function_is_marked_from_its_decorator_to_its_last_line():
     assert "&lt;b&gt;" in marked
 
 
-def test_what_counts_as_broken(tmp_path):
-    """A missing file, a missing anchor and a script from a network do; a link to elsewhere not."""
+def test_missing_files_missing_anchors_and_remote_scripts_count_as_broken_links(tmp_path):
     wrong = ["#b", "b.html", "https://example.com/a.js"]
     links = "".join(f'<a href="{link}">' for link in (*wrong[:2], "#a", "https://example.com"))
     (tmp_path / "a.html").write_text(f'<p id="a">{links}<script src="{wrong[2]}">')

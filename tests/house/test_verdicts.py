@@ -1,4 +1,4 @@
-"""The verdicts of partial runs, and the wording of what was seen."""
+"""Tests of how the suite computes verdicts, merges reports and words its failures."""
 
 from __future__ import annotations
 
@@ -56,7 +56,6 @@ def test_a_stopped_run_passes_unfinished_rules_in_part(suite: pytest.Pytester) -
 
 
 def test_a_deselected_test_is_not_taken_for_passed(suite):
-    """Leaving out the test that fails gives neither a full pass nor a complete report."""
     suite.makepyfile(
         HEAD + "def test_all(): pass\n@pytest.mark.rule('XX-ONE-02')\ndef test_bad(): assert 0\n"
     )
@@ -65,8 +64,9 @@ def test_a_deselected_test_is_not_taken_for_passed(suite):
     assert not json.loads((suite.path / "out/report.json").read_text())["run"]["complete"]
 
 
-def test_an_unsupported_block_hides_no_later_failure(suite: pytest.Pytester) -> None:
-    """The worst block of a rule decides."""
+def test_a_rule_fails_if_one_of_its_checks_is_unsupported_and_a_later_one_fails(
+    suite: pytest.Pytester,
+) -> None:
     suite.makepyfile(
         HEAD + "def test_all():\n    with judging('XX-TWO-01'): raise Unsupported('no')\n"
         "    with judging('XX-TWO-01'): assert False\n"
@@ -103,8 +103,9 @@ def test_an_unsupported_block_hides_no_later_failure(suite: pytest.Pytester) -> 
         ('CsiResult("INTERNAL", "oops").ok', "expected OK, but the plugin answered INTERNAL: oops"),
     ],
 )
-def test_a_failure_reads_without_its_source(suite: pytest.Pytester, check: str, seen: str) -> None:
-    """The reason has the values in words, then the test's own sentence."""
+def test_a_failures_reason_states_the_values_and_then_the_tests_docstring(
+    suite: pytest.Pytester, check: str, seen: str
+) -> None:
     with (suite.path / "conftest.py").open("a") as conftest:
         conftest.write("\nfrom spec_tests.conftest import pytest_assertrepr_compare\n")
     suite.makepyfile(
@@ -116,8 +117,7 @@ def test_a_failure_reads_without_its_source(suite: pytest.Pytester, check: str, 
     assert rule["tests"][0]["reason"] == f"{seen}. Test: It works."
 
 
-def test_a_report_shows_the_whole_docstring_apart_from_what_was_seen(suite):
-    """The paragraphs are joined, and the text survives a merge."""
+def test_a_merged_report_shows_a_tests_whole_docstring_apart_from_its_failure(suite):
     docstring = "A Pod\n    mounts.\n\n    It runs."
     suite.makepyfile(f'{ALL}def test_all():\n    """{docstring}"""\n    assert False, "it hangs"\n')
     run(suite, "--spec-report=part")
@@ -143,14 +143,12 @@ def test_an_addition_that_is_not_declared_leaves_a_full_pass(suite: pytest.Pytes
 
 
 @pytest.mark.manual
-def test_the_docs_state_the_levels_as_they_are_printed() -> None:
-    """The table in docs/conformance.md has each level's own sentence."""
+def test_the_manual_lists_each_level_with_its_promise() -> None:
     rows = "\n".join(f"| `{name}` | {level.promise} |" for name, level in LEVELS.items())
-    assert rows in (ROOT / "docs/conformance.md").read_text("utf-8")
+    assert rows in (ROOT / "docs/conformance-reports.md").read_text("utf-8")
 
 
-def test_a_signal_ends_a_run_with_its_own_status(suite: pytest.Pytester) -> None:
-    """After a failure too, and with the verdicts so far in place of a traceback."""
+def test_sigterm_ends_a_run_with_status_130_and_the_verdicts_so_far(suite: pytest.Pytester) -> None:
     suite.makepyfile(
         "import signal\n" + HEAD + "def test_all(): assert False\n"
         "@pytest.mark.rule('XX-ONE-02')\ndef test_more(): signal.raise_signal(signal.SIGTERM)\n"
@@ -161,8 +159,7 @@ def test_a_signal_ends_a_run_with_its_own_status(suite: pytest.Pytester) -> None
     assert verdicts(suite) == ["failed"] * 3
 
 
-def test_a_report_has_an_origin_and_no_path_of_the_machine(suite: pytest.Pytester) -> None:
-    """Neither a reason nor the evidence names a folder, in any of the three files."""
+def test_a_report_names_its_run_and_suite_but_no_local_path(suite: pytest.Pytester) -> None:
     suite.makepyfile(
         "import json, tempfile\n" + HEAD + "def test_all():\n"
         "    assert False, f'{__file__} {json.__file__} {tempfile.gettempdir()}/a'\n"
@@ -188,7 +185,6 @@ def test_a_report_has_an_origin_and_no_path_of_the_machine(suite: pytest.Pyteste
     ],
 )
 def test_a_level_is_met_when_every_test_that_applies_passed(left_out: str, word: str) -> None:
-    """A rule that passed in part is counted apart either way."""
     passed = {"outcome": "passed"}
     rules = [
         {"id": rule.id, "verdict": "passed", "tests": [passed]}
@@ -198,7 +194,8 @@ def test_a_level_is_met_when_every_test_that_applies_passed(left_out: str, word:
     gap = {"outcome": "unsupported", "reason": left_out}
     rules[0] |= {"verdict": "passed-in-part", "tests": [passed, gap]}
     core = by_level(rules)["core"]
-    assert (core.word, core.counts) == (word, f"{len(rules) - 1} passed, 1 passed in part")
+    assert core.word == word
+    assert core.counts == f"{len(rules) - 1} passed, 1 passed in part"
     assert by_level(rules)["capacity"].word == "incomplete"
 
 
@@ -214,8 +211,7 @@ def test_a_missing_feature_counts_only_where_the_level_needs_it(suite, monkeypat
     assert [rule["tests"][0]["reason"] for rule in rules[1:3]] == ["does not apply: none", "none"]
 
 
-def test_a_wait_that_was_cut_short_is_no_full_pass(suite):
-    """Its rules pass in part."""
+def test_rules_pass_in_part_if_their_test_shortened_a_wait(suite):
     suite.makepyfile(
         "from spec_tests.judging import shortened\n" + ALL + "def test_all(): shortened('10 s')\n"
     )
@@ -227,8 +223,9 @@ def test_a_wait_that_was_cut_short_is_no_full_pass(suite):
     ("before", "omission", "level"),
     [("pass", "emulator-only", "met"), ("shortened('10 s')", "this-run", "incomplete")],
 )
-def test_a_step_that_was_left_out_is_no_full_pass(suite, monkeypatch, before, omission, level):
-    """The level can be met all the same, unless the test was also cut short."""
+def test_an_omitted_step_leaves_the_level_met_unless_a_wait_was_shortened_too(
+    suite, monkeypatch, before, omission, level
+):
     suite.makepyfile(
         f"from spec_tests.judging import *\n{ALL}def test_all(): {before}; go_on_without('it')\n"
     )
@@ -241,7 +238,6 @@ def test_a_step_that_was_left_out_is_no_full_pass(suite, monkeypatch, before, om
 
 
 def test_a_signal_stops_the_run_although_cleaning_up_fails(suite):
-    """The later error neither hides the signal nor fails a rule."""
     suite.makepyfile(
         f"{ALL}def test_first(): pass\n{ALL}def test_stopped():\n"
         "    try: raise KeyboardInterrupt\n    finally: raise OSError('Directory not empty')\n"
@@ -250,8 +246,7 @@ def test_a_signal_stops_the_run_although_cleaning_up_fails(suite):
     assert verdicts(suite) == ["passed-in-part"] * 3
 
 
-def test_nothing_stalls_a_run():
-    """A test that hangs fails at its limit, and one whose program never rests says so."""
+def test_a_hanging_test_and_a_program_that_is_never_idle_both_time_out():
     with pytest.raises(pytest.fail.Exception, match="did not end within"), limited(0.01):
         threading.Event().wait()
     clock = ImpatientClock(idle_timeout_seconds=0.001)
@@ -260,8 +255,7 @@ def test_nothing_stalls_a_run():
         clock.advance(1)
 
 
-def test_the_limit_also_ends_the_cleaning_up():
-    """What a failure sets off may hang on the same program."""
+def test_the_time_limit_also_interrupts_a_hanging_cleanup():
 
     def hang_twice():
         try:
@@ -274,8 +268,7 @@ def test_the_limit_also_ends_the_cleaning_up():
         hang_twice()
 
 
-def test_a_program_that_polls_has_time_for_a_long_test():
-    """Each second in which the clock stops moves the limit, however often it stops in it."""
+def test_the_time_limit_is_extended_once_for_each_simulated_second():
     clock = ImpatientClock()
     with patch("spec_tests.limits.allow") as moved, patch.object(ManualClock, "wait_idle"):
         for _ in range(40):
@@ -283,8 +276,7 @@ def test_a_program_that_polls_has_time_for_a_long_test():
     assert moved.call_count == 10
 
 
-def test_a_stall_in_a_block_fails_its_rule(suite):
-    """The test goes no further."""
+def test_a_timeout_in_a_judging_block_fails_its_rule_and_ends_the_test(suite):
     suite.makepyfile(
         HEAD + "def test_all():\n    with judging('XX-TWO-01'): pytest.fail('never idle')\n"
         "    with judging('XX-ONE-01'): pass\n"
@@ -293,8 +285,7 @@ def test_a_stall_in_a_block_fails_its_rule(suite):
     assert verdicts(suite) == ["untested", "failed", "failed"]
 
 
-def test_a_rule_with_a_block_that_was_not_reached_passes_in_part(suite):
-    """One whose blocks have all passed by then passes in full."""
+def test_a_rule_passes_in_part_if_the_test_ends_before_its_last_check(suite):
     suite.makepyfile(
         HEAD + "def test_all():\n    with judging('XX-ONE-01', 'XX-TWO-01'): pass\n"
         "    raise Unsupported('too long')\n    with judging('XX-TWO-01'): assert False\n"
@@ -303,8 +294,8 @@ def test_a_rule_with_a_block_that_was_not_reached_passes_in_part(suite):
     assert verdicts(suite) == ["passed", "unsupported", "passed-in-part"]
 
 
-def test_a_broken_teardown_is_no_pass(suite):
-    """The search for leaks has not taken place, whatever the blocks say."""
+def test_an_error_in_the_teardown_is_a_suite_error(suite):
+    """The teardown searches for leaked secrets, so no rule can pass without it."""
     suite.makepyfile(
         "import pytest\n@pytest.fixture\ndef broken():\n    yield\n    raise OSError\n"
         f"{HEAD}def test_all(broken):\n    with judging('XX-TWO-01'): pass\n"
@@ -313,8 +304,7 @@ def test_a_broken_teardown_is_no_pass(suite):
     assert verdicts(suite) == ["suite-error"] * 3
 
 
-def test_evidence_that_cannot_be_read_ends_no_run(suite):
-    """The failure stands, and the next test runs."""
+def test_the_run_continues_if_a_failures_evidence_cannot_be_collected(suite):
     suite.makepyfile(
         "import pytest\n@pytest.fixture\ndef worlds(): return object()\n"
         "@pytest.mark.rule('XX-ONE-01')\ndef test_one(worlds): assert False\n"
@@ -324,14 +314,12 @@ def test_evidence_that_cannot_be_read_ends_no_run(suite):
     assert verdicts(suite) == ["failed", "passed", "untested"]
 
 
-def test_a_level_needs_the_features_that_it_promises():
-    """`public-api` promises live progress, and no level our additions."""
+def test_only_public_api_requires_progress_and_no_level_requires_additions():
     assert [level for level in LEVELS if requires(level, "progress")] == ["public-api"]
     assert not [level for level in LEVELS if requires(level, "additions")]
 
 
-def test_parts_add_up_to_one_report(suite):
-    """Each rule has the verdict of the part that tried it, and a failure is never outvoted."""
+def test_a_merged_report_gives_each_rule_the_verdict_of_the_part_that_tried_it(suite):
     suite.makepyfile(HEAD + "def test_all():\n    with judging('XX-TWO-01'): assert False\n")
     parts = [suite.path / name for name in ("XX-ONE", "XX-TWO")]
     for part in parts:
@@ -340,8 +328,7 @@ def test_parts_add_up_to_one_report(suite):
     assert verdicts(suite) == ["passed", "passed", "failed"]
 
 
-def test_a_later_part_makes_up_for_a_short_wait(suite):
-    """That holds even if the test then passes only in part, because it lacks a step."""
+def test_merging_prefers_a_result_that_lacked_a_step_to_one_with_a_shortened_wait(suite):
     parts = [suite.path / name for name in ("shortened", "go_on_without")]
     for part in parts:
         suite.makepyfile(f"from spec_tests.judging import *\n{ALL}def test_all(): {part.name}('x')")
@@ -350,8 +337,7 @@ def test_a_later_part_makes_up_for_a_short_wait(suite):
     assert merged.rules[0].reason.startswith("the test ran without x")
 
 
-def test_a_merged_report_loses_nothing_of_its_parts(suite):
-    """Neither the strict list, nor why a rule was not reached, nor a test's rules in JUnit."""
+def test_merging_keeps_the_expected_failures_the_reasons_and_the_rules_in_junit(suite):
     suite.maketxtfile(expected='XX-NONE-01 = "why"')
     bodies = {
         "other": f"raise Unsupported({OTHER_PART!r})",
@@ -366,8 +352,7 @@ def test_a_merged_report_loses_nothing_of_its_parts(suite):
     assert 'message="XX-ONE-01, XX-ONE-02: ' in (suite.path / "out/junit.xml").read_text()
 
 
-def test_a_failed_addition_costs_no_level(suite, monkeypatch):
-    """Its rule fails, but the level is what it would be without the feature."""
+def test_a_failed_test_of_an_addition_fails_its_rule_but_not_its_level(suite, monkeypatch):
     monkeypatch.setattr(summary, "level_of", lambda rule: "core" if "ONE" in rule else "")
     suite.makepyfile(
         HEAD + "def test_all(): pass\n@pytest.mark.feature('additions')\n"
@@ -379,8 +364,7 @@ def test_a_failed_addition_costs_no_level(suite, monkeypatch):
     assert json.loads((suite.path / "out/report.json").read_text())["levels"]["core"] == "met"
 
 
-def test_a_folder_is_hidden_however_a_log_writes_it():
-    """In a URL, in a repr and before a full stop; but not as a part of another path."""
+def test_a_local_folder_is_hidden_in_urls_and_reprs_but_not_inside_other_paths():
     text = r"unix://{0}/csi.sock 'a\n{0}' in {0}. /home/me.old /x/home/me"
     assert without_folders(text.format("/home/me"), {"/home/me": "~"}) == text.format("~")
 
@@ -401,7 +385,6 @@ def test_a_stored_report_names_its_own_suite_and_is_refused_if_edited(tmp_path: 
 
 
 def test_a_timeout_shows_the_objects_that_were_awaited() -> None:
-    """It has what the probe read, and nothing else."""
     with Cluster() as cluster:
         api = Witness(cluster.client)
         api.create({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "team"}})
@@ -410,8 +393,9 @@ def test_a_timeout_shows_the_objects_that_were_awaited() -> None:
 
 
 @pytest.mark.needs("git")
-def test_an_installed_suite_knows_its_checkouts_commit(tmp_path: Path) -> None:
-    """So does a wheel in dist/; a folder whose tests are not the installed ones names none."""
+def test_an_installed_suite_names_its_checkouts_commit_only_if_the_tests_match(
+    tmp_path: Path,
+) -> None:
     assert commit()
     assert installed_commit({"url": ROOT.as_uri(), "dir_info": {}}) == commit()
     assert installed_commit({"url": f"{ROOT.as_uri()}/dist/a.whl", "archive_info": {}}) == commit()
@@ -421,8 +405,7 @@ def test_an_installed_suite_knows_its_checkouts_commit(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("body", ["assert 1 == 2", "with judging('XX-TWO-01'): assert 1 == 2"])
-def test_a_gap_of_the_emulator_is_not_held_against_a_program(suite, body):
-    """The reason names the request, and still says what was seen."""
+def test_a_failure_after_a_request_that_the_emulator_lacks_is_a_suite_error(suite, body):
     suite.makepyfile(
         "from spec_tests.stash import GAPS\n" + HEAD + "def test_all(request):\n"
         f"    request.node.stash[GAPS] = ['GET /logs: it is missing']\n    {body}\n"
