@@ -44,11 +44,13 @@ _LONGEST_BAR: Final = 320
 def draw(stored: Mapping[str, Any]) -> str:
     """Return the chart as SVG. Each panel has a scale of its own, from zero."""
     shapes = []
-    told = []
+    descriptions = []
     top = 28
     for name, (_, title, method) in PANELS.items():
         bars = sorted(_bars(drawn_rows(stored, name)), key=lambda bar: bar[1])
-        told.append(f"{title}: " + ", ".join(f"{label} {value:.1f} s" for label, value in bars))
+        descriptions.append(
+            f"{title}: " + ", ".join(f"{label} {value:.1f} s" for label, value in bars)
+        )
         shapes += [
             f'<text x="{_MARGIN}" y="{top}" font-size="16" font-weight="600">{title}</text>',
             _note(method, top + 19),
@@ -66,7 +68,7 @@ def draw(stored: Mapping[str, Any]) -> str:
     head = (
         f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {_WIDTH} {top + 24}" '
         f'width="{_WIDTH}" font-family="system-ui, sans-serif" font-size="14" fill="#1f2328">',
-        f"<desc>{escape('. '.join(told))}.</desc>",
+        f"<desc>{escape('. '.join(descriptions))}.</desc>",
         '<rect width="100%" height="100%" rx="8" fill="#fff"/>',
     )
     return "\n".join((*head, *shapes, "</svg>\n"))

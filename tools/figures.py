@@ -105,7 +105,12 @@ _SUMMARY: Final = (
         "s5cmd",
     ),
     _Highlight("256 MiB to one node, at 100 Mbit/s", "fleet", "one node", "huggingface_hub"),
-    _Highlight("The same to eight nodes at once", "fleet", "8 nodes at once", "huggingface_hub"),
+    _Highlight(
+        "The same to eight nodes, which share the hub's 100 Mbit/s",
+        "fleet",
+        "8 nodes at once",
+        "huggingface_hub",
+    ),
     _Highlight(
         "What the hub sends to those eight nodes",
         "fleet",
@@ -169,7 +174,7 @@ def _origin(stored: Json) -> str:
 
 
 def _summary(stored: Json) -> Iterator[str]:
-    yield "| what was measured | gpustack-delivery | compared with | its result | rounds |"
+    yield "| what was measured | ours | compared with | theirs | rounds |"
     yield "| --- | --: | --- | --: | --: |"
     for highlight in _SUMMARY:
         row = highlight.find(stored)
