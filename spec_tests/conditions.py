@@ -142,8 +142,10 @@ def assert_resolution(world: World, artifact: Artifact, reason: str, when: str) 
 
 def assert_revalidated(world: World, artifact: Artifact, before: Json, when: str) -> None:
     """Check that lastValidatedTime has moved on, and that nothing else in status.resolved has."""
-    after, named = world.resolved(artifact), _named(artifact, when)
-    old, new = before["lastValidatedTime"], after["lastValidatedTime"]
+    after = world.resolved(artifact)
+    named = _named(artifact, when)
+    old = before["lastValidatedTime"]
+    new = after["lastValidatedTime"]
     assert new > old, f"lastValidatedTime of {named} must be later than {old}, but is {new}"
     _check(f"status.resolved of {named}", after, {**before, "lastValidatedTime": new})
 

@@ -88,7 +88,8 @@ def _node_status(write: StoredWrite) -> Findings:
 
 
 def _entry(entry: Json) -> Findings:
-    state, last_use = entry.get("state"), entry.get("lastUsedTime")
+    state = entry.get("state")
+    last_use = entry.get("lastUsedTime")
     if state not in {"Downloading", "Ready", "Failed"}:
         yield "NS-RES-07", f"has an entry with an unknown state: {entry}"
     if last_use and datetime.fromisoformat(last_use).timestamp() % 3600:
@@ -106,7 +107,8 @@ def _entry(entry: Json) -> Findings:
 
 def _node_spec(write: StoredWrite) -> Findings:
     spec = write.after.get("spec", {})
-    marks, download = spec.get("watermarks"), spec.get("download")
+    marks = spec.get("watermarks")
+    download = spec.get("download")
     if marks and not 1 <= marks.get("lowPercent", 0) < marks.get("highPercent", 0) <= 95:
         yield "NS-OWN-05", f"has the invalid watermarks {marks}"
     if download and not (
@@ -176,7 +178,8 @@ def _may_withdraw_a_pin(write: StoredWrite) -> bool:
 
 
 def _update_may_withdraw_a_pin(write: StoredWrite) -> bool:
-    before, after = write.before, write.after
+    before = write.before
+    after = write.after
     match write.resource:
         case "nodes":
             return bool(before["metadata"].get("labels") != after["metadata"].get("labels"))
@@ -206,7 +209,8 @@ def _artifact_status(write: StoredWrite) -> Findings:
     for key in ("revision", "manifestDigest"):
         if before.get(key) and after.get(key) != before[key]:
             yield rule, f"changes status.resolved.{key} from {before[key]} to {after.get(key)}"
-    expected, digest = write.after["spec"].get("expectedDigest"), after.get("manifestDigest")
+    expected = write.after["spec"].get("expectedDigest")
+    digest = after.get("manifestDigest")
     resolved = _condition(write.after, "Resolved").get("status") == "True"
     if resolved and expected and digest and digest != expected:
         yield "AR-ANC-01", f"is resolved to {digest}, although it expects {expected}"
@@ -217,7 +221,8 @@ def _artifact_status(write: StoredWrite) -> Findings:
 
 def _prefetch_status(write: StoredWrite) -> Findings:
     status = write.after.get("status", {})
-    desired, ready = status.get("desiredNodes", 0), status.get("readyNodes", 0)
+    desired = status.get("desiredNodes", 0)
+    ready = status.get("readyNodes", 0)
     downloading = status.get("downloadingNodes", 0)
     if ready + downloading > desired:
         yield "MP-STA-01", f"counts {ready} ready and {downloading} downloading of {desired} nodes"

@@ -96,7 +96,8 @@ def expect_answer(answer: CsiResult, code: str, what: str) -> None:
 
 def expect_files(node: SpecNode, call: PublishCall, tree: ExpectedTree) -> None:
     """Check that a mount shows exactly the files of a tree."""
-    found, expected = node.read_all(call), tree.contents()
+    found = node.read_all(call)
+    expected = tree.contents()
     faults = [f"{path} is not part of the model" for path in sorted(found.keys() - expected.keys())]
     for path, content in expected.items():
         if path not in found:

@@ -73,7 +73,8 @@ class SpecNode:
     def stop_plugin(self) -> None:
         """Stop the plugin gracefully and wait for it."""
         if self._plugin is not None:
-            plugin, self._plugin = self._plugin, None
+            plugin = self._plugin
+            self._plugin = None
             plugin.stop()
 
     def restart_kubelet(self) -> None:
@@ -89,7 +90,8 @@ class SpecNode:
         """Kill the plugin as SIGKILL does."""
         assert self._plugin is not None, f"{self.name} runs no plugin"
         self._world.advance(0)  # a simulated kill copies the cache, which must not change meanwhile
-        plugin, self._plugin = self._plugin, None
+        plugin = self._plugin
+        self._plugin = None
         self._world.backend.kill_plugin(self._emulated, plugin)
 
     # CSI calls
@@ -163,7 +165,8 @@ class SpecNode:
         """Publish until it is mounted, as kubelet would with its retries, and return the call."""
         call = self.call(artifact, pod=pod, namespace=namespace)
         what = f"mounting the artifact {artifact.name!r} for the Pod {pod!r} on {self.name}"
-        backoffs, began = 0, self._world.now()
+        backoffs = 0
+        began = self._world.now()
         for _ in range(_MOUNT_TRIES):
             answer = self.publish(call)
             if answer.ok:

@@ -133,7 +133,8 @@ def pytest_configure(config: pytest.Config) -> None:
 
 def _manifest(config: pytest.Config) -> ProgramManifest:
     """Return the manifest of the command line, and take up its list of expected failures."""
-    target, file = config.getoption("--target"), config.getoption("--manifest")
+    target = config.getoption("--target")
+    file = config.getoption("--manifest")
     if file is None:
         raise pytest.UsageError(f"--target {target} needs --manifest FILE: docs/conformance.md")
     programs = target == "processes"
@@ -211,7 +212,8 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> plan.LaneSch
 
 def _select(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Keep the tests of the rules and levels of the command line."""
-    rules, levels = tuple(config.getoption("--rule")), config.getoption("--level")
+    rules = tuple(config.getoption("--rule"))
+    levels = config.getoption("--level")
     if not rules and not levels:
         return
     known = config.stash[REGISTRY].rules
@@ -230,7 +232,8 @@ def _selected(item: pytest.Item) -> list[str]:
 
 def is_selected(config: pytest.Config, rule: str) -> bool:
     """Return whether `--rule` and `--level` leave a rule in this run."""
-    rules, levels = tuple(config.getoption("--rule")), config.getoption("--level")
+    rules = tuple(config.getoption("--rule"))
+    levels = config.getoption("--level")
     return not (rules or levels) or rule.startswith(rules) or level_of(rule) in levels
 
 
@@ -377,7 +380,8 @@ def _by_rule(
         in_part = (TestOutcome.PASSED_IN_PART.value, f"the test ended early: {first_line(error)}")
         cut_short = dict.fromkeys(judging.unfinished(item.function, error), in_part)
         outside_blocks = _outcome(item, error)
-    named, left_out = _block_rules(item), _left_out(item, error)
+    named = _block_rules(item)
+    left_out = _left_out(item, error)
     found = {}
     for rule in _marker_args(item, "rule"):
         if rule in left_out:

@@ -219,7 +219,8 @@ class World(AccessWorld):
         try:
             self.until(lambda: read() == expected, what, within_seconds=within_seconds)
         except WaitTimeout:
-            waited, found = self.now() - began, comparison("==", read(), expected)
+            waited = self.now() - began
+            found = comparison("==", read(), expected)
             raise WaitTimeout(f"{what}, after a wait of {waited:.0f} s: {found}") from None
 
     def seen_by(self, probe: Callable[[], object]) -> str:

@@ -154,7 +154,8 @@ class PrefetchWorld:
     def remove(self, kind: str, name: str, namespace: str = NAMESPACE) -> None:
         """Delete an object, and wait until no finalizer holds it any more."""
         self.delete(kind, name, namespace)
-        space, fields = "" if kind in _CLUSTER_SCOPED else namespace, f"metadata.name={name}"
+        space = "" if kind in _CLUSTER_SCOPED else namespace
+        fields = f"metadata.name={name}"
         self.world.until(
             lambda: not self.api.list(contract.API, kind, namespace=space, fields=fields),
             f"the deleted {kind} {name} is gone",
@@ -164,7 +165,8 @@ class PrefetchWorld:
 
     def evict(self, pod: Json) -> None:
         """Delete a warm-up Pod at once, unless the worker has just done so."""
-        name, space = pod["metadata"]["name"], pod["metadata"]["namespace"]
+        name = pod["metadata"]["name"]
+        space = pod["metadata"]["namespace"]
         try:
             self.api.delete(
                 "v1", "Pod", name, namespace=space, options=DeleteOptions(grace_period_seconds=0)

@@ -96,7 +96,8 @@ def _described(body: Json) -> str:
 
 def summary(kind: str, found: Json) -> str:
     """Return an object's state in a few words."""
-    status, spec = found.get("status") or {}, found.get("spec") or {}
+    status = found.get("status") or {}
+    spec = found.get("spec") or {}
     parts = ["terminating"] if found["metadata"].get("deletionTimestamp") else []
     if kind == "Event":
         return f"{found.get('reason')} ({found.get('message')})"

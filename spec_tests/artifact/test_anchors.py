@@ -120,7 +120,8 @@ def test_a_confirmed_outage_resolves_to_the_expected_digest(world: World, outage
     world.hub.faults.add(outage, at="any")
     created = {}
     for name in ("first", "second"):
-        began, artifact = world.now(), with_expected_digest(world, name=name)
+        began = world.now()
+        artifact = with_expected_digest(world, name=name)
         fails_to_resolve(world, artifact, "SourceUnavailable", "at its first try in an outage")
         created[artifact] = began
         if name == "first":
@@ -172,7 +173,8 @@ def test_a_short_outage_resolves_from_the_hub(world: World) -> None:
     decide: the artifact that expects its digest resolves from the hub, and the other one fails.
     """
     rule = world.hub.faults.add(DOWN, at="any")
-    right, wrong = with_expected_digest(world), with_expected_digest(world, OTHER, name="wrong")
+    right = with_expected_digest(world)
+    wrong = with_expected_digest(world, OTHER, name="wrong")
     for artifact in (right, wrong):
         fails_to_resolve(world, artifact, "SourceUnavailable", "while the hub answers 503")
     world.hub.faults.remove(rule)

@@ -59,7 +59,8 @@ def test_the_digest_matches_the_canonical_manifest(world: World) -> None:
     size must be those of the canonical manifest.
     """
     resolves_to(world, world.unresolved("tiny", world.default_repository()), TINY)
-    digest, size = "sha256:" + "ab" * 32, 5_000_000_001
+    digest = "sha256:" + "ab" * 32
+    size = 5_000_000_001
     world.hub.faults.add(
         Rewrite(lambda _: listing(f"model.safetensors {size} {digest}")), at="tree"
     )

@@ -88,7 +88,8 @@ def test_different_commits_from_api_and_git_are_an_outage(scope: ModelScopeWorld
     """The API names another commit than git does for a branch and for a tag. Both artifacts must be
     SourceUnavailable, and resolve once the two agree.
     """
-    world, repository = scope.world, scope.repository()
+    world = scope.world
+    repository = scope.repository()
     other = repository.hub.commit({"config.json": b"dev"}, branch="dev")
     repository.hub.tag("v1", repository.commit)
     rule = scope.hub.faults.add(wrong_commit(other), at="info")

@@ -148,7 +148,8 @@ def test_an_unchanged_spec_skips_validation(world: World) -> None:
     """An invalid artifact is stored while the webhooks are absent. With the webhooks back, it must
     still accept labels and finalizers, and be deletable.
     """
-    version, kind = "admissionregistration.k8s.io/v1", "ValidatingWebhookConfiguration"
+    version = "admissionregistration.k8s.io/v1"
+    kind = "ValidatingWebhookConfiguration"
     guards = world.api.list(version, kind)
     for guard in guards:
         world.api.delete(version, kind, guard["metadata"]["name"])

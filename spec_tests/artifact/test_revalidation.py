@@ -77,7 +77,8 @@ def test_revalidation_sends_one_head_request(resolved: PrivateArtifact) -> None:
     hub must get one HEAD request with the token for a file at the commit, whose redirect is not
     followed. Only lastValidatedTime may change.
     """
-    world, before = resolved.world, resolved.world.resolved(resolved.artifact)
+    world = resolved.world
+    before = resolved.world.resolved(resolved.artifact)
     resolved.move_branch()
     world.advance(PERIOD - 30)
     assert resolved.request_count() == 0, "requests to the hub in the first 270 s of a 5m interval"
@@ -170,7 +171,8 @@ def test_a_changed_secret_is_checked_at_once(resolved: PrivateArtifact) -> None:
     """Two artifacts share a Secret, which gets two valid tokens in turn and then an unknown one.
     Both must be checked at once with each new token, and get an InvalidToken event for the last.
     """
-    world, artifacts = resolved.world, (resolved.artifact, resolved.twin())
+    world = resolved.world
+    artifacts = (resolved.artifact, resolved.twin())
     for token in ("second_token", "third_token"):
         before = {artifact: world.resolved(artifact) for artifact in artifacts}
         world.advance(2)  # lastValidatedTime has whole seconds.
@@ -257,8 +259,10 @@ def test_a_refusal_revokes_when_it_is_repeated_a_minute_later(resolved: PrivateA
     and loses it again. Each time only its artifact must become Degraded and, a minute later, be
     revoked. In between it must recover with its old commit and digest.
     """
-    world, artifact = resolved.world, resolved.artifact
-    before, theirs = world.resolved(artifact), resolved.twin("team-b")
+    world = resolved.world
+    artifact = resolved.artifact
+    before = world.resolved(artifact)
+    theirs = resolved.twin("team-b")
     resolved.revoke_access()
     world.advance(PERIOD - 15)
     expect_revocation(resolved, 404, "AccessDenied", "after its token lost access")
@@ -356,7 +360,8 @@ def test_an_outage_never_revokes(resolved: PrivateArtifact) -> None:
     """The hub answers 503 for ten minutes. The artifact must be Degraded but keep its resolution,
     be checked every minute, and recover when the hub does.
     """
-    world, before = resolved.world, resolved.world.resolved(resolved.artifact)
+    world = resolved.world
+    before = resolved.world.resolved(resolved.artifact)
     rule = resolved.hub.faults.add(Status(503), at="any")
     pass_next_check(resolved)
     degraded(world, resolved.artifact, "after a check that the hub answered with 503")
@@ -410,7 +415,8 @@ def unreachable(hub: Any) -> Iterator[None]:
 @contextmanager
 def secrets_unreadable(world: World) -> Iterator[None]:
     """Temporarily revoke the worker's permission to read other namespaces' Secrets."""
-    version, kind = "rbac.authorization.k8s.io/v1", "ClusterRole"
+    version = "rbac.authorization.k8s.io/v1"
+    kind = "ClusterRole"
     name = world.backend.worker_user.rpartition(":")[2]
     bindings = world.api.list(version, "ClusterRoleBinding")
     named = {
@@ -459,7 +465,8 @@ def without_secrets(rule: Json) -> Json:
 
 def set_rules(world: World, role: str, rules: list[Json]) -> None:
     """Replace a ClusterRole's rules."""
-    version, kind = "rbac.authorization.k8s.io/v1", "ClusterRole"
+    version = "rbac.authorization.k8s.io/v1"
+    kind = "ClusterRole"
     found = world.api.get(version, kind, role)
     world.api.update(found | {"rules": rules})
     world.advance(0)

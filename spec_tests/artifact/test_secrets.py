@@ -48,7 +48,8 @@ def test_a_deleted_secret_revokes_at_once(world: World) -> None:
     emulator, the worker's watch misses a last deletion and expires, which must revoke too.
     """
     resolved = resolve_private(world)
-    artifacts, theirs = (resolved.artifact, resolved.twin()), resolved.twin("team-b")
+    artifacts = (resolved.artifact, resolved.twin())
+    theirs = resolved.twin("team-b")
     resolved.move_branch()
     for how, data in WITHOUT_TOKEN.items():
         when = f"after the Secret team-a/a-token {how}"

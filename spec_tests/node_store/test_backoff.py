@@ -51,7 +51,8 @@ def slow(world: World, seconds: int) -> Artifact:
 
 def expect_backoff(world: World, entry: Json, began: float, minutes: int, what: str) -> None:
     """Check the retryTime of a failure that happened between `began` and now."""
-    least, most = retry_at(entry) - world.now(), retry_at(entry) - began
+    least = retry_at(entry) - world.now()
+    most = retry_at(entry) - began
     if not least - TOLERANCE_SECONDS <= minutes * 60 <= most + TOLERANCE_SECONDS:
         raise AssertionError(
             f"retryTime after {what}: expected {minutes * 60} s later, found {most:.0f} s"
@@ -92,7 +93,8 @@ def test_a_failed_entry_describes_the_latest_failure(world: World) -> None:
     message and retryTime of the latest failure, is Downloading during the third attempt, and keeps
     nothing of the failures once it is Ready.
     """
-    artifact, messages = world.artifact(), [""]
+    artifact = world.artifact()
+    messages = [""]
     for status, reason in ((503, "SourceUnavailable"), (403, "AccessDenied")):
         world.hub.faults.add(Status(status), at="tree")
         entry = expect_failure(world, artifact, reason, f"a listing that gets HTTP {status}")
@@ -159,7 +161,8 @@ def test_a_mount_in_backoff_fails_without_a_hub_request(
     as it is. The next mount starts an attempt.
     """
     world = worlds(disk_bytes=DISK if reason == "InsufficientCapacity" else 0)
-    artifact, theirs = world.artifact(), world.artifact(namespace="team-b")
+    artifact = world.artifact()
+    theirs = world.artifact(namespace="team-b")
     if reason == "SourceUnavailable":
         unavailable(world)
     elif reason == "IntegrityMismatch":

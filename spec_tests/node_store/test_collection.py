@@ -186,7 +186,8 @@ def test_a_pinned_tree_is_not_collected(small: World) -> None:
     reservation. When one pin is withdrawn, only that tree is removed.
     """
     early, late = (model(small, name, MEGABYTE) for name in ("pinned-early", "pinned-late"))
-    models, pinned = (early, late, model(small, "unpinned")), [early.name, late.name]
+    models = (early, late, model(small, "unpinned"))
+    pinned = [early.name, late.name]
     small.reconfigure(lambda spec: spec.update(pinned=[early.digest]))
     use_once(small, *models)
     small.reconfigure(lambda spec: spec.update(pinned=sorted([early.digest, late.digest])))
@@ -279,7 +280,8 @@ def test_a_failure_is_forgotten_after_a_day(small: World, *, addition: bool) -> 
 def fail_at_the_hub(world: World, artifact: Artifact) -> None:
     """Have an attempt fail before it writes a file, because the hub refuses the listing."""
     world.hub.faults.add(Status(403), at="tree")
-    call, began = world.node.call(artifact), world.now()
+    call = world.node.call(artifact)
+    began = world.now()
     world.node.publish(call)
     failed(world, artifact, retry_after=began)
     world.node.unpublish(call)  # a plugin may retry by itself for a waiting Pod
@@ -360,7 +362,8 @@ def test_saturation_is_reported(small: World) -> None:
         found = small.node.condition("CapacityLow")
         return found.get("status"), found.get("reason")
 
-    artifact, within = model(small, "only", MEGABYTE), ("False", "WithinWatermarks")
+    artifact = model(small, "only", MEGABYTE)
+    within = ("False", "WithinWatermarks")
     small.node.mount(artifact, pod=artifact.name)
     for below, above in ((79, 90), (50, 83)):
         with judging("NS-RES-25"):

@@ -50,7 +50,8 @@ def test_a_setting_reaches_the_node_within_a_minute(world: World, target: Any) -
     """Every Setting that concerns nodes is changed, and later removed or blanked. Within a minute
     the node's spec has the new values, and then the defaults again.
     """
-    before, defaults = world.node.store()["metadata"]["generation"], spec(world)
+    before = world.node.store()["metadata"]["generation"]
+    defaults = spec(world)
     wanted = {
         "model-store-high-watermark": "90",
         "model-store-low-watermark": "60",

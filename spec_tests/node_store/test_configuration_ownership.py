@@ -341,7 +341,8 @@ def test_only_the_plugin_may_write_the_status(world: World) -> None:
     """The administrator, the worker and accounts with names like the plugin's write a node's
     status, all with the RBAC right to do so. Each is refused with the documented words.
     """
-    store, bound = stored(world), plugin_pod(world, "node-a")
+    store = stored(world)
+    bound = plugin_pod(world, "node-a")
     for user in strangers(world, world.backend.plugin_user):
         world.allow(user, "nodemodelstores/status", "update")
         for extra in (bound, {**bound, f"{EXTRA}/node-name": "node-a"}):
@@ -376,7 +377,8 @@ def test_the_bound_pod_must_exist_with_its_uid(world: World) -> None:
     Pod, of a Pod that never existed and of a tenant's Pod are refused, and the new Pod's is
     admitted.
     """
-    store, old = stored(world), plugin_pod(world, "node-a")
+    store = stored(world)
+    old = plugin_pod(world, "node-a")
     user = world.backend.plugin_user
     what = "the answer to a status write with the token of the current Pod"
     world.expect(what, lambda: write_status(world, store, user, old), (200, ""))
@@ -407,7 +409,8 @@ def test_a_plugin_may_write_only_its_own_nodes_status(world: World) -> None:
     """
     user = world.backend.plugin_user
     for own, other in permutations(world.nodes):
-        mine, theirs = stored(world, own), stored(world, other)
+        mine = stored(world, own)
+        theirs = stored(world, other)
         extra = plugin_pod(world, own, f"plugin-{own}")
         assert write_status(world, mine, user, extra) == (200, ""), (
             f"the answer when the plugin of {own} writes its own status"
@@ -423,7 +426,8 @@ def test_a_token_with_a_node_name_needs_no_pod_lookup(world: World) -> None:
     """
     user = world.backend.plugin_user
     for own, other in permutations(world.nodes):
-        mine, theirs = stored(world, own), stored(world, other)
+        mine = stored(world, own)
+        theirs = stored(world, other)
         unseen = {
             f"{EXTRA}/pod-name": "not-looked-up",
             f"{EXTRA}/pod-uid": "00000000-0000-0000-0000-000000000000",

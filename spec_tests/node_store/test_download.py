@@ -97,7 +97,8 @@ def test_the_first_call_after_publication_mounts(world: World, *, addition: bool
     after a restart each mount it with one call, and nothing is downloaded again. With our addition,
     the hub gets no request at all.
     """
-    artifact, theirs = world.artifact(), world.artifact(namespace="team-b")
+    artifact = world.artifact()
+    theirs = world.artifact(namespace="team-b")
     expect_answer(ask(world, artifact, "waiting"), "ABORTED", "the first mount on a cold node")
     ready(world, artifact)
     world.advance(0)  # The hub counts the bytes of a response only after it has sent them.
@@ -168,7 +169,8 @@ def test_a_model_scope_artifact_comes_from_its_own_hub(world: World) -> None:
     resolved commit, and the token reaches no other host.
     """
     use_once(world, world.artifact("earlier"))
-    before, token = len(world.hub_requests()), "ms-private-token"
+    before = len(world.hub_requests())
+    token = "ms-private-token"
     content_host = urlsplit(world.hub.content_url).hostname
     with ModelScopeHub(
         clock=world.backend.clock, host=world.address, content_host=content_host

@@ -54,7 +54,8 @@ def test_an_invalid_spec_stops_downloads(world: World) -> None:
     Before and after the restart Ready is False, no download starts, and a published tree still
     mounts.
     """
-    held, new = model(world, "held"), model(world, "new")
+    held = model(world, "held")
+    new = model(world, "new")
     use_once(world, held)
     world.reconfigure(lambda spec: spec["hub"].update(caBundleConfigMap="no-such-bundle"))
     before = len(world.hub_requests())
@@ -77,8 +78,10 @@ def test_the_ca_config_map_is_checked_whenever_it_changes(world: World) -> None:
     loses its key, and is deleted. Each time Ready is False until the ConfigMap is restored, and
     without the ConfigMap a mount fails as InvalidRequest.
     """
-    authority, space = Authority("a private authority"), contract.OPERATOR_NAMESPACE
-    name, artifact = trust(world, authority), world.artifact()
+    authority = Authority("a private authority")
+    space = contract.OPERATOR_NAMESPACE
+    name = trust(world, authority)
+    artifact = world.artifact()
     world.reconfigure(lambda spec: spec["hub"].update(caBundleConfigMap=name))
     expect_ready(world, SERVING, "the spec named a valid CA ConfigMap")
 

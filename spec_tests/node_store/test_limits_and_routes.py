@@ -171,7 +171,8 @@ def test_only_the_current_ca_bundle_is_trusted(world: World) -> None:
     which the hub's CA is added and from which it is removed again while the spec stays the same.
     Downloads succeed only while the bundle holds the hub's CA.
     """
-    own, other = Authority("the hub's authority"), Authority("another authority")
+    own = Authority("the hub's authority")
+    other = Authority("another authority")
     bundle = trust(world, other)
 
     def store(*authorities: Authority) -> None:
@@ -207,7 +208,8 @@ def test_a_ca_bundle_adds_to_the_systems_authorities(world: World) -> None:
     hub is trusted, and the earlier endpoint gets no more requests.
     """
     use_once(world, world.artifact())
-    before, states = len(world.hub_requests()), []
+    before = len(world.hub_requests())
+    states = []
     bundle = trust(world, Authority("an unrelated authority"))
     with world.another_hub(authority=system_authority()) as hub:
         for name, config_map in (("without", ""), ("with", bundle)):

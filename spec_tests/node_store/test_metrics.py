@@ -107,7 +107,8 @@ def test_mount_calls_are_counted_by_their_result(world: World, *, addition: bool
             f"{what} must add 1 to mounts_total for {' or '.join(results)}, but added {added}"
         )
 
-    artifact, refused = world.artifact(), model(world, "refused")
+    artifact = world.artifact()
+    refused = model(world, "refused")
     world.hub.faults.add(Status(403), path="refused-*")
     ask(world, refused)
     failed(world, refused)

@@ -92,7 +92,8 @@ def test_a_target_outside_kubelets_directory_is_refused(world: World, *, additio
     """Mounts name targets that are not below kubelet's directory, or that lead out of it. Each is
     refused, creates nothing there and starts no download.
     """
-    node, call = world.node, world.node.call(world.artifact())
+    node = world.node
+    call = world.node.call(world.artifact())
     elsewhere = node.kubelet_dir.parent / "elsewhere"
     elsewhere.mkdir()
     # The link is relative, because on a cluster the node has these folders under another path.
@@ -113,7 +114,8 @@ def test_the_artifact_must_exist_in_the_pods_namespace(world: World) -> None:
     Pod mounts an artifact only while that exists in its own namespace, whatever was answered
     before.
     """
-    node, ours = world.node, world.artifact(namespace="team-a")
+    node = world.node
+    ours = world.artifact(namespace="team-a")
     expect_refusals(world, node.call(ours), "artifact", "nobody", "", None)
     stranger = node.call(ours, namespace="team-b")
     expect_refusal(world, stranger, "of team-a's artifact in team-b")
@@ -192,7 +194,8 @@ def test_an_unresolved_artifact_is_refused(world: World) -> None:
 def test_the_digest_must_match(world: World) -> None:
     """Mounts name another digest, a part of the right one, or none. Each is refused."""
     artifact = world.artifact()
-    short, near = artifact.digest[:19], artifact.digest[:-8] + "0" * 8
+    short = artifact.digest[:19]
+    near = artifact.digest[:-8] + "0" * 8
     wrong = ("sha256:" + "0" * 64, near, short, "latest", "", None)
     expect_refusals(world, world.node.call(artifact), "manifestDigest", *wrong)
 
@@ -202,7 +205,8 @@ def test_another_artifacts_digest_is_refused(world: World) -> None:
     """Two artifacts are cached, and a volume names one of them with the digest of the other. The
     mount is refused.
     """
-    held, other = world.artifact("held"), model(world, "other")
+    held = world.artifact("held")
+    other = model(world, "other")
     use_once(world, held, other)
     call = with_context(world.node.call(other), {"manifestDigest": held.digest})
     expect_refusal(world, call, "with the cached digest of another artifact")
@@ -214,7 +218,8 @@ def test_a_known_digest_skips_no_check(world: World, state: str) -> None:
     """A digest is already mounted, downloading or backing off for an authorized Pod. The plugin
     refuses the same calls as on a cold node.
     """
-    node, artifact = world.node, world.artifact()
+    node = world.node
+    artifact = world.artifact()
     if state == "mounted":
         node.mount(artifact)
     elif state == "downloading":
@@ -251,7 +256,8 @@ def test_changes_during_a_broken_watch_are_noticed(world: World) -> None:
     """One artifact of a cached tree is deleted, and another stops being resolved. On the emulator,
     the plugin's watch misses both changes and expires. Within a minute, both are refused.
     """
-    deleted, revoked = world.artifact("deleted"), world.artifact("revoked")
+    deleted = world.artifact("deleted")
+    revoked = world.artifact("revoked")
     use_once(world, deleted, revoked)
     with world.watches_interrupted("modelartifacts"):
         world.delete(deleted)
@@ -334,7 +340,8 @@ def test_a_refusal_has_no_side_effects(world: World) -> None:
     call = world.node.call(world.artifact())
     call.target.parent.mkdir(parents=True)
     world.stay_idle(1)  # a plugin that is starting may still create its directories
-    before, mounts = folders(world), world.node.mounts.table()
+    before = folders(world)
+    mounts = world.node.mounts.table()
     answers = {name: world.node.publish(change(call)) for name, change in REFUSALS.items()}
     with judging("NS-AUT-12"):
         for name, answer in answers.items():
@@ -386,7 +393,8 @@ def test_a_revocation_stops_new_mounts_only(world: World, *, addition: bool) -> 
     also when kubelet publishes its volume again, and another namespace's artifact of the same
     digest still mounts.
     """
-    artifact, theirs = world.artifact(), world.artifact(namespace="team-b")
+    artifact = world.artifact()
+    theirs = world.artifact(namespace="team-b")
     ask(world, artifact, "waiting")
     mounted = world.node.mount(artifact)
     world.node.unpublish(world.node.mount(artifact, pod="unmounted"))

@@ -108,10 +108,13 @@ def test_the_tree_is_read_only_and_world_readable(world: World) -> None:
     call = world.node.mount(artifact)
     mount = only(world.node.mounted(call), "mount on the target")
     assert mount.read_only, "a volume with readOnly was mounted writable"
-    root, owner = world.node.tree(call), world.node.cache_root.stat().st_uid
+    root = world.node.tree(call)
+    owner = world.node.cache_root.stat().st_uid
     for path in (root, *root.rglob("*")):
-        facts, name = path.stat(), f"<mount>/{path.relative_to(root)}"
-        mode, wanted = stat.S_IMODE(facts.st_mode), 0o555 if path.is_dir() else 0o444
+        facts = path.stat()
+        name = f"<mount>/{path.relative_to(root)}"
+        mode = stat.S_IMODE(facts.st_mode)
+        wanted = 0o555 if path.is_dir() else 0o444
         readable = mode & wanted == wanted
         assert readable, (
             f"{name} has mode {mode:04o}; for any user to read it, it needs {wanted:04o}"

@@ -45,7 +45,9 @@ def test_referenced_follows_mount_and_unmount(world: World) -> None:
     another namespace mounts the first tree too, and every call is repeated. Each tree is referenced
     from its first mount to its last unmount, and not before or after.
     """
-    node, shared, other = world.node, world.artifact("shared"), model(world, "other")
+    node = world.node
+    shared = world.artifact("shared")
+    other = model(world, "other")
     theirs = world.artifact("shared", namespace="team-b")
     for artifact in (shared, other):
         ask(world, artifact)
@@ -87,7 +89,8 @@ def test_a_reference_that_cannot_be_recorded_mounts_nothing(world: World) -> Non
     """A file takes the place of the directory in which the plugin records references. A mount fails
     and binds nothing. With the directory back, it succeeds.
     """
-    artifact, root = world.artifact(), world.node.cache_root
+    artifact = world.artifact()
+    root = world.node.cache_root
     first = world.node.mount(artifact)
     world.stay_idle(5)
     folders = {(root / path).parent for path in world.node.cache()}
@@ -176,7 +179,8 @@ def test_a_restart_corrects_the_status(world: World) -> None:
     figures, and with digests that the node does not have. The new plugin writes what is on the
     node, and keeps nothing of that status.
     """
-    mounted, unused = model(world, "mounted"), model(world, "unused")
+    mounted = model(world, "mounted")
+    unused = model(world, "unused")
     world.node.mount(mounted)
     use_once(world, unused)
     expect_referenced(world, "the mounts", {mounted: True, unused: False})
@@ -193,7 +197,8 @@ def test_a_restart_corrects_the_status(world: World) -> None:
             "lastUsedTime": used,
         }
 
-    truth, store = facts(), plain(world.node.store())
+    truth = facts()
+    store = plain(world.node.store())
     failure = {"state": "Failed", "reason": "AccessDenied", "retryTime": "2099-01-01T00:00:00Z"}
     wrong = {"sizeBytes": 1, "source": "Peer", "lastUsedTime": "2099-01-01T00:00:00Z"}
     store["status"]["capacity"] = {"totalBytes": 1, "storedBytes": 1, "usedPercent": 5}

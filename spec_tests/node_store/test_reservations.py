@@ -49,7 +49,8 @@ def test_a_model_must_fit_under_the_high_watermark(world: World) -> None:
     assert backs_off, f"a mount just after {NO_ROOM} must meet a backoff, but the plugin {answer}"
     unmount(world, huge)
     world.node.disk.fill(65)
-    crowded, fitting = model(world, "crowded", 2 * MEGABYTE), model(world, "fitting", MEGABYTE)
+    crowded = model(world, "crowded", 2 * MEGABYTE)
+    fitting = model(world, "fitting", MEGABYTE)
     expect_failure(world, crowded, NO_ROOM, "2 MB beside 6.5 MB of other data, with 8 MB allowed")
     unmount(world, crowded)
     expect_delivery(world, fitting, "1 MB beside 6.5 MB of other data, with 8 MB allowed")
@@ -89,7 +90,8 @@ def test_a_running_download_reserves_its_space(world: World, path: str, offset: 
     also after other attempts have ended, and no collection removes what it has written.
     """
     first = model(world, "first", 1_700_000, 1_700_000, 1_700_000)
-    big, fitting = model(world, "big", 4 * MEGABYTE), model(world, "fitting", 2_300_000)
+    big = model(world, "big", 4 * MEGABYTE)
+    fitting = model(world, "fitting", 2_300_000)
     extra = model(world, "extra", MEGABYTE)
     world.hub.faults.add(Stall(offset=offset), path=path)
     ask(world, first)
@@ -128,10 +130,8 @@ def test_a_resume_reserves_only_the_missing_bytes(world: World) -> None:
     """A download of two 3 MB files is canceled after the first file, where 8 MB are allowed. Its
     reservation is released, and its resume needs room for the missing bytes, no more and no less.
     """
-    artifact, other = (
-        model(world, "two", 3 * MEGABYTE, 3 * MEGABYTE),
-        model(world, "other", 3 * MEGABYTE),
-    )
+    artifact = model(world, "two", 3 * MEGABYTE, 3 * MEGABYTE)
+    other = model(world, "other", 3 * MEGABYTE)
     world.reconfigure(lambda spec: spec["download"].update(concurrency=1, bytesPerSecond=12_000))
     ask(world, artifact)
     world.advance(400)

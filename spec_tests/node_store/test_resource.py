@@ -90,11 +90,13 @@ def test_capacity_reports_size_and_stored_bytes(worlds: Worlds) -> None:
     tree once and nothing else.
     """
     world = worlds(disk_bytes=DISK)
-    node, empty = world.node, capacity(world)["storedBytes"]
+    node = world.node
+    empty = capacity(world)["storedBytes"]
     size = node.disk.usage(node.cache_root).total_bytes
     assert capacity(world)["totalBytes"] == size, "totalBytes, against the filesystem's size"
     node.disk.fill(20)
-    kept, unused = model(world, "kept", 300_000), model(world, "unused", 500_000)
+    kept = model(world, "kept", 300_000)
+    unused = model(world, "unused", 500_000)
     for pod in ("first", "second"):
         node.mount(kept, pod=pod)
     use_once(world, unused)

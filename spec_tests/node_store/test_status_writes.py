@@ -33,7 +33,8 @@ def test_an_idle_plugin_writes_no_status(world: World) -> None:
     expect_failure(world, refused, "AccessDenied", "a listing that gets HTTP 403")
     unmount(world, refused)
     world.advance(60)
-    before, writes = plain(world.node.store()), None
+    before = plain(world.node.store())
+    writes = None
     with suppress(Unsupported):  # only the emulator shows a write that changes nothing
         faults = world.backend.cluster.faults
         writes = faults.add(Delay(0), verb="write", resource="nodemodelstores/status")
@@ -110,7 +111,8 @@ def test_every_change_of_state_is_written_at_once(world: World) -> None:
             what, lambda: world.node.entry(artifact.digest).get(key), value, within_seconds=2
         )
 
-    good, bad = model(world, "good"), model(world, "bad")
+    good = model(world, "good")
+    bad = model(world, "bad")
     world.hub.faults.add(Stall(offset=1000), path="good-*")
     ask(world, good)
     expect_written(good, "state", "Downloading", "a mount has asked")
@@ -148,7 +150,8 @@ def test_a_change_is_written_at_once_with_current_progress(world: World) -> None
     """A tree is unmounted five seconds after another download's progress was written. The unmount
     is written at once, together with the progress of that moment.
     """
-    mounted, slow = model(world, "mounted"), model(world, "slow", 12 * MEGABYTE)
+    mounted = model(world, "mounted")
+    slow = model(world, "slow", 12 * MEGABYTE)
     world.node.mount(mounted, pod=mounted.name)
     # Five seconds have to bring more bytes than a plugin's read buffer may hold back.
     world.reconfigure(lambda spec: spec["download"].update(bytesPerSecond=60_000))

@@ -115,7 +115,8 @@ def test_the_hub_sends_one_copy_for_many_nodes(
     its files, and the hub sends one copy.
     """
     world = worlds(nodes=nodes, peer_port=free_port())
-    artifact, slow = world.artifact(), {"bytesPerSecond": 1 << 17}
+    artifact = world.artifact()
+    slow = {"bytesPerSecond": 1 << 17}
     if start == "together":
         for name in nodes:  # slow enough that all of them are under way at once
             world.stand_in.reconfigure(name, lambda spec: spec["download"].update(slow))

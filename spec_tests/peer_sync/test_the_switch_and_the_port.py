@@ -41,7 +41,8 @@ def test_disabled_peer_sync_still_serves_but_pulls_from_the_hub(worlds: Worlds) 
         change = {"spec": {"peerSyncEnabled": enabled}}
         world.api.patch(contract.API, "NodeModelStore", world.node.name, change)
         applied(world, enabled=enabled is not False)
-        artifact, before = model(world, f"model-{name}", 2000), sent_by_hub(world)
+        artifact = model(world, f"model-{name}", 2000)
+        before = sent_by_hub(world)
         with FakePeer(world, f"peer-{name}", artifact.tree) as peer:
             world.node.mount(artifact, pod=artifact.name)
         sent = {"hub": sent_by_hub(world) - before, "peer": peer.sent_bytes}

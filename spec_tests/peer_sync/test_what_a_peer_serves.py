@@ -51,7 +51,8 @@ def test_a_listing_is_the_published_manifest(world: World) -> None:
     """A node publishes two trees, one of them from a peer, and restarts. It lists each with the
     path, size and digest of every file, and serves each file only under its own tree.
     """
-    kept, pulled = world.artifact(), model(world, "pulled")
+    kept = world.artifact()
+    pulled = model(world, "pulled")
     world.node.mount(kept)
     with FakePeer(world, "honest", pulled.tree):
         use_once(world, pulled)
@@ -62,7 +63,8 @@ def test_a_listing_is_the_published_manifest(world: World) -> None:
     for artifact in (kept, pulled):
         status, body, _ = client.get(tree_path(artifact.digest))
         assert status == 200, f"the HTTP status of the listing of {artifact.name!r} after a restart"
-        reported, honest = StrictDict(json.loads(body), "the listing"), listing_of(artifact.tree)
+        reported = StrictDict(json.loads(body), "the listing")
+        honest = listing_of(artifact.tree)
         assert reported["digest"] == artifact.digest, "the listing's digest"
         found, expected = ({e["path"]: e for e in each["entries"]} for each in (reported, honest))
         assert found == expected, f"the entries in the listing of {artifact.name!r}"
@@ -81,7 +83,9 @@ def test_a_plugin_outlives_its_trees_and_its_token(worlds: Worlds) -> None:
     sends a valid token when it pulls another.
     """
     world = worlds(peer_port=free_port(), disk_bytes=DISK, peer_token_seconds=600)
-    early, late, client = model(world, "early"), model(world, "late"), PeerClient(world, "node-a")
+    early = model(world, "early")
+    late = model(world, "late")
+    client = PeerClient(world, "node-a")
     with FakePeer(world, "first", early.tree):
         use_once(world, early)
     paths = (tree_path(early.digest), file_path(early.digest, "early-0.bin"))
@@ -112,11 +116,13 @@ def test_a_file_is_served_whole_or_by_range(world: World) -> None:
     exactly those bytes, and a range beyond the end gets 416. The file's name has special
     characters, and is found however the client escapes them.
     """
-    name, size = "files/q4+lora é=%41.bin", 300_000
+    name = "files/q4+lora é=%41.bin"
+    size = 300_000
     content = pseudo_random(size, seed=1)
     artifact = world.artifact(repository=world.repository("acme/odd", one_file(name, content)))
     world.node.mount(artifact)
-    client, path = PeerClient(world, "node-a"), file_path(artifact.digest, name)
+    client = PeerClient(world, "node-a")
+    path = file_path(artifact.digest, name)
     # Python escapes + and =, and Go does not. Hexadecimal digits may have either case.
     for escaped in (quote(name), quote(name, safe="/+="), quote(name).lower()):
         status, body, _ = client.get(f"{tree_path(artifact.digest)}/files/{escaped}")
@@ -147,7 +153,8 @@ def test_an_unsupported_range_gets_the_whole_file(world: World) -> None:
     answer is 200 with the whole file.
     """
     world.node.mount(world.artifact())
-    client, content = PeerClient(world, "node-a"), TINY.contents()["model.safetensors"]
+    client = PeerClient(world, "node-a")
+    content = TINY.contents()["model.safetensors"]
     path = file_path(TINY.digest, "model.safetensors")
     for asked in ("bytes=0-0,5-9", "bytes=5-2", "items=0-1", "bytes=-", "bytes=a-b", "0-1"):
         status, body, headers = client.get(path, headers={"Range": asked})
@@ -261,10 +268,12 @@ def test_file_requests_over_the_stream_limit_are_queued(worlds: Worlds) -> None:
     tree = one_file("big.safetensors", pseudo_random(16 << 20, seed=3))
     world.node.mount(world.artifact(repository=world.repository("acme/big", tree)))
     client = PeerClient(world, "node-a")
-    path, content = file_path(tree.digest, "big.safetensors"), tree.files[0].content
+    path = file_path(tree.digest, "big.safetensors")
+    content = tree.files[0].content
     other = model(world, "other", 10)
     use_once(world, other)
-    first, second = client.connection(), client.connection()
+    first = client.connection()
+    second = client.connection()
     try:
         first.request("GET", path, headers=client.headers())
         answer = first.getresponse()

@@ -34,7 +34,8 @@ def test_a_plugins_token_for_this_audience_is_needed(world: World, *, addition: 
     account = {"apiVersion": "v1", "kind": "ServiceAccount"}
     metadata = {"name": world.own("stranger"), "namespace": contract.OPERATOR_NAMESPACE}
     world.api.create({**account, "metadata": metadata})
-    namesake, tenant = world.backend.plugin_user.rpartition(":")[2], world.namespace("team-a")
+    namesake = world.backend.plugin_user.rpartition(":")[2]
+    tenant = world.namespace("team-a")
     world.api.create({**account, "metadata": {"name": namesake, "namespace": tenant}})
     assert client.status(LISTING) == 200, "the HTTP status of a listing for a plugin"
     refused = {

@@ -68,8 +68,10 @@ def test_usage_counts_each_digest_once_per_node(warming: PrefetchWorld) -> None:
     """
     warming.binding()
     warming.binding("second")
-    first, twin = warming.model("first", 10_000), warming.model("twin", 10_000)
-    other, small = warming.model("other", 3_000), warming.model("small", 500)
+    first = warming.model("first", 10_000)
+    twin = warming.model("twin", 10_000)
+    other = warming.model("other", 3_000)
+    small = warming.model("small", 500)
     warming.report("node-a", *map(warming.entry, (small, first, other)))
     warming.report("node-b", warming.entry(first))
     for artifact in (first, twin):
@@ -213,7 +215,8 @@ def test_a_missing_binding_is_refused(granted: PrefetchWorld) -> None:
     """A prefetch is created or updated to name a binding that never existed or was deleted.
     Admission must refuse it, even if the namespace has another binding.
     """
-    artifact, absent = granted.model("model"), {"name": "absent"}
+    artifact = granted.model("model")
+    absent = {"name": "absent"}
     for each in (artifact, granted.locked_model("unresolved")):
         with expect_refusal(f"a prefetch of the artifact {each.name} under a missing binding"):
             granted.prefetch(each, bindingRef=absent)
@@ -231,7 +234,9 @@ def test_targets_outside_the_binding_are_refused(granted: PrefetchWorld) -> None
     """Prefetches are created and updated under bindings of one or two small stores, which later
     change. A prefetch may be admitted only if its binding's stores select every target now.
     """
-    artifact, narrow, both = granted.model("model"), {"name": "narrow"}, {"name": "both"}
+    artifact = granted.model("model")
+    narrow = {"name": "narrow"}
+    both = {"name": "both"}
     granted.store("small", {"pool": "a"})
     granted.binding("narrow", stores=("small",))
     for each in (artifact, granted.locked_model("unresolved")):
@@ -260,7 +265,9 @@ def test_pinning_requires_allow_pinned(granted: PrefetchWorld) -> None:
     """Only one of a namespace's two bindings allows pinning. A pinned prefetch under the other must
     be refused, on creation and on update, until that binding allows it too.
     """
-    artifact, pinned, ttl = granted.model("model"), {"pinned": True}, {"ttlAfterLastUse": "48h"}
+    artifact = granted.model("model")
+    pinned = {"pinned": True}
+    ttl = {"ttlAfterLastUse": "48h"}
     granted.binding("another", allowPinned=True)
     for each in (artifact, granted.locked_model("unresolved")):
         for retention in (pinned, {**pinned, **ttl}):
@@ -288,7 +295,8 @@ def test_projected_usage_over_the_budget_is_refused(warming: PrefetchWorld) -> N
     warming.binding(quota=26_999)
     warming.binding(namespace="team-b")
     warming.prefetch(warming.model("theirs", 7_000, "team-b"), namespace="team-b")
-    first, twin = warming.model("first", 10_000), warming.model("twin", 10_000)
+    first = warming.model("first", 10_000)
+    twin = warming.model("twin", 10_000)
     second = warming.model("second", 7_000)
     warming.report("node-a", warming.entry(first), warming.entry(second))
     # The widest is neither the first nor the last, by name or by age.

@@ -294,7 +294,8 @@ def test_a_deleted_prefetch_leaves_only_collectable_trees(worlds: Worlds) -> Non
     must go at once, and its files only when the node needs the room.
     """
     world = worlds(worker=True)
-    warming, node = PrefetchWorld(world), world.node
+    warming = PrefetchWorld(world)
+    node = world.node
     node.disk.place(node.cache_root, "259:9", 10_000_000)
     tree = one_file("model.bin", pseudo_random(5_000_000, seed=7))
     artifact = world.artifact(repository=world.repository("acme/five", tree))

@@ -39,7 +39,8 @@ def test_a_pinned_copy_outlives_collection(worlds: Worlds) -> None:
     stay and count in storedBytes, and the node must report CapacityLow.
     """
     world = worlds(worker=True)
-    warming, node = PrefetchWorld(world), world.node
+    warming = PrefetchWorld(world)
+    node = world.node
     node.disk.place(node.cache_root, "259:9", 10_000_000)
     tree = one_file("model.bin", pseudo_random(5_000_000, seed=7))
     artifact = world.artifact(repository=world.repository("acme/five", tree))
@@ -68,7 +69,8 @@ def test_every_target_is_pinned(warming: PrefetchWorld) -> None:
     """A prefetch without a TTL pins long unused copies, and is updated to stop, to pin again and to
     name another artifact. Every target's pins must follow each update.
     """
-    first, second = warming.model("first"), warming.model("second", 2_000)
+    first = warming.model("first")
+    second = warming.model("second", 2_000)
     warming.prefetch(first, retention=PINNED)
     for node in NODES:
         warming.report(node, *(warming.entry(each, unused_hours=9_000) for each in (first, second)))
@@ -91,7 +93,8 @@ def test_nothing_but_a_pinned_prefetchs_targets_is_pinned(warming: PrefetchWorld
     change. Only its model may be pinned, only on its current targets, and only while its binding
     exists.
     """
-    pinned, loose = warming.model("pinned"), warming.model("loose", 2_000)
+    pinned = warming.model("pinned")
+    loose = warming.model("loose", 2_000)
     warming.label("node-a", {"pool": "a"})
     warming.prefetch(loose, "loose", retention={"ttlAfterLastUse": "48h"})
     warming.prefetch(pinned, retention=PINNED, placement=in_pool("a"), minReady=1)
@@ -142,7 +145,8 @@ def test_a_new_worker_drops_no_pin(warming: PrefetchWorld) -> None:
     lack a pin, because a copy whose pin is gone for a moment can be collected.
     """
     warming.binding(namespace="team-b", allowPinned=True)
-    mine, theirs = warming.model("mine"), warming.model("theirs", 2_000, "team-b")
+    mine = warming.model("mine")
+    theirs = warming.model("theirs", 2_000, "team-b")
     for node in NODES:
         warming.label(node, {"pool": node})
         warming.report(node, warming.entry(mine), warming.entry(theirs))
@@ -170,7 +174,8 @@ def test_pins_of_all_namespaces_are_merged(warming: PrefetchWorld) -> None:
     the emulator, the worker's watch misses the last deletion and expires.
     """
     warming.binding(namespace="team-b", allowPinned=True)
-    mine, theirs = warming.model("model"), warming.model("model", 2_000, "team-b")
+    mine = warming.model("model")
+    theirs = warming.model("model", 2_000, "team-b")
     twin = warming.model("twin", namespace="team-b")
     for artifact, name in ((mine, "warm"), (theirs, "warm"), (mine, "again"), (twin, "again")):
         warming.prefetch(artifact, name, namespace=artifact.namespace, retention=PINNED)
@@ -235,7 +240,8 @@ def test_a_copy_unused_for_the_ttl_is_unpinned(warming: PrefetchWorld) -> None:
     copy must be unpinned only while no Pod mounts it and its last use is older than the current TTL
     of every prefetch that pins it.
     """
-    artifact, other = warming.model("model"), warming.model("other", 2_000)
+    artifact = warming.model("model")
+    other = warming.model("other", 2_000)
     warming.prefetch(artifact, retention={"pinned": True, "ttlAfterLastUse": "48h"})
     for node, hours in (("node-a", 50), ("node-b", 46)):
         warming.report(node, warming.entry(other), warming.entry(artifact, unused_hours=hours))

@@ -145,7 +145,8 @@ def test_a_node_that_leaves_the_targets_loses_its_pod(
     wait_for_pods(warming, "node-b", "node-c")
     warming.evict(live_pods(warming)[1])
     wait_for_pods(warming, "node-b", "node-c")
-    name, failed = live_pods(warming)[1]["metadata"]["name"], {"status": {"phase": "Failed"}}
+    name = live_pods(warming)[1]["metadata"]["name"]
+    failed = {"status": {"phase": "Failed"}}
     warming.api.patch("v1", "Pod", name, failed, namespace="team-a", subresource="status")
     warming.did("the warm-up Pod of node-c failed")
     wait_for_pods(warming, "node-b", "node-c")
@@ -159,7 +160,8 @@ def test_many_targets_all_get_a_pod(worlds: Worlds) -> None:
     """A prefetch with a name of 63 characters and a minReady of 1 targets ten nodes. Every node
     must get a warm-up Pod, without any further event.
     """
-    nodes, name = tuple(f"node-{number}" for number in range(10)), "w" * 63
+    nodes = tuple(f"node-{number}" for number in range(10))
+    name = "w" * 63
     warming = PrefetchWorld(worlds(nodes=nodes, worker=True, plugins=False))
     warming.store()
     warming.binding()
@@ -193,7 +195,8 @@ def test_the_pod_has_the_same_volume_as_a_consumer(warming: PrefetchWorld) -> No
     that has one.
     """
     warming.binding(namespace="team-b")
-    theirs, private = warming.model("model", 2_000, "team-b"), warming.locked_model("model")
+    theirs = warming.model("model", 2_000, "team-b")
+    private = warming.locked_model("model")
     warming.prefetch(theirs, namespace="team-b")
     warming.prefetch(private)
     wait_for_volumes(warming, theirs)
@@ -242,7 +245,8 @@ def test_the_pod_satisfies_the_restricted_standard(
     of_pod = spec.get("securityContext", {})
     for container in spec["containers"] + spec.get("initContainers", []):
         context = {**of_pod, **container.get("securityContext", {})}
-        capabilities, seccomp = context.get("capabilities", {}), context.get("seccompProfile", {})
+        capabilities = context.get("capabilities", {})
+        seccomp = context.get("seccompProfile", {})
         demands = {
             "no hostPort": not any(port.get("hostPort") for port in container.get("ports", [])),
             "allowPrivilegeEscalation: false": context.get("allowPrivilegeEscalation") is False,
@@ -293,7 +297,8 @@ def run(pod: Json, weights: Path, tools: Path) -> str:
         copy = f" | {found['tee']} -a {shlex.quote(str(hashes))}" if tool == "sha256sum" else ""
         (tools / tool).write_text(f'#!/bin/sh\n{found[tool]} "$@"{copy}\n', encoding="utf-8")
         (tools / tool).chmod(0o755)
-    container, inside = pod["spec"]["containers"][0], mount(pod, "csi")["mountPath"]
+    container = pod["spec"]["containers"][0]
+    inside = mount(pod, "csi")["mountPath"]
     words = [
         container.get("workingDir", str(tools)),
         *container["command"],

@@ -29,7 +29,8 @@ TEMPORARY: Final = Path("/tmp")
 
 _LOWEST_DESCRIPTOR: Final = 200
 """Shell scripts use the low numbers for their own purposes."""
-_MS_BIND, _MS_REC = 0x1000, 0x4000
+_MS_BIND = 0x1000
+_MS_REC = 0x4000
 _MNT_DETACH: Final = 0x2
 _LIBC: Final = ctypes.CDLL(None, use_errno=True)
 

@@ -142,7 +142,8 @@ def _environment(seeds: Mapping[str, str]) -> list[dict[str, str]]:
 @contextmanager
 def _capture_log() -> Iterator[LogTail]:
     """Capture all log records from INFO up."""
-    root, tail = logging.getLogger(), LogTail()
+    root = logging.getLogger()
+    tail = LogTail()
     level = root.level
     root.addHandler(tail)
     root.setLevel(logging.INFO)

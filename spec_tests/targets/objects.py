@@ -92,7 +92,8 @@ def without_worker(objects: list[Json]) -> list[Json]:
 
 def plugin_objects(objects: list[Json], account: str) -> list[Json]:
     """Return what the suite adds to a manifest's objects in order to stand in for the plugin."""
-    rbac, name = "rbac.authorization.k8s.io", "suite-stands-in-for-the-plugin"
+    rbac = "rbac.authorization.k8s.io"
+    name = "suite-stands-in-for-the-plugin"
     subject = {"name": account, "namespace": contract.OPERATOR_NAMESPACE}
     status = {"resources": ["nodemodelstores/status"], "verbs": ["update", "patch"]}
     wanted: list[Json] = [

@@ -59,7 +59,8 @@ def check(manifest: ProgramManifest) -> None:
 
 def _check_program(manifest: ProgramManifest, program: str) -> None:
     command = manifest.command(program, dict.fromkeys(PLACEHOLDERS[program], "x"))
-    word, path = command[0], manifest.environment.get("PATH", search_path())
+    word = command[0]
+    path = manifest.environment.get("PATH", search_path())
     is_file = "/" in word and Path(word).is_file()
     if shutil.which(word, path=path) or (is_file and manifest.preload and can_fork(command)):
         return

@@ -152,7 +152,8 @@ class Program:
             used = time.clock_gettime(self.cpu_clock)
         except OSError:  # it has exited
             return False
-        before, self._cpu_seconds = self._cpu_seconds, used
+        before = self._cpu_seconds
+        self._cpu_seconds = used
         return used - before > _IDLE_CPU_SECONDS or runnable(f"/proc/{self.pid}/task")
 
     def log_tail(self) -> str:

@@ -76,7 +76,8 @@ def test_progress_sums_node_statuses(world: World) -> None:
     namespace's artifact of it, count no node as live, and name none.
     """
     warming = PrefetchWorld(world)
-    artifact, twin = warming.model("model", 10_000), warming.model("twin", 10_000, "team-b")
+    artifact = warming.model("model", 10_000)
+    twin = warming.model("twin", 10_000, "team-b")
     other = warming.model("model", 500, "team-b")
     for node in NODES:
         warming.register(node)
@@ -167,7 +168,8 @@ def test_unresolved_and_claim_artifacts_report_zeros_and_a_reason(world: World) 
     claimed = world.unresolved("claimed", world.default_repository(), spec=source)
     healthy(world, claimed)
     for artifact in (locked, claimed):
-        answer, what = progress(world, artifact), f"the progress of the artifact {artifact.name}"
+        answer = progress(world, artifact)
+        what = f"the progress of the artifact {artifact.name}"
         assert figures(answer) == {}, what
         assert answer.get("sizeBytes", 0) == 0, f"sizeBytes in {what}"
         assert answer.get("reason"), f"{what} must have a reason, but is {answer}"
@@ -182,13 +184,15 @@ def test_progress_requires_its_own_permission(world: World) -> None:
     """One user may get artifacts, and another may get their progress in team-a. Each must be able
     to read just that, and the second must be refused the progress in team-b.
     """
-    artifact, theirs = world.artifact(), world.artifact(namespace="team-b")
+    artifact = world.artifact()
+    theirs = world.artifact(namespace="team-b")
     own = path_of(artifact).removesuffix("/progress")
     for name, resource, allowed, forbidden in (
         ("watcher", "modelartifacts/progress", path_of(artifact), (own, path_of(theirs))),
         ("reader", "modelartifacts", own, (path_of(artifact),)),
     ):
-        user, grant = world.as_user(name, {}), f"only get on {resource} in team-a"
+        user = world.as_user(name, {})
+        grant = f"only get on {resource} in team-a"
         world.allow(name, resource, "get", "team-a")
         permitted(world, user, allowed, grant)
         for path in forbidden:
@@ -206,7 +210,8 @@ def test_live_bytes_come_from_the_plugin_itself(worlds: Worlds, *, addition: boo
     """
     world = served(worlds(worker=True), ROOT)
     warming = PrefetchWorld(world)
-    artifact, other = world.artifact(), warming.model("other", 700_000)
+    artifact = world.artifact()
+    other = warming.model("other", 700_000)
     stalls = ((artifact, MODEL, 200_000), (other, "model.bin", 600_000))
     for each, path, offset in stalls:
         world.hub.faults.add(Stall(offset=offset), path=path)
@@ -277,7 +282,8 @@ def add_downloading_nodes(
     world: World, artifact: Artifact, stored_bytes: int, host: str, https_ports: list[int]
 ) -> None:
     """Add Nodes that report some bytes, each with a copy of the plugin's Pod on one port."""
-    space, names = contract.OPERATOR_NAMESPACE, {f"at-{port}": port for port in https_ports}
+    space = contract.OPERATOR_NAMESPACE
+    names = {f"at-{port}": port for port in https_ports}
     pod = only(world.api.list("v1", "Pod", namespace=space, fields="spec.nodeName=node-a"), "Pod")
     store = world.until(world.node.store, "the node has a NodeModelStore", within_seconds=60)
     entry = {"digest": artifact.digest, "state": "Downloading", "downloadedBytes": stored_bytes}

@@ -61,8 +61,10 @@ def test_artifact_printer_columns(warming: PrefetchWorld, *, addition: bool) -> 
     """One artifact is ready on two nodes and downloading on a third, and another is unresolved.
     Their rows must show that in the documented columns, with 12 characters of the commit.
     """
-    world, path = warming.world, "namespaces/team-a/modelartifacts"
-    artifact, repository = world.artifact(), world.default_repository()
+    world = warming.world
+    path = "namespaces/team-a/modelartifacts"
+    artifact = world.artifact()
+    repository = world.default_repository()
     wait_for_resolution(world, warming.locked_model("unresolved"))
     cells = wait_for_cells(warming, path, "unresolved", Resolved="False")
     columns = ["Name", "Source", "Revision", "Size", "Ready", "Downloading", "Resolved"]

@@ -24,9 +24,11 @@ def stop_a_plugin(pod_spec):
     """Return the change of the DaemonSet's Pods that stops one plugin, and what undoes it."""
     spec = {"updateStrategy": {"type": "RollingUpdate"}, "template": {"spec": pod_spec}}
     found = {"apiVersion": "apps/v1", "kind": "DaemonSet", "metadata": {"name": "a"}, "spec": spec}
-    client, journal = Mock(list=Mock(return_value=[])), []
+    client = Mock(list=Mock(return_value=[]))
+    journal = []
     installed = Installed(client, load(OURS))
-    installed._workload, installed._write = Mock(return_value=found), journal.extend
+    installed._workload = Mock(return_value=found)
+    installed._write = journal.extend
     installed.keep_plugins_off(["node-a"])
     patches = client.change.call_args.args[1], journal[0]["undo"]
     return [patch["spec"]["template"]["spec"] for patch in patches]
@@ -48,7 +50,8 @@ def test_stopping_a_plugin_keeps_the_daemon_sets_own_affinity():
 
 def test_a_store_that_was_created_anew_follows_the_settings(monkeypatch):
     """The old one had an empty list of pins, which a test of an earlier part had left."""
-    spec, followed = {"download": {"concurrency": 8}, "pinned": []}, []
+    spec = {"download": {"concurrency": 8}, "pinned": []}
+    followed = []
     store = {"metadata": {"name": "a", "generation": 1}, "status": {"observedGeneration": 1}}
     monkeypatch.setattr(target, "within_minutes", lambda probe, _: followed.append(probe()))
     backend = target.ClusterBackend(Mock(), Mock())

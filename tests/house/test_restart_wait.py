@@ -42,7 +42,8 @@ def test_a_restart_lasts_until_the_new_worker_has_won_its_election(world: World)
 def test_a_default_status_is_no_sign_of_the_new_worker(world: World, monkeypatch) -> None:
     """Go operators often give the status a default in their CRD, which a real server fills in."""
     pending = {"type": "Resolved", "status": "False", "reason": "Pending"}
-    get, default = world.api.get, {"status": {"observedGeneration": -1, "conditions": [pending]}}
+    get = world.api.get
+    default = {"status": {"observedGeneration": -1, "conditions": [pending]}}
     monkeypatch.setattr(world.api, "get", lambda *what, **where: default | get(*what, **where))
     began = world.now()
     world.restart_worker()

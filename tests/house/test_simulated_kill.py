@@ -9,7 +9,8 @@ from spec_tests.targets.in_process import copy_cache
 
 def test_the_copy_of_a_cache_keeps_hard_links(tmp_path: Path) -> None:
     """Shared files stay shared, and share nothing with the cache that the plugin still writes."""
-    root, copy = tmp_path / "cache", tmp_path / "copy"
+    root = tmp_path / "cache"
+    copy = tmp_path / "copy"
     (root / "partial").mkdir(parents=True)
     (root / "weights").write_bytes(b"1")
     (root / "partial/link").hardlink_to(root / "weights")

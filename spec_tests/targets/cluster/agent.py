@@ -26,7 +26,8 @@ from typing import Any
 
 TOKEN = "CONFORMANCE_TOKEN"
 _BUFFER_BYTES = 128 * 1024
-_MS_REMOUNT, _MNT_DETACH = 0x20, 0x2
+_MS_REMOUNT = 0x20
+_MNT_DETACH = 0x2
 _owned: list[str] = []
 
 

@@ -196,7 +196,8 @@ class Installed:
     def point_at_hub(self, settings: Mapping[str, str]) -> None:
         """Store Settings with a Hugging Face endpoint, and wait until the nodes have applied it."""
         self._client.change(self.settings(), {"stringData": settings})
-        url, nodes = settings[contract.HUB_ENDPOINT_SETTING], self.nodes()
+        url = settings[contract.HUB_ENDPOINT_SETTING]
+        nodes = self.nodes()
 
         def applied() -> bool:
             return all(

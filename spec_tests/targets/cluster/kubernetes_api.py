@@ -125,7 +125,8 @@ class KubernetesClient:
         lasting: bool = False,
     ) -> Json:
         """Create an object, or POST to a subresource; `clean` spares a lasting one."""
-        api_version, kind = object_["apiVersion"], object_["kind"]
+        api_version = object_["apiVersion"]
+        kind = object_["kind"]
         space = object_["metadata"].get("namespace", "") or namespace
         path = self._path(api_version, kind, space, name if subresource else "", subresource)
         ours = not subresource and kind not in _RESTORED
@@ -265,7 +266,8 @@ class KubernetesClient:
         """Give the events of a kind, until the block ends."""
         connection = HTTPConnection(self.url.removeprefix("http://"))
         connection.request("GET", f"{self._path(api_version, kind, '')}?watch=1")
-        wire, response = connection.sock, connection.getresponse()
+        wire = connection.sock
+        response = connection.getresponse()
 
         def events() -> Iterator[tuple[str, Json]]:
             with closing(connection), suppress(OSError, HTTPException):
@@ -309,7 +311,8 @@ class KubernetesClient:
     def clean(self) -> None:
         """Delete what was created, the newest first, and wait until all of it is gone."""
         # Forgotten first: an object that is stuck must not fail every later test.
-        created, self._created = self._created, []
+        created = self._created
+        self._created = []
         with ExitStack() as stack:
             for api_version, kind, namespace, name in created:
                 metadata = {"name": name, "namespace": namespace}

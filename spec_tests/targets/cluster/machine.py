@@ -38,7 +38,8 @@ class PodMachine(ForeignDisk, ForeignMounts):
 
     def __init__(self, access: NodeAccess, installed: Installed, name: str, sockets: Path) -> None:
         """Prepare the folders; with the real node's name, kubelet's are the real ones."""
-        self.name, self.access = name, access
+        self.name = name
+        self.access = access
         self.disk = self.mounts = self
         self.has_kubelet = name == access.node
         self._path: Any = type("RemotePath", (RemotePath,), {"machine": self})
@@ -176,7 +177,8 @@ class PluginPod:
 
     def __init__(self, client: Any, machine: PodMachine, manifest: Json) -> None:
         """Create the Pod."""
-        self._client, self._machine = client, machine
+        self._client = client
+        self._machine = machine
         self._name = client.create(manifest)["metadata"]["name"]
         containers = manifest["spec"]["containers"]
         self._container = next(c["name"] for c in containers if "https" in ports([c]))
@@ -243,6 +245,7 @@ class PluginPod:
                 if "terminated" in container["state"]:
                     raise ProgramExited(f"the plugin has exited:\n{self.log[-2000:]}", self.log)
                 self._cgroup = container.get("containerID", "").partition("://")[2]
-        self.address, machine = status.get("podIP", ""), self._machine
+        self.address = status.get("podIP", "")
+        machine = self._machine
         sockets: tuple[Any, ...] = (machine.locate(machine.socket), (self.address, self._port))
         return bool(self._cgroup and self.address) and all(map(machine.access.reaches, sockets))

@@ -220,7 +220,8 @@ class ClusterNode(SpecNode):
             match = _RPC_ERROR.search(event["message"])
             if event["involvedObject"].get("uid") != pod.uid or not match:
                 continue
-            uid, count = event["metadata"]["uid"], event.get("count") or 1
+            uid = event["metadata"]["uid"]
+            count = event.get("count") or 1
             if count > self._event_counts.get(uid, 0):
                 self._event_counts[uid] = count
                 return CsiResult(re.sub(r"(?<=[a-z])(?=[A-Z])", "_", match[1]).upper(), match[2])

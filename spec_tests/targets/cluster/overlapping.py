@@ -31,7 +31,8 @@ class OverlappingWorld(ClusterWorld):
     """The real plugins of other lanes would take a Pod with an address for their peer."""
 
     def __init__(self, backend: Any, options: WorldOptions, lane: str, folder: Path) -> None:
-        self._lane, self._folder = lane, folder
+        self._lane = lane
+        self._folder = folder
         register(folder, contract.HUB_ENDPOINT_SETTING, lane, backend.hub.url)
         super().__init__(backend, options)
 

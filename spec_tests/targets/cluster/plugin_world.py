@@ -54,7 +54,9 @@ class PluginBackend:
     """The hub, nodes and plugin Pods of one world."""
 
     def __init__(self, site: Site, options: WorldOptions, lane: Lane, real_seconds: float) -> None:
-        self.site, self.lane, self._options = site, lane, options
+        self.site = site
+        self.lane = lane
+        self._options = options
         self._client = client = site.client
         self._stack = ExitStack()
         self._time = RealTime(real_seconds)
@@ -74,7 +76,8 @@ class PluginBackend:
         self.secrets: Collection[str] = ()
         self.peer_port = ports(site.installed.template["spec"]["containers"]).get(peers.PORT, 0)
         self._account = f"conformance-{site.name}"
-        self.plugin_user, self.worker_user = contract.service_account_user(self._account), ""
+        self.plugin_user = contract.service_account_user(self._account)
+        self.worker_user = ""
 
     def copy_account(self) -> None:
         """Create an account with the plugin's bindings, which a test may take away again."""
@@ -117,7 +120,8 @@ class PluginBackend:
     def advance(self, seconds: float) -> None:
         """Let time pass, and wait a little for the plugins to come to rest."""
         self._time.advance(seconds)
-        quiet, pids = 0, [pid for plugin in self._plugins for pid in plugin.pids]
+        quiet = 0
+        pids = [pid for plugin in self._plugins for pid in plugin.pids]
         for _ in range(_POLLS):
             pause(0.04)
             quiet = 0 if any(self.site.access.call("is_busy", pid) for pid in pids) else quiet + 1

@@ -38,7 +38,8 @@ def reconfigure(world: Any, node: str, change: Callable[[Json], None]) -> None:
     before = world.api.get(contract.API, "NodeModelStore", node)["spec"]
     wanted = deepcopy(before)
     change(wanted)
-    old, new = _fields(before), _fields(wanted)
+    old = _fields(before)
+    new = _fields(wanted)
     stored = _stored(world)
     # Removing a field that only had its default changes nothing.
     changed = {

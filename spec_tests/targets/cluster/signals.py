@@ -25,7 +25,8 @@ class StopSignals:
     @contextmanager
     def deferred(self) -> Iterator[None]:
         """Let a first signal take effect only after the block."""
-        before, self._deferring = self._first, True
+        before = self._first
+        self._deferring = True
         try:
             yield
         finally:

@@ -260,7 +260,8 @@ class ClusterBackend:
             Unsupported: the API server does not reach it.
         """
         (pod,) = (pod for pod in self._plugins() if pod["spec"]["nodeName"] == node)
-        name, space = pod["metadata"]["name"], contract.OPERATOR_NAMESPACE
+        name = pod["metadata"]["name"]
+        space = contract.OPERATOR_NAMESPACE
         port = ports(pod["spec"]["containers"])["https"]
         url = f"{self.url}/api/v1/namespaces/{space}/pods/https:{name}:{port}/proxy"
         if node not in self._reached:
@@ -312,7 +313,8 @@ class ClusterBackend:
     @contextmanager
     def settings(self) -> Iterator[None]:
         """Restore the Settings on exit, and wait until the nodes have applied them."""
-        before, configured = self.installed.settings(), self._configurations()
+        before = self.installed.settings()
+        configured = self._configurations()
         try:
             yield
         finally:

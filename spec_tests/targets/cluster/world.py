@@ -72,7 +72,8 @@ class ClusterWorld(World):
             reconfigure=partial(reconfigure, self),
         )
         self.planted = set()
-        self._hide_worker_requests, self._pod_started = not options.worker, False
+        self._hide_worker_requests = not options.worker
+        self._pod_started = False
         self._default_repository = None
         # Tests of a single node's peer port expect the unmarked digest.
         self._marks = not (options.peer_port and len(options.nodes) == 1)

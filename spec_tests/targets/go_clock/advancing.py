@@ -69,7 +69,8 @@ class GoClock(SkippingClock):
                     stop = timer if exact else max(timer, now + shortest)
                     self._step_to(min(stop, now + _LONGEST_STEP, target))
                     stepped_at = time.monotonic()
-                before, counted_until = counted_until, time.monotonic()
+                before = counted_until
+                counted_until = time.monotonic()
                 self._count(counted_until - before, busy_seconds=counted_until - stepped_at)
         finally:
             if self.offset != offset_before:

@@ -31,7 +31,8 @@ def symbol_value_position(image: bytes, name: bytes) -> int:
         ValueError: the image is unreadable, or has no such symbol.
     """
     sections = _sections(image)
-    symbols, names = sections.get(b".dynsym", range(0)), sections.get(b".dynstr", range(0))
+    symbols = sections.get(b".dynsym", range(0))
+    names = sections.get(b".dynstr", range(0))
     for position in symbols[:: _SYMBOL.size]:
         if _text(image, names.start + _SYMBOL.unpack_from(image, position)[0]) == name:
             return position + _VALUE_IN_SYMBOL

@@ -44,12 +44,15 @@ _HOLD: Final = ("/bin/sh", "-c", 'read -r _ && exec "$@" </dev/null', "launcher"
 _POKE, _CONTINUE, _STEP, _GET_REGISTERS, _SET_REGISTERS, _DETACH, _SEIZE = (
     5, 7, 9, 12, 13, 17, 0x4206,
 )  # fmt: skip
-_TRACE_EXEC, _KILL_WITH_TRACER = 0x10, 0x100000
+_TRACE_EXEC = 0x10
+_KILL_WITH_TRACER = 0x100000
 _STOPPED_AT_EXEC: Final = signal.SIGTRAP | 4 << 8
-_SYS_CLOSE, _SYS_MMAP = 3, 9
+_SYS_CLOSE = 3
+_SYS_MMAP = 9
 _SYSCALL: Final = b"\x0f\x05"
 _Registers = ctypes.c_ulong * 27
-_RAX, _RIP = 10, 16
+_RAX = 10
+_RIP = 16
 _ARGUMENTS: Final = (14, 13, 12, 7, 9, 8)
 """The places of rdi, rsi, rdx, r10, r8 and r9 in the kernel's `user_regs_struct`."""
 _LARGEST_ERRNO: Final = 4095

@@ -43,10 +43,8 @@ class GoRuntime:
 
     def is_active(self) -> bool:
         """Return whether it has run at all since the previous call, or is about to."""
-        before, self._cpu_nanoseconds = (
-            self._cpu_nanoseconds,
-            time.clock_gettime_ns(self.program.cpu_clock),
-        )
+        before = self._cpu_nanoseconds
+        self._cpu_nanoseconds = time.clock_gettime_ns(self.program.cpu_clock)
         return before != self._cpu_nanoseconds or runnable(self._tasks)
 
     def timeout(self) -> float | None:
