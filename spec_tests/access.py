@@ -60,15 +60,17 @@ class AccessWorld:
         metadata = {"metadata": {"name": name}}
         version = f"{_RBAC}/v1"
         self.api.create({"apiVersion": version, "kind": "ClusterRole", "rules": [rule], **metadata})
-        self.api.create(
-            {
-                "apiVersion": version,
-                "kind": "RoleBinding" if namespace else "ClusterRoleBinding",
-                "roleRef": {"apiGroup": _RBAC, "kind": "ClusterRole", "name": name},
-                "subjects": [{"apiGroup": _RBAC, "kind": "User", "name": user}],
-                "metadata": {"name": name} | ({"namespace": namespace} if namespace else {}),
-            }
-        )
+        binding: Json = {
+            "apiVersion": version,
+            "kind": "ClusterRoleBinding",
+            "roleRef": {"apiGroup": _RBAC, "kind": "ClusterRole", "name": name},
+            "subjects": [{"apiGroup": _RBAC, "kind": "User", "name": user}],
+            "metadata": {"name": name},
+        }
+        if namespace:
+            binding["kind"] = "RoleBinding"
+            binding["metadata"]["namespace"] = namespace
+        self.api.create(binding)
 
     @contextmanager
     def rights_withdrawn(self) -> Iterator[None]:
@@ -77,14 +79,12 @@ class AccessWorld:
         Raises:
             Unsupported: the plugin runs as the administrator.
         """
-        bindings = [
-            binding
-            for kind in ("ClusterRoleBinding", "RoleBinding")
-            for binding in self.api.list(f"{_RBAC}/v1", kind)
-            if any(
-                _user(each) == self.backend.plugin_user for each in binding.get("subjects") or ()
-            )
-        ]
+        bindings = []
+        for kind in ("ClusterRoleBinding", "RoleBinding"):
+            for binding in self.api.list(f"{_RBAC}/v1", kind):
+                users = [_user(subject) for subject in binding.get("subjects") or ()]
+                if self.backend.plugin_user in users:
+                    bindings.append(binding)
         if not bindings:
             raise Unsupported("the plugin has no account of its own to take rights from")
         for binding in bindings:

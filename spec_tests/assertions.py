@@ -51,8 +51,17 @@ def comparison(operator: str, left: object, right: object) -> str:
     if operator != "==":
         return _FAILED[operator].format(_shown(left), _shown(right))
     found = list(_differences(left, right, ""))
-    more = [f"{len(found) - _DIFFERENCES} more"] if len(found) > _DIFFERENCES else []
-    return "; ".join([*found[:_DIFFERENCES], *more]) or f"found {_shown(left)} too late"
+    if not found:
+        return f"found {_shown(left)} too late"
+    return abridged(found, _DIFFERENCES)
+
+
+def abridged(texts: list[str], most: int) -> str:
+    """Join at most `most` texts, and say how many more there are."""
+    shown = texts[:most]
+    if len(texts) > most:
+        shown.append(f"{len(texts) - most} more")
+    return "; ".join(shown)
 
 
 def assert_between(found: float, least: float, most: float, what: str) -> None:
@@ -71,9 +80,11 @@ def _differences(left: object, right: object, path: str) -> Iterator[str]:
     if isinstance(left, Mapping) and isinstance(right, Mapping):
         for key in {**left, **right}:
             pair = left.get(key, _ABSENT), right.get(key, _ABSENT)
-            yield from _differences(*pair, f"{path}.{key}" if path else str(key))
+            key_path = f"{path}.{key}" if path else str(key)
+            yield from _differences(*pair, key_path)
     elif long and isinstance(left, Set) and isinstance(right, Set):
-        extra, missing = (_shown(sorted(each, key=repr)) for each in (left - right, right - left))
+        extra = _shown(sorted(left - right, key=repr))
+        missing = _shown(sorted(right - left, key=repr))
         yield f"found {extra}{where} in excess, and {missing} missing"
     elif long and isinstance(left, bytes) and isinstance(right, bytes):
         yield (
@@ -84,13 +95,17 @@ def _differences(left: object, right: object, path: str) -> Iterator[str]:
         for index, pair in enumerate(zip_longest(left, right, fillvalue=_ABSENT)):
             yield from _differences(*pair, f"{path}[{index}]")
     else:
-        position = _first_difference(repr(left), repr(right)) if long else 0
+        position = 0
+        if long:
+            position = _first_difference(repr(left), repr(right))
         yield f"found {_shown(left, position)}{where}, expected {_shown(right, position)}"
 
 
 def _first_difference(left: str | bytes, right: str | bytes) -> int:
-    pairs = enumerate(zip_longest(left, right))
-    return next((index for index, (one, other) in pairs if one != other), 0)
+    for index, (one, other) in enumerate(zip_longest(left, right)):
+        if one != other:
+            return index
+    return 0
 
 
 def _shown(value: object, position: int = 0) -> str:
@@ -104,7 +119,9 @@ def _shown(value: object, position: int = 0) -> str:
 
 
 def _cut(text: str, characters: int) -> str:
-    return text if len(text) <= characters else f"{text[:characters]}…"
+    if len(text) <= characters:
+        return text
+    return f"{text[:characters]}…"
 
 
 def _condition(error: BaseException) -> ast.expr | None:
@@ -140,12 +157,21 @@ def _explained(message: str, values: str, condition: ast.expr | None) -> str:
     return message or values
 
 
+def _asserted_values(lines: list[str]) -> str:
+    """Return what pytest has written after `assert` in a failure's text, or ""."""
+    for line in lines:
+        if line.startswith("assert "):
+            return line.removeprefix("assert ")
+    return ""
+
+
 def first_line(error: BaseException) -> str:
     """Return an error in one line: an assertion's message or subject, and its values."""
     lines = str(error).strip().splitlines() or [type(error).__name__]
     message = "" if lines[0].startswith("assert ") else lines[0]
-    values = next((line[7:] for line in lines if line.startswith("assert ")), "")
-    if answer := re.search(r"where (True|False) = (answered .*)\.ok", str(error)):
+    values = _asserted_values(lines)
+    answer = re.search(r"where (True|False) = (answered .*)\.ok", str(error))
+    if answer:
         expected = "an error" if answer[1] == "True" else "OK"
         told = f"expected {expected}, but the plugin {answer[2]}"
         own = message.replace(answer[2], "").rstrip(": ")
@@ -157,7 +183,9 @@ def first_line(error: BaseException) -> str:
 
 def expectation(item: pytest.Item) -> str:
     """Return a test's whole docstring, its scenario and expectation, without line breaks."""
-    text = inspect.getdoc(item.obj) or "" if isinstance(item, pytest.Function) else ""
+    if not isinstance(item, pytest.Function):
+        return ""
+    text = inspect.getdoc(item.obj) or ""
     return " ".join(text.split())
 
 

@@ -25,8 +25,11 @@ def failed(world: World, artifact: Artifact, *, retry_after: float = 0.0) -> Jso
         assert entry.get("state") != "Ready", (
             f"the download of {artifact.name} had to fail, but the node lists it as Ready"
         )
-        ended = entry.get("state") == "Failed"
-        return entry if ended and (not retry_after or retry_at(entry) > retry_after) else None
+        if entry.get("state") != "Failed":
+            return None
+        if retry_after and retry_at(entry) <= retry_after:
+            return None
+        return entry
 
     return world.until(probe, f"the node lists {artifact.name} as Failed", within_seconds=120)
 
@@ -36,7 +39,9 @@ def ready(world: World, artifact: Artifact, node: SpecNode | None = None) -> Jso
 
     def probe() -> Json | None:
         entry = (node or world.node).entry(artifact.digest)
-        return entry if entry.get("state") == "Ready" else None
+        if entry.get("state") == "Ready":
+            return entry
+        return None
 
     return world.until(probe, f"the node lists {artifact.name} as Ready", within_seconds=60)
 
@@ -82,10 +87,26 @@ def retry_at(entry: Json) -> float:
     return datetime.fromisoformat(entry["retryTime"]).timestamp()
 
 
+def condition_of(found: Json, kind: str) -> Json:
+    """Return the condition of a type, which the object must have."""
+    conditions: list[Json] = found["status"]["conditions"]
+    for condition in conditions:
+        if condition["type"] == kind:
+            return condition
+    raise AssertionError(f"{found['metadata']['name']} has no condition {kind}")
+
+
 def wait_for_resolution(world: World, artifact: Artifact) -> tuple[str, str]:
     """Wait until a resolution is decided, and return status and reason of Resolved."""
+
+    def probe() -> tuple[str, str] | None:
+        status, reason = world.resolution(artifact)
+        if status not in {"True", "False"}:
+            return None
+        return status, reason
+
     return world.until(
-        lambda: found if (found := world.resolution(artifact))[0] in {"True", "False"} else None,
+        probe,
         f"the condition Resolved of {_named(artifact)} is True or False",
         within_seconds=60,
     )
@@ -97,8 +118,7 @@ def resolves(world: World, artifact: Artifact, when: str = "") -> Json:
     Here and below, `when` tells the reader of a failure what the test had done.
     """
     found = wait_for_resolution(world, artifact)
-    conditions = world.stored(artifact)["status"]["conditions"]
-    message = next(each.get("message") for each in conditions if each["type"] == "Resolved")
+    message = condition_of(world.stored(artifact), "Resolved").get("message")
     what = f"the condition Resolved of {_named(artifact, when)}, whose message is {message!r}"
     _check(what, found, ("True", "Resolved"))
     return world.resolved(artifact)

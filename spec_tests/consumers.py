@@ -26,10 +26,11 @@ class Created(NamedTuple):
 def deploy(
     world: World, artifact: str, template: Json | None = None, mode: str = "Node"
 ) -> Created:
-    """Create a ModelDeployment of one Pod for an artifact; with a template it has our form."""
+    """Create a ModelDeployment of one Pod. A `template` overrides the manifest's consumer spec."""
     world.set_setting("model-artifact-delivery-mode", mode)
-    ours: Json = {"roles": [{"name": "serve", "replicas": 1, "template": template or TEMPLATE}]}
-    spec = ours if template else world.consumer_specs.get("ModelDeployment", ours)
+    spec: Json = {"roles": [{"name": "serve", "replicas": 1, "template": template or TEMPLATE}]}
+    if not template:
+        spec = world.consumer_specs.get("ModelDeployment", spec)
     model = {**spec.get("model", {}), "artifactRef": {"name": artifact}}
     return _create(world, "ModelDeployment", "deployed", {**spec, "model": model})
 
@@ -46,7 +47,7 @@ def instance(world: World, artifact: str, *others: str) -> Created:
 
 
 def rendered(world: World, consumer: Created) -> Json:
-    """Wait for the one Pod of a test's only consumer, whatever object lies between the two."""
+    """Wait for the Pod of a test's only consumer, which need not own that Pod directly."""
 
     def new_pods() -> list[Json]:
         pods = world.api.list("v1", "Pod", namespace=NAMESPACE)
@@ -78,7 +79,7 @@ def mount(pod: Json, kind: str) -> Json:
 
 
 def preferred(pod: Json) -> list[list[str]]:
-    """Return the hosts of every term that prefers some, and make sure that no host is required.
+    """Return the hosts of each preferred affinity term, and check that no host is required.
 
     An operator may also place a Pod by other labels, such as those of its InstanceType.
     """
@@ -92,9 +93,9 @@ def preferred(pod: Json) -> list[list[str]]:
         if _HOSTNAME not in str(term):
             continue
         expression = only(term["preference"]["matchExpressions"], "match expression")
-        assert (expression["key"], expression["operator"]) == (_HOSTNAME, "In"), (
-            f"a preferred term must be {_HOSTNAME} In, but is {expression}"
-        )
+        message = f"a preferred term must be {_HOSTNAME} In, but is {expression}"
+        assert expression["key"] == _HOSTNAME, message
+        assert expression["operator"] == "In", message
         found.append(list(expression["values"]))
     return found
 
@@ -102,17 +103,19 @@ def preferred(pod: Json) -> list[list[str]]:
 def report_model(
     world: World, node: str, artifact: Artifact, *, ready: bool = True, **entry: Any
 ) -> None:
-    """Have a node report that it holds an artifact's digest, after another that is in use."""
+    """Write a node's status with two entries: an unrelated model in use, and then the artifact."""
     found = world.nodes[node].store()
     entry = {"digest": artifact.digest, "state": "Ready", "sizeBytes": 1} | entry
     other = {"digest": "sha256:" + "00" * 32, "state": "Ready", "sizeBytes": 1, "referenced": True}
     condition = {
         "type": "Ready",
-        "status": "True" if ready else "False",
-        "reason": "Serving" if ready else "InvalidConfiguration",
+        "status": "True",
+        "reason": "Serving",
         "message": "",
         "lastTransitionTime": "2026-01-01T00:00:00Z",
     }
+    if not ready:
+        condition.update(status="False", reason="InvalidConfiguration")
     capacity = {"totalBytes": 10**9, "storedBytes": 1, "usedPercent": 0}
     world.write_node_status(found, capacity=capacity, models=[other, entry], conditions=[condition])
     world.advance(0)

@@ -45,7 +45,7 @@ FAILURE_REASONS: Final = (
 )
 
 METADATA_BYTES: Final = 64 * 1024
-"""What a plugin may note beside a tree, such as its marker and its listing."""
+"""How many bytes a plugin may store beside a tree, such as its marker and its listing."""
 
 _SIZE: Final = r"\d+(?:\.\d+)? ?(?:[KMGTPE]i)?B"
 PROGRESS: Final = re.compile(
@@ -100,7 +100,7 @@ class ExpectedTree:
         return {file.path: file.content for file in self.files}
 
     def only(self, *paths: str) -> ExpectedTree:
-        """Return the tree that a filter keeping just these paths leaves."""
+        """Return a tree with only these files."""
         return ExpectedTree(tuple(file for file in self.files if file.path in paths))
 
 

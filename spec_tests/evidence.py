@@ -15,16 +15,11 @@ from spec_tests.strict_dict import plain
 
 _LOG_LINES: Final = 60
 _KINDS: Final = (
-    *(
-        (contract.API, kind)
-        for kind in (
-            "ModelArtifact",
-            "NodeModelStore",
-            "ModelPrefetch",
-            "ModelStoreBinding",
-            "ModelStore",
-        )
-    ),
+    (contract.API, "ModelArtifact"),
+    (contract.API, "NodeModelStore"),
+    (contract.API, "ModelPrefetch"),
+    (contract.API, "ModelStoreBinding"),
+    (contract.API, "ModelStore"),
     ("v1", "Pod"),
 )
 
@@ -51,10 +46,10 @@ def of_disks(world: Any) -> list[tuple[str, str]]:
     """Return heading and text of each emulated node's mounts and cache."""
     found = []
     for name, node in world.nodes.items():
-        mounts = [
-            f"{'read-only' if mount.read_only else 'writable'}  {mount.target}  of {mount.root}"
-            for mount in node.mounts.table()
-        ]
+        mounts = []
+        for mount in node.mounts.table():
+            mode = "read-only" if mount.read_only else "writable"
+            mounts.append(f"{mode}  {mount.target}  of {mount.root}")
         files = [f"{facts:>22}  {path}" for path, facts in listing(node.cache_root).items()]
         found += [(f"{name}: mounts", "\n".join(mounts)), (f"{name}: cache", "\n".join(files))]
     return [(title, text) for title, text in found if text]

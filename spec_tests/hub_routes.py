@@ -27,7 +27,7 @@ MODEL_SCOPE: Final = pytest.param("modelScope", marks=pytest.mark.feature("model
 
 @dataclass(frozen=True, slots=True)
 class RoutedHub:
-    """A private repository on such a hub, and the configuration that leads to it."""
+    """A private repository on the hub of `routed_hub`, and the configuration that reaches it."""
 
     hub: Any
     repository: HubRepository
@@ -74,6 +74,12 @@ def routed_hub(world: World, kind: str, route: str) -> Iterator[RoutedHub]:
             "revision": branch,
             "secretRef": {"name": "model-token"},
         }
+        if route == "proxy":
+            endpoint = named_hub
+            no_proxy = "other.test"
+        else:
+            endpoint = hub.url
+            no_proxy = f"other.test,{world.address}"
         routes = {f"{NAME}:{port}": (world.address, port) for port in ports}
         with Proxy(clock=world.backend.clock, host=world.address, routes=routes) as proxy:
             yield RoutedHub(
@@ -82,9 +88,9 @@ def routed_hub(world: World, kind: str, route: str) -> Iterator[RoutedHub]:
                     "acme/routed", found.resolve(branch).id, tree, found, token
                 ),
                 spec={"source": {kind: source}},
-                endpoint=named_hub if route == "proxy" else hub.url,
+                endpoint=endpoint,
                 proxy=proxy,
-                no_proxy="other.test" if route == "proxy" else f"other.test,{world.address}",
+                no_proxy=no_proxy,
                 bundle=trust(world, authority),
             )
 

@@ -18,7 +18,7 @@ from spec_tests import contract
 from spec_tests.history import StoredWrite
 
 Findings = Iterator[tuple[str, str]]
-"""Each is a rule, and what a stored version has against it."""
+"""Pairs of a rule and a description of how a stored version violates it."""
 
 _REASONS_OF_CONDITIONS: Final = {
     ("Ready", "True"): ("NS-RES-21", "Serving"),
@@ -62,8 +62,11 @@ def _version(write: StoredWrite) -> str:
 
 
 def _condition(found: Json, kind: str) -> Json:
-    conditions = found.get("status", {}).get("conditions") or ()
-    return next((each for each in conditions if each.get("type") == kind), {})
+    conditions: list[Json] = found.get("status", {}).get("conditions") or []
+    for condition in conditions:
+        if condition.get("type") == kind:
+            return condition
+    return {}
 
 
 # NodeModelStore
@@ -97,9 +100,12 @@ def _entry(entry: Json) -> Findings:
     if state != "Failed":
         return
     reason = entry.get("reason")
+    needed = ["reason", "message"]
     # These two do not back off, so they have no next attempt to wait for.
-    needed = [] if reason in {"InvalidRequest", "Canceled"} else ["retryTime"]
-    if missing := [key for key in ("reason", "message", *needed) if not entry.get(key)]:
+    if reason not in {"InvalidRequest", "Canceled"}:
+        needed.append("retryTime")
+    missing = [key for key in needed if not entry.get(key)]
+    if missing:
         yield "NS-RES-10", f"has a Failed entry without {' and '.join(missing)}: {entry}"
     if reason and reason not in contract.FAILURE_REASONS:
         yield "NS-FR-07", f"has the failure reason {reason!r}, which the contract does not list"
@@ -138,13 +144,16 @@ def _tenant_names(writes: Sequence[StoredWrite]) -> set[str]:
 def _names_a_tenant(part: Json | None, names: set[str]) -> Findings:
     text = json.dumps(part)
     for name in sorted(names):
-        if name in text and (found := re.search(rf"\b{re.escape(name)}\b", text)):
+        if name not in text:
+            continue
+        found = re.search(rf"\b{re.escape(name)}\b", text)
+        if found:
             excerpt = text[max(found.start() - 60, 0) : found.end()]
             yield "NS-RES-13", f"names the tenant's {name}: …{excerpt}"
 
 
 class _PinsStand:
-    """Checks that no pin leaves before anything has happened that could withdraw one."""
+    """Checks that a worker removes no pin until some write has given it a reason to."""
 
     def __init__(self) -> None:
         self._any_prefetch = False
@@ -158,9 +167,8 @@ class _PinsStand:
 
     def check(self, write: StoredWrite) -> Findings:
         """Judge a write of a NodeModelStore."""
-        before, after = (
-            set(each.get("spec", {}).get("pinned") or ()) for each in (write.before, write.after)
-        )
+        before = set(write.before.get("spec", {}).get("pinned") or ())
+        after = set(write.after.get("spec", {}).get("pinned") or ())
         if before - after and not self._may_be_withdrawn:
             yield "MP-PIN-02", f"has lost the pin {min(before - after)}, which nobody withdrew"
 
@@ -186,7 +194,8 @@ def _update_may_withdraw_a_pin(write: StoredWrite) -> bool:
         case "nodemodelstores":
             return not _ready_digests(before) <= _ready_digests(after)
         case "modelartifacts":
-            was, now = (_condition(each, "Resolved").get("status") for each in (before, after))
+            was = _condition(before, "Resolved").get("status")
+            now = _condition(after, "Resolved").get("status")
             return bool(was == "True" and now != "True")
         case "modelstores":
             return bool(before["spec"].get("nodeSelector") != after["spec"].get("nodeSelector"))
@@ -205,7 +214,10 @@ def _artifact_status(write: StoredWrite) -> Findings:
     status = write.after.get("status", {})
     before = write.before.get("status", {}).get("resolved") or {}
     after = status.get("resolved") or {}
-    rule = "AR-HF-01" if "huggingFace" in write.after["spec"]["source"] else "AR-REV-02"
+    if "huggingFace" in write.after["spec"]["source"]:
+        rule = "AR-HF-01"
+    else:
+        rule = "AR-REV-02"
     for key in ("revision", "manifestDigest"):
         if before.get(key) and after.get(key) != before[key]:
             yield rule, f"changes status.resolved.{key} from {before[key]} to {after.get(key)}"

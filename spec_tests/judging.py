@@ -56,7 +56,11 @@ class BlockResults:
 
     def failures(self) -> Mapping[str, BaseException]:
         """Return the rules that are broken."""
-        return {r: e for r, e in self.found.items() if e and not isinstance(e, Unsupported)}
+        return {
+            rule: error
+            for rule, error in self.found.items()
+            if error and not isinstance(error, Unsupported)
+        }
 
 
 _current = BlockResults()
@@ -83,7 +87,7 @@ def go_on_without(step: str) -> None:
 def judging(*rules: str) -> Iterator[None]:
     """Record a failure in the block against these rules only, and continue the test.
 
-    A limit of `limits` that is reached in the block fails them too, and ends the test.
+    A real-time limit that expires in the block fails these rules too, and ends the test.
     """
     outcome: BaseException | None = None
     try:
@@ -100,18 +104,28 @@ def judging(*rules: str) -> Iterator[None]:
 def last_blocks(test: Callable[..., object]) -> Mapping[str, int]:
     """Return the rules that a test's blocks name, each with the last line of its last block."""
     lines, first = inspect.getsourcelines(test)
-    blocks = sorted(
-        (first - 1 + (node.end_lineno or 0), str(rule.value))
-        for node in ast.walk(ast.parse(textwrap.dedent("".join(lines))))
-        if isinstance(node, ast.With) and ast.unparse(node.items[0]).startswith("judging(")
-        for rule in ast.walk(node.items[0])
-        if isinstance(rule, ast.Constant)
-    )
-    return {rule: line for line, rule in blocks}
+    tree = ast.parse(textwrap.dedent("".join(lines)))
+    blocks = []
+    for node in ast.walk(tree):
+        if isinstance(node, ast.With):
+            last_line = first - 1 + (node.end_lineno or 0)
+            blocks += [(last_line, rule) for rule in _judged_rules(node)]
+    return {rule: line for line, rule in sorted(blocks)}
+
+
+def _judged_rules(block: ast.With) -> list[str]:
+    """Return the rules of a `with judging(...)` block, and none for any other block."""
+    match block.items[0].context_expr:
+        case ast.Call(func=ast.Name(id="judging")) as call:
+            return [str(node.value) for node in ast.walk(call) if isinstance(node, ast.Constant)]
+    return []
 
 
 def unfinished(test: Callable[..., object], error: BaseException) -> set[str]:
     """Return the rules with a block that had not ended when an error ended the test."""
-    frames = walk_tb(error.__traceback__)
-    stopped = next((line for frame, line in frames if frame.f_code is test.__code__), 0)
+    stopped = 0
+    for frame, line in walk_tb(error.__traceback__):
+        if frame.f_code is test.__code__:
+            stopped = line
+            break
     return {rule for rule, line in last_blocks(test).items() if line >= stopped}

@@ -28,16 +28,19 @@ def search(world: Any, folders: Iterable[Path]) -> Mapping[str, list[str]]:
     queries = (entry.query for entry in world.hub.requests.entries(host="cdn"))
     signatures = {found for query in queries for found in _SIGNATURE.findall(query)}
     tokens = {*world.planted, *world.backend.secrets} - {""}
-    texts = {"the log": world.log.text, **(_objects(world) if tokens or signatures else {})}
-    exposed, signed = (
-        [
-            f"{where} must hold no {kind}, but has: {excerpt(text, secret, tokens | signatures)}"
-            for where, text in texts.items()
-            for secret in sorted(secrets)
-            if secret in text
-        ]
-        for kind, secrets in (("token", tokens), ("signature of a URL", signatures))
-    )
+    texts = {"the log": world.log.text}
+    if tokens or signatures:
+        texts.update(_objects(world))
+
+    def in_texts(kind: str, secrets: set[str]) -> Iterator[str]:
+        for where, text in texts.items():
+            for secret in sorted(secrets):
+                if secret in text:
+                    shown = excerpt(text, secret, tokens | signatures)
+                    yield f"{where} must hold no {kind}, but has: {shown}"
+
+    exposed = list(in_texts("token", tokens))
+    signed = list(in_texts("signature of a URL", signatures))
     stored = [leak for root in folders for leak in _in_files(root, world.planted - {""})]
     by_rule = {"NS-DL-22": [*exposed, *stored], "NS-FR-08": [*exposed, *signed]}
     return {rule: findings for rule, findings in by_rule.items() if findings}
@@ -51,7 +54,12 @@ def excerpt(text: str, secret: str, others: Iterable[str] = ()) -> str:
     position = line.find(_masked(secret))
     start = max(position - _CONTEXT_CHARACTERS, 0)
     end = position + len(_masked(secret)) + _CONTEXT_CHARACTERS
-    return ("…" if start else "") + line[start:end] + ("…" if line[end:] else "")
+    shown = line[start:end]
+    if start > 0:
+        shown = "…" + shown
+    if end < len(line):
+        shown += "…"
+    return shown
 
 
 def _masked(secret: str) -> str:

@@ -12,7 +12,7 @@ from typing import Final
 
 @dataclass(frozen=True, slots=True)
 class Level:
-    """A level's promise and the prefixes of its rules."""
+    """What a conformance level guarantees, and the prefixes of its rules."""
 
     promise: str
     rules: tuple[str, ...]
@@ -79,9 +79,12 @@ _OF_THE_PLUGIN: Final = {"core", "downloads", "capacity", "reporting", "peer-syn
 
 
 def requires(level: str, what: str) -> bool:
-    """Return whether a level needs a program, or a feature: only those that its promise names."""
-    features = {level, "progress"} if level == "public-api" else {level}
-    return what in {*features, "model-manager" if level in _OF_THE_PLUGIN else "worker"}
+    """Return whether an implementation needs a program or a feature to meet a level."""
+    program = "model-manager" if level in _OF_THE_PLUGIN else "worker"
+    needed = {program, level}
+    if level == "public-api":
+        needed.add("progress")
+    return what in needed
 
 
 def not_claimed(level: str) -> str:

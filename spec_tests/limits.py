@@ -14,7 +14,7 @@ from emulator.clock import ManualClock
 _RESTLESS_WAITS: Final = 12
 """How often in a row the clock may give up waiting for idleness, after ten seconds each."""
 _STOP_SECONDS: Final = 0.1
-"""The real time for a stop of the clock, once a second: a day has many for a program that polls."""
+"""The real time that a test gains when the clock stops, at most once per simulated second."""
 
 
 @contextmanager
@@ -37,14 +37,14 @@ def limited(seconds: float) -> Iterator[None]:
 
 
 def allow(seconds: float) -> None:
-    """Move the running limit, for a wait that the test has asked for."""
+    """Extend the current time limit, for a wait that the test has asked for."""
     left, interval = signal.getitimer(signal.ITIMER_REAL)
     if left:
         signal.setitimer(signal.ITIMER_REAL, left + seconds, interval)
 
 
 class ImpatientClock(ManualClock):
-    """A manual clock that fails the test when programs never come to rest."""
+    """A manual clock that fails the test if the programs never become idle."""
 
     _restless = 0
     _last_stop: float | None = None
@@ -54,7 +54,10 @@ class ImpatientClock(ManualClock):
             self._last_stop = self.monotonic()
             allow(_STOP_SECONDS)
         idle = super().wait_idle()
-        self._restless = 0 if idle else self._restless + 1
+        if idle:
+            self._restless = 0
+        else:
+            self._restless += 1
         if self._restless >= _RESTLESS_WAITS:
             seconds = _RESTLESS_WAITS * self._idle_timeout_seconds
             pytest.fail(

@@ -45,10 +45,12 @@ class ModelScopeWorld:
         self, name: str = "acme/tiny", tree: ExpectedTree = TINY, *, private: bool = False
     ) -> HubRepository:
         """Put a repository on the hub; a private one has a token that reads it."""
-        token = f"ms-{name.replace('/', '-')}-token" if private else ""
-        if token:
+        token = ""
+        readers = []
+        if private:
+            token = f"ms-{name.replace('/', '-')}-token"
             self.hub.add_token(token, user=name)
-        readers = [name] if token else []
+            readers.append(name)
         served, tree = self.world.served(tree)
         found = self.hub.add_repository(name, served.contents(), private=private, readers=readers)
         return HubRepository(name, found.resolve("master").id, as_listed(tree), found, token)

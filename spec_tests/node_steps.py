@@ -60,8 +60,11 @@ def ended(world: World, artifact: Artifact, *, began: float = 0.0) -> Json:
 
     def probe() -> Json | None:
         entry = world.node.entry(artifact.digest)
-        earlier = entry.get("state") == "Failed" and began and retry_at(entry) < began
-        return entry if entry.get("state") in {"Ready", "Failed"} and not earlier else None
+        if entry.get("state") not in {"Ready", "Failed"}:
+            return None
+        if entry["state"] == "Failed" and began and retry_at(entry) < began:
+            return None
+        return entry
 
     what = f"status.models lists the download of {artifact.name!r} as Ready or Failed"
     return world.until(probe, what, within_seconds=_ATTEMPT_SECONDS)
@@ -78,13 +81,19 @@ def expect_failure(world: World, artifact: Artifact, reason: str, what: str) -> 
 
 
 def _attempt(world: World, artifact: Artifact, expected: str, what: str) -> Json:
-    began = world.now() if world.node.entry(artifact.digest).get("retryTime") else 0.0
+    began = 0.0
+    if world.node.entry(artifact.digest).get("retryTime"):
+        began = world.now()
     ask(world, artifact)
     entry = ended(world, artifact, began=began)
-    found = "Ready" if entry["state"] == "Ready" else f"Failed with {entry.get('reason')}"
+    if entry["state"] == "Ready":
+        found = "Ready"
+    else:
+        found = f"Failed with {entry.get('reason')}"
     if found != expected:
-        detail = f" ({entry['message']})" if entry.get("message") else ""
-        raise AssertionError(f"{what}: expected the state {expected}, found {found}{detail}")
+        if entry.get("message"):
+            found += f" ({entry['message']})"
+        raise AssertionError(f"{what}: expected the state {expected}, found {found}")
     return entry
 
 
@@ -118,8 +127,12 @@ def ready_names(world: World, *artifacts: Artifact) -> list[str]:
 
 def on_disk(world: World, *artifacts: Artifact) -> list[str]:
     """Return the names of the artifacts whose first file is in the cache, published or not."""
-    root = world.node.cache_root
-    return [a.name for a in artifacts if files_containing(root, a.tree.files[0].content[-64:])]
+    names = []
+    for artifact in artifacts:
+        last_bytes = artifact.tree.files[0].content[-64:]
+        if files_containing(world.node.cache_root, last_bytes):
+            names.append(artifact.name)
+    return names
 
 
 def requests_since(world: World, count: int = 0, path: str = "*") -> list[str]:

@@ -42,7 +42,7 @@ def with_context(call: PublishCall, changes: Mapping[str, str | None]) -> Publis
 
 
 def remove_files(files: Iterable[Path]) -> None:
-    """Remove files, from write-protected directories too."""
+    """Remove files, from write-protected folders too."""
     for path in files:
         path.parent.chmod(0o755)
         path.unlink()
@@ -117,11 +117,12 @@ class SpecNode:
             contract.POD_NAME: pod,
             contract.POD_UID: uid,
         }
+        secrets = {"token": artifact.token} if artifact.token else {}
         return PublishCall(
             volume_id="csi-" + hashlib.sha256(f"{uid}{volume}".encode()).hexdigest(),
             target=self.pods_dir / uid / "volumes/kubernetes.io~csi" / volume / "mount",
             context=context,
-            secrets={"token": artifact.token} if artifact.token else {},
+            secrets=secrets,
         )
 
     def publish(self, call: PublishCall) -> CsiResult:
@@ -130,14 +131,12 @@ class SpecNode:
         A plugin may refuse a malformed call while it starts, so the next one is repeated too.
         """
         answer = self.publish_now(call)
-        ephemeral_mount = (call.context.get(contract.EPHEMERAL), call.capability) == (
-            "true",
-            "mount",
-        )
-        starting = self._starting
-        if ephemeral_mount and self._in_pods_dir(call.target):
+        if not self._starting:
+            return answer
+        is_ephemeral = call.context.get(contract.EPHEMERAL) == "true"
+        if is_ephemeral and call.capability == "mount" and self._in_pods_dir(call.target):
             self._starting = False
-        for _ in range(_STARTING_SECONDS if starting else 0):
+        for _ in range(_STARTING_SECONDS):
             backs_off = any(reason in answer.message for reason in contract.FAILURE_REASONS)
             if answer.code != "UNAVAILABLE" or backs_off:
                 break
@@ -174,7 +173,8 @@ class SpecNode:
             if answer.code not in {"ABORTED", "UNAVAILABLE"}:
                 raise AssertionError(f"{what}: expected OK or a retry, but the plugin {answer}")
             pause = self._retry_delay(artifact)
-            backoffs += pause > 1
+            if pause > 1:
+                backoffs += 1
             if backoffs > _BACKOFFS:
                 break
             self._world.advance(pause)
@@ -193,18 +193,18 @@ class SpecNode:
 
     @property
     def pods_dir(self) -> Path:
-        """Return kubelet's directory of Pods."""
+        """Return kubelet's folder of Pods."""
         return self.kubelet_dir / "pods"
 
     @property
     def kubelet_dir(self) -> Path:
-        """Return kubelet's own directory."""
+        """Return kubelet's own folder."""
         kubelet_dir: Path = self._emulated.kubelet_dir
         return kubelet_dir
 
     @property
     def cache_root(self) -> Path:
-        """Return the cache directory, whose layout the contract does not specify."""
+        """Return the cache folder, whose layout the contract does not specify."""
         cache_root: Path = self._emulated.cache_root
         return cache_root
 
@@ -214,7 +214,7 @@ class SpecNode:
         return self._emulated.disk
 
     def fill_disk(self, percent: float) -> None:
-        """Fill the disk and make the plugin measure it: five minutes on, or by a restart."""
+        """Fill the disk, then wait five minutes or restart the plugin so that it notices."""
         self.disk.fill(percent)
         if isinf(self._world.backend.max_advance_seconds):
             self._world.advance(_COLLECTION_SECONDS)
@@ -242,16 +242,16 @@ class SpecNode:
         return [mount for mount in self.mounts.table() if mount.target == call.target]
 
     def tree(self, call: PublishCall) -> Path:
-        """Return the directory that a mount shows."""
+        """Return the folder that a mount shows."""
         mount = only(self.mounted(call), "mount on the target")
         # The kernel names a root within its filesystem, which need not be a path.
         root = type(self.cache_root)(mount.root)
         return root if root.is_dir() else call.target
 
     def markers(self, call: PublishCall, artifact: Artifact) -> list[Path]:
-        """Return the files beside the mounted tree that name the digest, or bear it in their name.
+        """Return the files beside the mounted tree that have the digest in their content or name.
 
-        Where there are none, those of the next directory above it that has some.
+        If there are none, the search continues upwards, as far as the cache root.
         """
         digest = artifact.digest.partition(":")[2]
         for folder in self.tree(call).parents:
@@ -266,13 +266,9 @@ class SpecNode:
     def read_all(self, call: PublishCall) -> dict[str, bytes]:
         """Return every file a container would see through the mount, with its content."""
         root = self.tree(call)
-        return {
-            path.relative_to(root).as_posix(): self._emulated.read_file(
-                call.target, path.relative_to(root).as_posix()
-            )
-            for path in root.rglob("*")
-            if path.is_file()
-        }
+        files = [path for path in root.rglob("*") if path.is_file()]
+        names = [path.relative_to(root).as_posix() for path in files]
+        return {name: self._emulated.read_file(call.target, name) for name in names}
 
     def read_pod(self, pod: Pod, path: str) -> bytes:
         """Return a file as the container of a running Pod sees it."""
@@ -322,15 +318,19 @@ class SpecNode:
 
     def entry(self, digest: str) -> Json:
         """Return the status entry of a digest, or an empty one."""
-        models = self.store().get("status", {}).get("models") or []
-        none = StrictDict({}, f"status.models of NodeModelStore {self.name}, entry {digest[:15]}…")
-        return next((model for model in models if model.get("digest") == digest), none)
+        models: list[Json] = self.store().get("status", {}).get("models") or []
+        for model in models:
+            if model.get("digest") == digest:
+                return model
+        return StrictDict({}, f"status.models of NodeModelStore {self.name}, entry {digest[:15]}…")
 
     def condition(self, kind: str) -> Json:
         """Return a condition of the NodeModelStore, or an empty one."""
-        conditions = self.store().get("status", {}).get("conditions") or []
-        none = StrictDict({}, f"condition {kind} of NodeModelStore {self.name}")
-        return next((condition for condition in conditions if condition.get("type") == kind), none)
+        conditions: list[Json] = self.store().get("status", {}).get("conditions") or []
+        for condition in conditions:
+            if condition.get("type") == kind:
+                return condition
+        return StrictDict({}, f"condition {kind} of NodeModelStore {self.name}")
 
     def summary(self) -> str:
         """Return the node's status in one line."""
@@ -339,8 +339,7 @@ class SpecNode:
             f"{condition.get('type')}={condition.get('status')} {condition.get('reason', '')}"
             for condition in status.get("conditions") or []
         ]
-        parts += [
-            " ".join(str(model[key])[:20] for key in ("digest", "state", "reason") if key in model)
-            for model in status.get("models") or []
-        ]
+        for model in status.get("models") or []:
+            words = [str(model[key])[:20] for key in ("digest", "state", "reason") if key in model]
+            parts.append(" ".join(words))
         return f"{self.name}: {', '.join(parts[:8]) or 'no status'}"

@@ -36,7 +36,7 @@ from spec_tests.strict_dict import StrictDict
 _DEADLINE_SECONDS: Final = 30.0
 _MOUNT: Final = "mount"
 USER_AGENT: Final = "conformance-suite"
-"""It tells a test's writes from those of the program whose identity the test has taken."""
+"""Distinguishes a test's writes from those of the program that it impersonates."""
 
 
 @dataclass(frozen=True, slots=True, repr=False)
@@ -53,7 +53,9 @@ class CsiResult:
 
     def __repr__(self) -> str:
         """Return the text that a failed assertion shows."""
-        return f"answered {self.code}" + (f": {self.message}" if self.message else "")
+        if self.message:
+            return f"answered {self.code}: {self.message}"
+        return f"answered {self.code}"
 
 
 @dataclass(frozen=True, slots=True)

@@ -147,8 +147,10 @@ def _manifest(config: pytest.Config) -> ProgramManifest:
     try:
         if programs:
             preflight.check(manifest)
-        elif fault := "" if PROXY in os.environ else cluster_fault():
-            raise pytest.UsageError(fault)
+        elif PROXY not in os.environ:
+            fault = cluster_fault()
+            if fault:
+                raise pytest.UsageError(fault)
     except ManifestError as error:
         raise pytest.UsageError(f"{file}: {error}") from error
     if config.getoption("--expected-failures") is None:
@@ -207,7 +209,9 @@ def _plan(config: pytest.Config, items: list[pytest.Item]) -> None:
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> plan.LaneScheduling | None:
     """Keep the tests that cannot run side by side in one process."""
-    return plan.LaneScheduling(config, log) if config.option.part in plan.IN_LANES else None
+    if config.option.part in plan.IN_LANES:
+        return plan.LaneScheduling(config, log)
+    return None
 
 
 def _select(config: pytest.Config, items: list[pytest.Item]) -> None:
@@ -217,7 +221,8 @@ def _select(config: pytest.Config, items: list[pytest.Item]) -> None:
     if not rules and not levels:
         return
     known = config.stash[REGISTRY].rules
-    if unknown := [each for each in rules if not any(rule.startswith(each) for rule in known)]:
+    unknown = [each for each in rules if not any(rule.startswith(each) for rule in known)]
+    if unknown:
         raise pytest.UsageError(f"--rule {unknown[0]}: no rule begins so; docs/rules has them all")
     left = [item for item in items if not _selected(item)]
     items[:] = [item for item in items if _selected(item)]
@@ -234,7 +239,9 @@ def is_selected(config: pytest.Config, rule: str) -> bool:
     """Return whether `--rule` and `--level` leave a rule in this run."""
     rules = tuple(config.getoption("--rule"))
     levels = config.getoption("--level")
-    return not (rules or levels) or rule.startswith(rules) or level_of(rule) in levels
+    if not rules and not levels:
+        return True
+    return rule.startswith(rules) or level_of(rule) in levels
 
 
 def _count(items: list[pytest.Item]) -> None:
@@ -250,7 +257,10 @@ def _count(items: list[pytest.Item]) -> None:
 
 def needed_features(item: pytest.Item) -> set[str]:
     """Return the features that a test names, and those that its rules are about."""
-    return set(_marker_args(item, "feature")).union(*map(features_of, _marker_args(item, "rule")))
+    features = set(_marker_args(item, "feature"))
+    for rule in _marker_args(item, "rule"):
+        features |= features_of(rule)
+    return features
 
 
 def _marker_args(item: pytest.Item, marker: str) -> list[str]:
@@ -259,8 +269,10 @@ def _marker_args(item: pytest.Item, marker: str) -> list[str]:
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
     """Skip a test whose needs are not met, and record the reason."""
-    on_a_node = {"kernel-mounts"} if item.config.getoption("--target") == "cluster" else set()
-    absent = missing(tuple(need for need in _marker_args(item, "needs") if need not in on_a_node))
+    needs = _marker_args(item, "needs")
+    if item.config.getoption("--target") == "cluster":  # Its nodes mount, and not this machine.
+        needs = [need for need in needs if need != "kernel-mounts"]
+    absent = missing(tuple(needs))
     if absent:
         reason = f"needs {', '.join(absent)}"
         item.user_properties.append(("not-run", reason))
@@ -295,7 +307,9 @@ def pytest_runtest_makereport(
         report.user_properties = [*report.user_properties, ("by-rule", found)]
         broken = {rule for rule, (outcome, _) in found.items() if outcome not in _NOT_FAILED}
         if report.failed and broken and broken.isdisjoint(_selected(item)):
-            report.outcome, report.longrepr = "passed", None  # only an unselected rule failed
+            # Only a rule that was not selected has failed.
+            report.outcome = "passed"
+            report.longrepr = None
     elif call.excinfo and call.when != "teardown" and _has_failed(report):
         found = _by_rule_without_blocks(item, call.excinfo.value)
         report.user_properties = [*report.user_properties, ("by-rule", found)]
@@ -388,8 +402,10 @@ def _by_rule(
             found[rule] = (_LEFT_OUT, left_out[rule])
         elif rule in judged.found:
             failure = judged.found[rule]
-            passed = cut_short.get(rule, (TestOutcome.PASSED.value, ""))
-            found[rule] = _outcome(item, failure) if failure else passed
+            if failure:
+                found[rule] = _outcome(item, failure)
+            else:
+                found[rule] = cut_short.get(rule, (TestOutcome.PASSED.value, ""))
         elif rule in named and error is not None and not isinstance(error, Unsupported):
             found[rule] = (TestOutcome.NOT_RUN.value, f"the test ended before: {first_line(error)}")
         else:
@@ -422,9 +438,12 @@ def _outcome(item: pytest.Item, error: BaseException) -> tuple[str, str]:
     seen = describe(item, error)
     if isinstance(error, Unsupported):
         return _LEFT_OUT, seen
-    if REFUSALS in item.stash and (refused := item.stash[REFUSALS].summary()):
-        seen = f"{refused}; then: {seen}"
-    if gaps := list(item.stash.get(GAPS, ())):
+    if REFUSALS in item.stash:
+        refused = item.stash[REFUSALS].summary()
+        if refused:
+            seen = f"{refused}; then: {seen}"
+    gaps = list(item.stash.get(GAPS, ()))
+    if gaps:
         cause = f"the emulator could not serve a request, so this is not judged ({gaps[0]})"
         return TestOutcome.SUITE_ERROR.value, f"{cause}; then: {seen}"
     if not _is_implementation_error(error):

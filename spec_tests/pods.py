@@ -80,7 +80,7 @@ class PodNode(Protocol):
 
     @property
     def pods_dir(self) -> Path:
-        """Return kubelet's directory of Pods."""
+        """Return kubelet's folder of Pods."""
 
 
 class Pod:

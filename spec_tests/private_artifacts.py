@@ -43,9 +43,10 @@ class PrivateArtifact:
     def twin(self, namespace: str = "team-a") -> Artifact:
         """Resolve a second artifact with this spec; another namespace gets its own Secret."""
         world = self.world
-        name = "twin" if namespace == "team-a" else self.artifact.name
+        name = "twin"
         repository = replace(self.repository, token="")
         if namespace != "team-a":
+            name = self.artifact.name
             repository = replace(repository, token=f"token_of_{namespace}")
             self.hub.add_token(repository.token, user=namespace)
             repository.hub.readers.add(namespace)

@@ -131,7 +131,8 @@ def load(package: Traversable = _PACKAGE) -> RuleCatalogue:
             rules[rule.id] = rule
             digest.update(f"{rule!r}\n".encode())
     pending = read_pending((package / "pending.txt").read_text(encoding="utf-8"))
-    if unknown := pending - rules.keys():
+    unknown = pending - rules.keys()
+    if unknown:
         raise CatalogueError(f"pending.txt names rules that do not exist: {sorted(unknown)}")
     return RuleCatalogue(rules, pending, digest.hexdigest()[:8])
 

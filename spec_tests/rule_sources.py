@@ -54,7 +54,10 @@ def functions(source: str) -> Iterator[tuple[str, ast.FunctionDef]]:
     seen: Counter[str] = Counter()
     for name, function in _functions(ast.parse(source), ""):
         seen[name] += 1
-        yield (name if seen[name] == 1 else f"{name}-{seen[name]}"), function
+        if seen[name] == 1:
+            yield name, function
+        else:
+            yield f"{name}-{seen[name]}", function
 
 
 def _functions(parent: ast.AST, prefix: str) -> Iterator[tuple[str, ast.FunctionDef]]:
@@ -75,10 +78,13 @@ def implementations(root: Path) -> dict[str, list[Place]]:
         for name, function in functions(source):
             texts[Place(path, name)] = ast.get_docstring(function) or ""
     for path, source in _files(root, "chart/**/*.yaml"):
-        texts[Place(path)] = "\n".join(
-            line if line.startswith("#") else "" for line in source.splitlines()
-        )
+        texts[Place(path)] = "\n".join(map(_comment, source.splitlines()))
     return _inverted((place, claimed(text)) for place, text in texts.items())
+
+
+def _comment(line: str) -> str:
+    """Return a line of YAML if it is a comment, and otherwise an empty line."""
+    return line if line.startswith("#") else ""
 
 
 @cache

@@ -49,11 +49,11 @@ class World(AccessWorld):
 
     node_class = SpecNode
     consumer_specs: Mapping[str, Json] = MappingProxyType({})
-    """The manifest's, for an implementation whose consumers have another form than ours."""
+    """The manifest's specs for ModelDeployments and Instances, where they differ from ours."""
     replaced_rules: Mapping[str, str] = MappingProxyType({})
     """What the manifest's version of the contract says in place of some rules."""
     before_setting: Callable[[str, str | None], None] | None = None
-    """Is told of a Setting's name and value before they are stored."""
+    """A callback that gets a Setting's name and value before they are stored."""
 
     def __init__(self, backend: Backend, options: WorldOptions) -> None:
         """Add the nodes and wait until their plugins are registered."""
@@ -205,7 +205,8 @@ class World(AccessWorld):
             return eventually(probe, what, timeout_seconds=SOON_SECONDS)
         for _ in range(_EXTRA_SECONDS):
             self.advance(1)
-            if answer := probe():
+            answer = probe()
+            if answer:
                 return answer
         with suppress(WaitTimeout):
             return eventually(probe, what)
@@ -224,13 +225,16 @@ class World(AccessWorld):
             raise WaitTimeout(f"{what}, after a wait of {waited:.0f} s: {found}") from None
 
     def seen_by(self, probe: Callable[[], object]) -> str:
-        """Return the objects that a probe looks at; the hub and the nodes if it looks at none."""
-        if objects := self.api.reads_of(probe):
+        """Describe the objects that a probe reads, or the hub and the nodes if it reads none."""
+        objects = self.api.reads_of(probe)
+        if objects:
             return str(objects)
         requests = self.hub_requests()
-        last = f", the last {requests[-1].method} {requests[-1].path}" if requests else ""
+        hub = f"{len(requests)} requests to the hub"
+        if requests:
+            hub += f", the last {requests[-1].method} {requests[-1].path}"
         nodes = [node.summary() for node in self.nodes.values()]
-        return "; ".join([*nodes, f"{len(requests)} requests to the hub{last}"])
+        return "; ".join([*nodes, hub])
 
     # the hub
 
@@ -246,12 +250,15 @@ class World(AccessWorld):
         for file in tree.files:
             # The test and the hub must agree on what LFS is, or every digest would be off.
             assert LfsRule().covers(file.path, len(file.content)) == file.lfs, file.path
-        token = f"hf_{name.translate(_TO_UNDERSCORES)}_token" if private or gated else ""
-        if token:
+        token = ""
+        readers = []
+        if private or gated:
+            token = f"hf_{name.translate(_TO_UNDERSCORES)}_token"
             self.hub.add_token(token, user=name)
+            readers.append(name)
         served, tree = self.served(tree)
         found = self.hub.add_repository(
-            name, served.contents(), private=private, gated=gated, readers=[name] if token else []
+            name, served.contents(), private=private, gated=gated, readers=readers
         )
         return HubRepository(name, found.resolve("main").id, tree, found, token)
 
@@ -420,7 +427,9 @@ class World(AccessWorld):
             self.before_setting(name, value)
         if value is None and name in contract.PROTECTION_DEFAULTS:
             self.set_setting(name, contract.PROTECTION_DEFAULTS[name])
-        data = {name: None if value is None else base64.b64encode(value.encode()).decode()}
+        data: Json = {name: None}
+        if value is not None:
+            data[name] = base64.b64encode(value.encode()).decode()
         space = contract.OPERATOR_NAMESPACE
         self.api.patch("v1", "Secret", contract.SETTINGS_SECRET, {"data": data}, namespace=space)
         self.advance(0)

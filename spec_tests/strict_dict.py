@@ -30,14 +30,16 @@ def _strict(value: Any, name: str) -> Any:
 
 
 def plain(value: Any) -> Any:
-    """Return an object as ordinary values."""
+    """Return a copy of a value in which every `StrictDict` is an ordinary dict."""
     if isinstance(value, Mapping):
         return {key: plain(each) for key, each in value.items()}
-    return [plain(each) for each in value] if isinstance(value, list) else value
+    if isinstance(value, list):
+        return [plain(each) for each in value]
+    return value
 
 
 def only(items: Iterable[Item], what: str) -> Item:
-    """Return the one item that there must be."""
+    """Return the only item, and fail the test if there are none or several."""
     found = list(items)
     if len(found) != 1:
         raise AssertionError(f"expected one {what}, found {len(found)}")

@@ -76,7 +76,10 @@ class PrefetchWorld:
         self, name: str = "pool", labels: Mapping[str, str] | None = None, **spec: Any
     ) -> Json:
         """Create a ModelStore over the nodes with these labels, all of them without any."""
-        selector = {"matchLabels": dict(labels)} if labels else self.world.every_node()
+        if labels:
+            selector = {"matchLabels": dict(labels)}
+        else:
+            selector = self.world.every_node()
         return self._create("ModelStore", name, "", {"nodeSelector": selector, **spec})
 
     def binding(
@@ -113,7 +116,8 @@ class PrefetchWorld:
 
     def instance_type(self, name: str, **spec: Any) -> Json:
         """Create an InstanceType. Raises Inapplicable where no placement can name it."""
-        if reason := self.world.replaced_rules.get("MP-PLC-01"):
+        reason = self.world.replaced_rules.get("MP-PLC-01")
+        if reason:
             raise Inapplicable(reason)
         self.define("InstanceType", "Cluster")
         return self._create("InstanceType", name, "", {"os": "linux", "arch": "amd64", **spec})
@@ -140,21 +144,19 @@ class PrefetchWorld:
 
     def change(self, kind: str, name: str, namespace: str = NAMESPACE, **spec: Any) -> None:
         """Change fields of an object's spec; None removes one."""
-        space = "" if kind in _CLUSTER_SCOPED else namespace
+        space = _namespace_of(kind, namespace)
         self.api.patch(contract.API, kind, name, {"spec": spec}, namespace=space)
         self.did(f"the spec of {kind} {name} was patched with {spec}")
 
     def delete(self, kind: str, name: str, namespace: str = NAMESPACE) -> None:
         """Delete an object."""
-        self.api.delete(
-            contract.API, kind, name, namespace="" if kind in _CLUSTER_SCOPED else namespace
-        )
+        self.api.delete(contract.API, kind, name, namespace=_namespace_of(kind, namespace))
         self.did(f"{kind} {name} was deleted")
 
     def remove(self, kind: str, name: str, namespace: str = NAMESPACE) -> None:
         """Delete an object, and wait until no finalizer holds it any more."""
         self.delete(kind, name, namespace)
-        space = "" if kind in _CLUSTER_SCOPED else namespace
+        space = _namespace_of(kind, namespace)
         fields = f"metadata.name={name}"
         self.world.until(
             lambda: not self.api.list(contract.API, kind, namespace=space, fields=fields),
@@ -221,7 +223,7 @@ class PrefetchWorld:
 
     def get(self, kind: str, name: str, namespace: str = NAMESPACE) -> Json:
         """Return an object."""
-        space = "" if kind in _CLUSTER_SCOPED else namespace
+        space = _namespace_of(kind, namespace)
         found: Json = self.api.get(contract.API, kind, name, namespace=space)
         return StrictDict(found, f"{kind} {name}")
 
@@ -233,10 +235,12 @@ class PrefetchWorld:
     def condition(
         self, condition: str, name: str = "warm", kind: str = "ModelPrefetch", **where: str
     ) -> Json:
-        """Return one of its conditions, or an empty one."""
-        conditions = self.status(name, kind, **where).get("conditions", [])
-        none = StrictDict({}, f"condition {condition} of {kind} {name}")
-        return next((found for found in conditions if found["type"] == condition), none)
+        """Return a condition of an object, by default of a prefetch. An absent one is empty."""
+        conditions: list[Json] = self.status(name, kind, **where).get("conditions", [])
+        for found in conditions:
+            if found["type"] == condition:
+                return found
+        return StrictDict({}, f"condition {condition} of {kind} {name}")
 
     def wait(
         self,
@@ -247,11 +251,13 @@ class PrefetchWorld:
         *,
         within_seconds: int = 120,
     ) -> Json:
-        """Let time pass until a condition has a status, and return it; no rule names reasons."""
+        """Wait until a condition has a status, whatever its reason, and return the condition."""
 
         def poll() -> Json | None:
             found = self.condition(condition, name, kind)
-            return found if found.get("status") == status else None
+            if found.get("status") == status:
+                return found
+            return None
 
         return self.world.until(
             poll,
@@ -265,7 +271,7 @@ class PrefetchWorld:
             StrictDict(pod, "the warm-up Pod")
             for pod in self.api.list("v1", "Pod", namespace=namespace)
             for owner in pod["metadata"].get("ownerReferences", [])
-            if (owner["kind"], owner["name"]) == ("ModelPrefetch", prefetch)
+            if owner["kind"] == "ModelPrefetch" and owner["name"] == prefetch
         ]
         return sorted(owned, key=node_of)
 
@@ -313,7 +319,7 @@ class PrefetchWorld:
         self.world.advance(0)  # Admission may read that status from a cache.
 
     def pinned(self, node: str) -> list[str]:
-        """Return the digests that a node keeps."""
+        """Return the digests in a node's spec.pinned."""
         found: list[str] = self.world.nodes[node].store().get("spec", {}).get("pinned", [])
         return found
 
@@ -337,8 +343,10 @@ class PrefetchWorld:
             metadata["labels"] = dict(labels)
         body = {"apiVersion": contract.API, "kind": kind, "metadata": metadata, "spec": spec}
         created: Json = self.api.create(body)
-        placed = f" with the placement {spec['placement']}" if spec.get("placement") else ""
-        self.did(f"{kind} {name} was created{placed}")
+        step = f"{kind} {name} was created"
+        if spec.get("placement"):
+            step += f" with the placement {spec['placement']}"
+        self.did(step)
         return created
 
     def define(self, kind: str, scope: str = "Namespaced") -> None:
@@ -376,6 +384,10 @@ class PrefetchWorld:
         self.world.create_if_absent(definition)
 
 
+def _namespace_of(kind: str, namespace: str) -> str:
+    return "" if kind in _CLUSTER_SCOPED else namespace
+
+
 def in_pool(name: str) -> Json:
     """Return a placement on the nodes whose label `pool` has a value."""
     return {"nodeSelector": {"matchLabels": {"pool": name}}}
@@ -384,16 +396,18 @@ def in_pool(name: str) -> Json:
 def node_of(pod: Mapping[str, Any]) -> str:
     """Return the node that a Pod is for: by name, or by required affinity on metadata.name."""
     spec = pod["spec"]
+    if spec.get("nodeName"):
+        return str(spec["nodeName"])
     affinity = spec.get("affinity", {}).get("nodeAffinity", {})
     required = affinity.get("requiredDuringSchedulingIgnoredDuringExecution", {})
-    named = [
-        value
-        for term in required.get("nodeSelectorTerms", [])
-        for field in term.get("matchFields", [])
-        if (field["key"], field["operator"]) == ("metadata.name", "In")
-        for value in field["values"]
-    ]
-    return str(spec.get("nodeName") or (named[0] if len(named) == 1 else ""))
+    named = []
+    for term in required.get("nodeSelectorTerms", []):
+        for field in term.get("matchFields", []):
+            if field["key"] == "metadata.name" and field["operator"] == "In":
+                named += field["values"]
+    if len(named) != 1:
+        return ""
+    return str(named[0])
 
 
 def bytes_of(quantity: str | int) -> int:

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from emulator.contracts import Json
 from emulator.errors import ApiError
+from spec_tests.assertions import abridged
 
 _SHOWN_OBJECTS: Final = 4
 _DIGEST_CHARACTERS: Final = 15
@@ -64,7 +65,8 @@ class Witness:
 
     def patch(self, api_version: str, kind: str, name: str, patch: Any, **how: Any) -> Any:
         """Patch an object."""
-        with _noting(f"patching {kind} {name} with {'new data' if kind == 'Secret' else patch}"):
+        shown = "new data" if kind == "Secret" else patch
+        with _noting(f"patching {kind} {name} with {shown}"):
             return self._client.patch(api_version, kind, name, patch, **how)
 
     def reads_of(self, probe: Callable[[], object]) -> str:
@@ -76,8 +78,7 @@ class Witness:
         finally:
             self._seen = None
         lines = [f"{name}: {text}" for name, text in seen.items()]
-        more = [f"{len(lines) - _SHOWN_OBJECTS} more"] if len(lines) > _SHOWN_OBJECTS else []
-        return "; ".join([*lines[:_SHOWN_OBJECTS], *more])
+        return abridged(lines, _SHOWN_OBJECTS)
 
 
 @contextmanager
@@ -98,7 +99,9 @@ def summary(kind: str, found: Json) -> str:
     """Return an object's state in a few words."""
     status = found.get("status") or {}
     spec = found.get("spec") or {}
-    parts = ["terminating"] if found["metadata"].get("deletionTimestamp") else []
+    parts = []
+    if found["metadata"].get("deletionTimestamp"):
+        parts.append("terminating")
     if kind == "Event":
         return f"{found.get('reason')} ({found.get('message')})"
     if kind == "Pod":
@@ -110,12 +113,12 @@ def summary(kind: str, found: Json) -> str:
         for each in status.get("conditions") or ()
     ]
     if kind == "NodeModelStore":
-        parts += [
-            _compact({key: _brief(key, value) for key, value in model.items()})
-            for model in status.get("models") or ()
-        ]
+        for model in status.get("models") or ():
+            entry = {key: _brief(key, value) for key, value in model.items()}
+            parts.append(_compact(entry))
         if status:
-            parts += [] if status.get("models") else ["no models"]
+            if not status.get("models"):
+                parts.append("no models")
             parts.append(f"capacity {_compact(status.get('capacity', {}))}")
         return ", ".join([*(parts or ["no status"]), f"spec {_compact(spec)}"])
     parts += [f"{key}={_compact(value)}" for key, value in status.items() if key not in _LEFT_OUT]
@@ -123,9 +126,13 @@ def summary(kind: str, found: Json) -> str:
 
 
 def _brief(key: str, value: Any) -> Any:
-    return f"{value[:_DIGEST_CHARACTERS]}…" if key == "digest" else value
+    if key == "digest":
+        return f"{value[:_DIGEST_CHARACTERS]}…"
+    return value
 
 
 def _compact(value: Any) -> str:
     text = json.dumps(value, ensure_ascii=False)
-    return text.replace('"', "") if isinstance(value, (Mapping, str)) else text
+    if isinstance(value, (Mapping, str)):
+        return text.replace('"', "")
+    return text

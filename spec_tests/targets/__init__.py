@@ -15,7 +15,7 @@ KINDS: Final = ("in-process", "processes", "cluster")
 
 
 class Unsupported(Exception):
-    """A target cannot make a condition, or the implementation lacks what a test asks for.
+    """A target cannot set a test up, or the implementation lacks what the test needs.
 
     It ends the test with the outcome `unsupported`, and its text is the reason in the report.
     """

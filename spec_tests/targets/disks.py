@@ -31,7 +31,7 @@ class ForeignDisk(ABC):
 
     @abstractmethod
     def allocate(self, size_bytes: int) -> None:
-        """Replace the ballast, a file beside the cache."""
+        """Resize the ballast, a file beside the cache that fills the filesystem."""
 
     def fill(self, percent: float) -> None:
         """Allocate ballast so that `percent` is used. Raises ValueError if the cache takes more."""
@@ -91,7 +91,7 @@ class Tmpfs(ForeignDisk):
         return f"{os.major(number)}:{os.minor(number)}"
 
     def allocate(self, size_bytes: int) -> None:
-        """Replace the ballast."""
+        """Resize the file that fills the tmpfs."""
         with self._ballast.open("wb") as ballast:
             if size_bytes:
                 os.posix_fallocate(ballast.fileno(), 0, size_bytes)

@@ -44,14 +44,14 @@ class ProgramFiles:
 
 
 def location(path: Path) -> tuple[Path, Path]:
-    """Return the deepest folder of this machine on the way to a path, and the rest of the way."""
+    """Split a path into its deepest parent that exists, and the part below that parent."""
     real = path.parent.resolve() / path.name
     folder = next(parent for parent in real.parents if parent.is_dir())
     return folder, real.relative_to(folder)
 
 
 class FixedPaths:
-    """The links at some fixed paths, until `close`."""
+    """Symbolic links at fixed paths, which lead each program to its own files until `close`."""
 
     def __init__(self, paths: Collection[Path]) -> None:
         """Move the calling thread into a new mount namespace, and make the links there.

@@ -46,7 +46,8 @@ def main(modules: list[str]) -> None:
             answer = os.fork() or _run_child(request)
         else:
             ended, status = os.waitpid(request, os.WNOHANG)
-            answer = os.waitstatus_to_exitcode(status) if ended else None
+            if ended:
+                answer = os.waitstatus_to_exitcode(status)
         _answer(answer)
 
 
@@ -87,7 +88,10 @@ def _run_child(program: dict[str, Any]) -> int:
     except SystemExit as ended:
         if isinstance(ended.code, str):
             sys.stderr.write(ended.code + "\n")
-        status = ended.code if isinstance(ended.code, int) else int(ended.code is not None)
+        if isinstance(ended.code, int):
+            status = ended.code
+        elif ended.code is None:
+            status = 0
     except BaseException:  # noqa: BLE001 - whatever ends a program goes to its log
         traceback.print_exc()
     finally:

@@ -1,4 +1,4 @@
-"""Collects what the programs under test have asked of the emulator, and it lacks."""
+"""Collects the requests of the programs under test that the emulator does not implement."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _PORT_TAKEN: Final = "address already in use"
 
 
 class Gaps:
-    """The gaps that were met in some worlds. Iterating gives a description of each."""
+    """The missing emulator features that a test's programs needed. Iterating describes each."""
 
     def __init__(self) -> None:
         self._found: list[str] = []

@@ -114,7 +114,7 @@ class ProgramManifest:
     Attributes:
         name: shown in the report, and the release name of a chart among the objects.
         version: shown in the report.
-        folder: the manifest's directory, the base of relative paths.
+        folder: the manifest's folder, the base of relative paths.
         commands: the command lines of `worker`, `model-manager` or both.
         accounts: by the same names, the ServiceAccount each runs as; without one, the cluster's
             administrator. A plugin that the suite stands in for always has one.
@@ -224,7 +224,8 @@ def load(file: Path) -> ProgramManifest:
 
 
 def _manifest(folder: Path, table: Mapping[str, Any]) -> ProgramManifest:
-    if unknown := sorted(table.keys() - _KEYS):
+    unknown = sorted(table.keys() - _KEYS)
+    if unknown:
         raise ManifestError(f"unknown key {unknown[0]!r}: known are {', '.join(sorted(_KEYS))}")
     commands = {
         program: _strings(table, program) for program in (WORKER, MODEL_MANAGER) if program in table
@@ -235,22 +236,19 @@ def _manifest(folder: Path, table: Mapping[str, Any]) -> ProgramManifest:
         _check_placeholders(program, argv)
     features = _strings(table, "features", may_be_empty=True)
     _check_clock(commands, declared=CLOCK in features)
-    if unknown := sorted(set(features) - FEATURES.keys()):
+    unknown = sorted(set(features) - FEATURES.keys())
+    if unknown:
         raise ManifestError(f"unknown feature {unknown[0]!r}: known are {sorted(FEATURES)}")
     levels = _strings(table, "levels", may_be_empty=True) or tuple(LEVELS)
-    if unknown := sorted(set(levels) - LEVELS.keys()):
+    unknown = sorted(set(levels) - LEVELS.keys())
+    if unknown:
         raise ManifestError(f"unknown level {unknown[0]!r}: known are {list(LEVELS)}")
-    environment = table.get("environment", {})
-    if not isinstance(environment, dict) or not all(
-        isinstance(v, str) for v in environment.values()
-    ):
-        raise ManifestError("environment must be a table of texts")
-    if wrong := [n for n, v in environment.items() if not n or "=" in n or "\0" in n + v]:
-        raise ManifestError(f"environment: {wrong[0]!r} cannot be a variable of a program")
+    environment = _environment(table.get("environment", {}))
     chart_values = table.get("chart-values", {})
     if not isinstance(chart_values, dict):
         raise ManifestError("chart-values must be a table")
     expected = _string(table, "expected-failures", required=False)
+    expected_failures = folder / expected if expected else None
     return ProgramManifest(
         name=_string(table, "name"),
         version=_string(table, "version"),
@@ -263,7 +261,7 @@ def _manifest(folder: Path, table: Mapping[str, Any]) -> ProgramManifest:
         preload=_strings(table, "preload", may_be_empty=True),
         chart_values=chart_values,
         environment=environment,
-        expected_failures=folder / expected if expected else None,
+        expected_failures=expected_failures,
         consumer_specs=_consumer_specs(table.get("consumer-specs", {})),
         startup_seconds=_startup_seconds(table.get("startup-seconds", _STARTUP_SECONDS)),
         files=_files(table.get("files", {})),
@@ -273,6 +271,15 @@ def _manifest(folder: Path, table: Mapping[str, Any]) -> ProgramManifest:
         settings_seconds=_settings_seconds(table.get("settings-seconds")),
         contract=_contract(table),
     )
+
+
+def _environment(table: Any) -> Mapping[str, str]:
+    if not isinstance(table, dict) or not all(isinstance(text, str) for text in table.values()):
+        raise ManifestError("environment must be a table of texts")
+    for name, text in table.items():
+        if not name or "=" in name or "\0" in name + text:
+            raise ManifestError(f"environment: {name!r} cannot be a variable of a program")
+    return table
 
 
 def _clock(table: Mapping[str, Any], features: tuple[str, ...]) -> str:
@@ -322,7 +329,8 @@ def _files(table: Any) -> Mapping[Path, str]:
             )
         if not name.startswith("/"):
             raise ManifestError(f"files: {name!r} must be an absolute path")
-        if unknown := sorted(set(_PLACEHOLDER.findall(source)).difference(_PATHS)):
+        unknown = sorted(set(_PLACEHOLDER.findall(source)).difference(_PATHS))
+        if unknown:
             known = ", ".join(f"{{{each}}}" for each in _PATHS)
             raise ManifestError(f"files: {{{unknown[0]}}} is not a file or folder: use {known}")
         files[Path(os.path.normpath("/" + name.lstrip("/")))] = source
@@ -353,7 +361,7 @@ def _consumer_specs(specs: Any) -> Mapping[str, Any]:
 
 
 def _accounts(table: Mapping[str, Any], words: list[str]) -> Mapping[str, str]:
-    """Return each program's account; `words` are what the worker is told."""
+    """Return each program's account. `words` are the worker's arguments and environment values."""
     accounts = {
         program: _string(table, f"{program}-account")
         for program in (WORKER, MODEL_MANAGER)

@@ -55,7 +55,10 @@ def read(
             chart = manifest.folder / pattern
             found += deepcopy(_render(chart, manifest.name, namespace, overrides, kubernetes))
             continue
-        named = _CRDS / "*.yaml" if pattern == CRDS else manifest.folder / pattern
+        if pattern == CRDS:
+            named = _CRDS / "*.yaml"
+        else:
+            named = manifest.folder / pattern
         files = [Path(file) for file in sorted(glob(str(named), recursive=True))]  # noqa: PTH207 - likewise
         if not files:
             raise ManifestError(f"objects: {pattern} matches nothing in {manifest.folder}")
@@ -71,7 +74,7 @@ def read_for_no_world(manifest: ProgramManifest) -> list[Json]:
 
 
 def fixed_ports(manifest: ProgramManifest) -> Mapping[str, int]:
-    """Return the ports that the plugin is not told, by the names that its DaemonSet gives them."""
+    """Return the DaemonSet's named ports for which the plugin's manifest has no placeholder."""
     untold = set()
     if not manifest.uses(MODEL_MANAGER, "{secure_port}"):
         untold.add("https")
@@ -130,11 +133,16 @@ def services(objects: list[Json], webhooks: int, apis: int) -> dict[tuple[str, s
     """Return the worker's port for each (namespace, name) of a Service that points to it."""
     found: dict[tuple[str, str], int] = {}
     for obj in objects:
-        of_api = obj["kind"] == "APIService"
-        hooks = obj.get("webhooks") or ()
-        reached = [obj["spec"]] if of_api else [hook["clientConfig"] for hook in hooks]
-        for service in (each["service"] for each in reached if each.get("service")):
-            found[service["namespace"], service["name"]] = apis if of_api else webhooks
+        if obj["kind"] == "APIService":
+            clients = [obj["spec"]]
+            port = apis
+        else:
+            clients = [hook["clientConfig"] for hook in obj.get("webhooks") or ()]
+            port = webhooks
+        for client in clients:
+            service = client.get("service")
+            if service:
+                found[service["namespace"], service["name"]] = port
     return found
 
 
@@ -171,7 +179,9 @@ def _with_peer_port(value: Any, peer_port: int) -> Any:
     """Replace "{peer_port}" in a chart's values with the number."""
     if isinstance(value, Mapping):
         return {key: _with_peer_port(each, peer_port) for key, each in value.items()}
-    return peer_port if value == "{peer_port}" else value
+    if value == "{peer_port}":
+        return peer_port
+    return value
 
 
 def _documents(file: Path, values: Mapping[str, str]) -> list[Json]:

@@ -62,7 +62,7 @@ class PodNetworks:
         return HOST if self.obstacle else _SERVERS
 
     def close(self) -> None:
-        """Release what configures the network."""
+        """Close the netlink socket."""
         self._resources.close()
 
     def connect(self, address: str, lifetime: ExitStack) -> Path | None:

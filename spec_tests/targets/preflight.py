@@ -105,11 +105,15 @@ def run_trial(manifest: Path, warn: Callable[[str], None] = lambda _: None) -> s
         for line in done.stdout.splitlines():
             warn(line)
         return ""
-    return (done.stdout if done.returncode == TRIAL_FAILED else done.stderr).strip() or "no world"
+    if done.returncode == TRIAL_FAILED:
+        output = done.stdout
+    else:
+        output = done.stderr
+    return output.strip() or "no world"
 
 
 def _objects(manifest: ProgramManifest) -> list[dict[str, Any]]:
-    """Read the objects as for a world.
+    """Read the manifest's objects, and check that each is a Kubernetes object.
 
     Raises:
         ManifestError: a document is unreadable or no Kubernetes object.

@@ -19,10 +19,20 @@ _SERVER: Final = Path(__file__).with_name("fork_server.py")
 _POLL_SECONDS: Final = 0.005
 
 
+def _without_python(command: Sequence[str]) -> Sequence[str]:
+    if command[0] == sys.executable:
+        return command[1:]
+    return command
+
+
 def can_fork(command: Sequence[str]) -> bool:
     """Return whether a command is `FILE.py`, `{python} FILE.py` or `{python} -m MODULE`."""
-    words = command[1:] if command[0] == sys.executable else command
-    return bool(words) and (words[0].endswith(".py") or (words[0] == "-m" and len(words) > 1))
+    words = _without_python(command)
+    if not words:
+        return False
+    if words[0] == "-m":
+        return len(words) > 1
+    return words[0].endswith(".py")
 
 
 class ForkServer:
@@ -46,7 +56,8 @@ class ForkServer:
             start_new_session=True,  # a Ctrl-C is for the suite, which ends programs in their order
         )
         assert self._process.stdout is not None
-        if fault := json.loads(self._process.stdout.readline() or '"it ended the interpreter"'):
+        fault = json.loads(self._process.stdout.readline() or '"it ended the interpreter"')
+        if fault:
             self.close()
             raise ProgramExited(f"preload: the suite's Python cannot import a module: {fault}")
 
@@ -61,7 +72,7 @@ class ForkServer:
         network: Path | None = None,
     ) -> Forked:
         """Start a program of which `can_fork` is true."""
-        words = argv[1:] if argv[0] == sys.executable else argv
+        words = _without_python(argv)
         program: dict[str, Any] = {"argv": list(words), "environment": dict(environment)}
         if files is not None:
             program["files"] = [str(files.folder), files.descriptor]

@@ -88,10 +88,9 @@ class Processes:
         self.networks = PodNetworks(shared=shared_network)
         self._readiness = Readiness(manifest.startup_seconds)
         self._ports = fixed_ports(manifest)
-        modules = manifest.preload
-        self._server = (
-            ForkServer(modules, manifest.fixed_variables, manifest.folder) if modules else None
-        )
+        self._server: ForkServer | None = None
+        if manifest.preload:
+            self._server = ForkServer(manifest.preload, manifest.fixed_variables, manifest.folder)
 
     def close(self) -> None:
         """Stop the fork server, and remove the programs' fixed paths."""
@@ -157,11 +156,13 @@ class Processes:
             if wanted and program not in self.manifest.commands:
                 # What both programs do together is not asked of one alone.
                 reason = f"the implementation has no {program}"
-                raise (
-                    Inapplicable(reason) if options.worker and plugins else Missing(program, reason)
-                )
+                if options.worker and plugins:
+                    raise Inapplicable(reason)
+                raise Missing(program, reason)
 
     def _new_clock(self, *, skips: bool) -> AbstractContextManager[ManualClock | SystemClock]:
         if skips:
             return closing(GoClock())
-        return nullcontext(ImpatientClock() if CLOCK in self.features else SystemClock())
+        if CLOCK in self.features:
+            return nullcontext(ImpatientClock())
+        return nullcontext(SystemClock())

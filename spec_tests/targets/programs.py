@@ -82,14 +82,17 @@ class Program:
             self._process = server.start(command, variables, folder, log, files, network=network)
             return
         with log.open("ab") as output:
-            entering = (_NSENTER, f"--net={network}", "--") if network else ()
-            argv = [*_KILL_WITH_PARENT, *entering, *command]
+            argv = list(_KILL_WITH_PARENT)
+            if network:
+                argv += [_NSENTER, f"--net={network}", "--"]
+            argv += command
+            descriptors = [files.descriptor] if files else []
             options: dict[str, Any] = {
                 "stdout": output,
                 "stderr": subprocess.STDOUT,
                 "cwd": folder,
                 "env": variables,
-                "pass_fds": [files.descriptor] if files else [],
+                "pass_fds": descriptors,
                 "start_new_session": True,
             }
             try:
@@ -121,7 +124,8 @@ class Program:
 
     def check(self) -> None:
         """Raise ProgramError if it has exited."""
-        if (status := self._process.poll()) is not None:
+        status = self._process.poll()
+        if status is not None:
             message = f"{self.name} ended with status {status}:\n{self.log_tail()}"
             raise ProgramError(message, self.log.read_text("utf-8", "replace"))
 
@@ -159,7 +163,9 @@ class Program:
     def log_tail(self) -> str:
         """Return the end of its log."""
         lines = self.log.read_text("utf-8", "replace").splitlines()
-        return "\n".join(["its last words:", *lines[-20:]] if lines else ["it said nothing"])
+        if not lines:
+            return "it said nothing"
+        return "\n".join(["its last words:", *lines[-20:]])
 
 
 class ProgramLogs:

@@ -1,4 +1,4 @@
-"""Waits until a worker works. Its port may open long before its caches are ready."""
+"""Waits until a worker's controllers run. Its port may open long before its caches are ready."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ class Readiness:
 
 
 class _Probe:
-    """The artifact with which a worker is tried."""
+    """A temporary artifact that shows whether a worker's controllers run."""
 
     def __init__(self, client: Any) -> None:
         self._client = client

@@ -34,14 +34,19 @@ class RealTime:
         """
         self._check(seconds)
         # One-second steps are polling, whose timeout must be a failure and not `unsupported`.
-        self._waited += seconds if seconds > 1 else 0
+        if seconds > 1:
+            self._waited += seconds
         self._check(self._waited / _STEPS)
         allow(seconds)
         pause(seconds)
 
     def _check(self, seconds: float) -> None:
-        if refused := refusal([seconds], self._most_seconds):
-            raise Unsupported(f"{refused}; {self._why}" if self._why else refused)
+        reason = refusal([seconds], self._most_seconds)
+        if not reason:
+            return
+        if self._why:
+            reason += f"; {self._why}"
+        raise Unsupported(reason)
 
 
 def refusal(waits: Sequence[float], most_seconds: float) -> str:
@@ -52,7 +57,10 @@ def refusal(waits: Sequence[float], most_seconds: float) -> str:
 
 
 def steps(function: Callable[..., Any], cut: float = math.inf) -> Iterator[float]:
-    """Yield the waits in a test's source and its module's helpers; `cut` ends a `stay_idle`."""
+    """Yield the seconds of each wait in a test and in the helpers of its module.
+
+    Only waits with constant lengths count. A `stay_idle` lasts at most `cut` seconds.
+    """
     tree = ast.parse(textwrap.dedent(inspect.getsource(function)))
     (definition,) = (node for node in tree.body if isinstance(node, ast.FunctionDef))
     for statement in definition.body:
@@ -66,11 +74,16 @@ def _steps(node: ast.AST, names: dict[str, Any], cut: float) -> Iterator[float]:
     found = [wait for child in ast.iter_child_nodes(node) for wait in _steps(child, names, cut)]
     match node:
         case ast.For(iter=over) if not any(isinstance(n, ast.Break) for n in ast.walk(node)):
-            found *= len(_constant(over, names) or "1")
-        case ast.Call(func=ast.Attribute(attr="advance" | "stay_idle" as how), args=[seconds]):
-            found.append(min(_constant(seconds, names) or 0, math.inf if how == "advance" else cut))
+            rounds = _constant(over, names)
+            if rounds:
+                found *= len(rounds)
+        case ast.Call(func=ast.Attribute(attr="advance"), args=[seconds]):
+            found.append(_constant(seconds, names) or 0)
+        case ast.Call(func=ast.Attribute(attr="stay_idle"), args=[seconds]):
+            found.append(min(_constant(seconds, names) or 0, cut))
         case ast.Call(func=ast.Name(id=name)) if inspect.isfunction(names.get(name)):
-            found += steps(names[name], cut) if names[name].__globals__ is names else ()
+            if names[name].__globals__ is names:
+                found += steps(names[name], cut)
     yield from found
 
 
@@ -78,4 +91,6 @@ def _constant(expression: ast.expr, names: dict[str, Any]) -> Any:
     """Return the value of numbers, ranges and a module's constants; None of anything else."""
     code = compile(ast.Expression(expression), "", "eval")
     known = all(name == "range" or (name.isupper() and name in names) for name in code.co_names)
-    return eval(code, names) if known else None  # noqa: S307 - the suite's own source
+    if not known:
+        return None
+    return eval(code, names)  # noqa: S307 - the suite's own source

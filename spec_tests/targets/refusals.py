@@ -22,7 +22,7 @@ _MESSAGE_CHARACTERS: Final = 400
 
 
 class Refusals:
-    """The refusals that were met in some worlds."""
+    """The requests of a test's programs that the API server has refused."""
 
     def __init__(self) -> None:
         self._refused: dict[str, str] = {}
@@ -81,7 +81,7 @@ class Refusals:
             self._refused.setdefault(what, f"{sentence} with {error.code}: {message}")
 
     def _still_lacking(self, cluster: Cluster, log: Log) -> list[str]:
-        """Leave out the kinds that were installed after a program had asked for them."""
+        """Describe the kinds that a program has asked for and that are still not installed."""
         served = {
             (f"{resource.group}/{resource.version}".lstrip("/"), name)
             for resource in cluster.api.resources()

@@ -61,8 +61,12 @@ def _line(right: Right) -> str:
 
 
 def _named(group: str, plural: str, subresource: str) -> str:
-    resource = f"{plural}/{subresource}" if subresource else plural
-    return f"{resource}.{group}" if group else resource
+    name = plural
+    if subresource:
+        name += f"/{subresource}"
+    if group:
+        name += f".{group}"
+    return name
 
 
 def _granted(client: Any, accounts: set[str]) -> Iterator[Right]:

@@ -31,7 +31,7 @@ _DOUBT: Final = (
 
 
 class SlowSettings:
-    """The wait for the Settings that one world's test has changed."""
+    """Delays a test's next object until the worker has had time to apply a changed Setting."""
 
     def __init__(
         self,
@@ -43,7 +43,7 @@ class SlowSettings:
         """Prepare the wait.
 
         Args:
-            doubts: is told if the test goes on without a wait that the worker may need.
+            doubts: gets a reason if the test goes on without a wait that the worker may need.
             changed_at: when the worker's Settings last changed, if it is older than this world.
         """
         self._manifest = manifest
@@ -53,7 +53,7 @@ class SlowSettings:
         self.has_changed = False
 
     def follow(self, world: World) -> None:
-        """Let a world's test wait from now on."""
+        """Hook into a world, to see the Settings that it stores and the objects that it creates."""
         world.api.before_create = self.before_create
         world.before_setting = self.before_change
 
@@ -90,6 +90,7 @@ class SlowSettings:
             fields=f"metadata.name={contract.SETTINGS_SECRET}",
         )
         for secret in secrets:
-            if stored := (secret.get("data") or {}).get(name):
+            stored = (secret.get("data") or {}).get(name)
+            if stored:
                 return base64.b64decode(stored).decode()
         return self._manifest.environment.get("GPUSTACK_" + name.upper().replace("-", "_"))

@@ -40,10 +40,15 @@ def run(manifest: ProgramManifest) -> tuple[bool, list[str]]:
     except (AssertionError, ApiError) as error:
         return False, [*_causes(target), str(error)]
     if not works and target.refusals.requests:
-        goal = "no model was mounted and reported" if options.plugins else "no artifact resolved"
+        if options.plugins:
+            goal = "no model was mounted and reported"
+        else:
+            goal = "no artifact resolved"
         return False, [*_causes(target), f"then {goal}"]
-    shared = [target.networks.obstacle] if options.plugins and target.networks.obstacle else []
-    return True, [*_causes(target), *shared]
+    warnings = _causes(target)
+    if options.plugins and target.networks.obstacle:
+        warnings.append(target.networks.obstacle)
+    return True, warnings
 
 
 def _causes(target: Processes) -> list[str]:
@@ -72,4 +77,5 @@ def _mounts(world: World) -> bool:
 if __name__ == "__main__":
     _can_begin, _lines = run(load(Path(sys.argv[1])))
     sys.stdout.write("\n".join(_lines))
-    sys.exit(0 if _can_begin else TRIAL_FAILED)
+    if not _can_begin:
+        sys.exit(TRIAL_FAILED)

@@ -47,7 +47,7 @@ def agent_pod(node: str, *arguments: object) -> Json:
 
 
 class NodeAccess:
-    """One privileged Pod, which sees kubelet's directory and the node's processes and network."""
+    """One privileged Pod, which sees kubelet's folder and the node's processes and network."""
 
     def __init__(self, client: Any, node: str, address: str, kubelet_dir: str) -> None:
         """Create the Pod; `address` is this machine's, as the node reaches it."""
@@ -69,7 +69,7 @@ class NodeAccess:
         client.create(pod, lasting=True)
 
     def close(self) -> None:
-        """Hang up, upon which the Pod cleans its node and ends."""
+        """Close the connection, which makes the Pod clean up its node and exit."""
         self._listener.close()
 
     def call(self, name: str, *args: Any) -> Any:
@@ -88,9 +88,10 @@ class NodeAccess:
 
     @contextmanager
     def tunnel(self, address: str | tuple[str, int], path: str = "") -> Iterator[Any]:
-        """Give a loopback address, or the unix socket `path`, that leads to one of the node."""
+        """Forward a loopback port, or the unix socket `path`, to an address on the node."""
         local: Any = path or ("127.0.0.1", 0)
-        server = socket.create_server(local, family=socket.AF_UNIX if path else socket.AF_INET)
+        family = socket.AF_UNIX if path else socket.AF_INET
+        server = socket.create_server(local, family=family)
 
         def forward(client: socket.socket) -> None:
             with client, suppress(OSError):
@@ -99,7 +100,8 @@ class NodeAccess:
         def accept() -> None:
             with suppress(OSError):
                 while True:
-                    threading.Thread(target=forward, args=server.accept()[:1], daemon=True).start()
+                    client, _ = server.accept()
+                    threading.Thread(target=forward, args=(client,), daemon=True).start()
 
         with server:
             threading.Thread(target=accept, daemon=True).start()
@@ -165,11 +167,11 @@ class RemotePath(PurePosixPath):
                 return bytes(content)
 
     def stat(self) -> os.stat_result:
-        """Follow symbolic links."""
+        """Return the file's status, following symbolic links."""
         return os.stat_result(self._call("stat"))
 
     def lstat(self) -> os.stat_result:
-        """Follow no symbolic link."""
+        """Return the file's status, without following a symbolic link."""
         return os.stat_result(self._call("lstat"))
 
     def symlink_to(self, target: object) -> None:

@@ -45,9 +45,13 @@ def receive(connection: socket.socket) -> Any:
         if not ahead:
             raise ConnectionResetError("the other side has gone")
         line += connection.recv(ahead.find(b"\n") + 1 or len(ahead))
-    return json.loads(
-        line, object_hook=lambda o: base64.b64decode(o["base64"]) if "base64" in o else o
-    )
+    return json.loads(line, object_hook=_decode_bytes)
+
+
+def _decode_bytes(value: dict[str, Any]) -> Any:
+    if "base64" in value:
+        return base64.b64decode(value["base64"])
+    return value
 
 
 def splice(one: socket.socket, other: socket.socket) -> None:
@@ -73,12 +77,14 @@ def splice(one: socket.socket, other: socket.socket) -> None:
 
 
 class Operations:
-    """What the suite may ask for, by name."""
+    """The operations that the suite can run on the node, each by the name of its method."""
 
     def path(self, path: str, method: str, args: list[Any], named: dict[str, Any]) -> Any:
         """Call a method of `pathlib.Path`."""
         found = getattr(Path(path), method)(*args, **named)
-        return [each.name for each in found] if method == "iterdir" else found
+        if method == "iterdir":
+            return [each.name for each in found]
+        return found
 
     def read_at(self, path: str, offset: int, length: int) -> bytes:
         """Read a part of a file, which is shorter only at the file's end."""
@@ -94,7 +100,9 @@ class Operations:
 
     def below(self, folder: str, pattern: str) -> list[str]:
         """Return the relative paths of what is below a folder and matches."""
-        found = (Path(at, name) for at, *kinds in os.walk(folder) for k in kinds for name in k)
+        found = []
+        for parent, folders, files in os.walk(folder):
+            found += [Path(parent, name) for name in folders + files]
         return [str(path.relative_to(folder)) for path in found if path.match(pattern)]
 
     def symlink(self, path: str, target: str) -> None:
@@ -111,13 +119,13 @@ class Operations:
         return facts.f_blocks * facts.f_frsize, (facts.f_blocks - facts.f_bavail) * facts.f_frsize
 
     def allocate(self, path: str, size_bytes: int) -> None:
-        """Replace a file by one that takes so much room."""
+        """Replace a file by one that occupies `size_bytes` on the disk."""
         with Path(path).open("wb") as file:
             if size_bytes:
                 os.posix_fallocate(file.fileno(), 0, size_bytes)
 
     def own(self, folder: str) -> None:
-        """Create a folder that goes when the agent does."""
+        """Create a folder that is removed when the agent exits."""
         _owned.append(folder)
         Path(folder).mkdir(parents=True, exist_ok=True)
 
@@ -141,13 +149,14 @@ class Operations:
         shutil.rmtree(folder, ignore_errors=True)
 
     def processes(self, file: str, text: str) -> list[int]:
-        """Return the oldest of each family of processes that have a text in a file of /proc."""
+        """Return the live processes with `text` in /proc/PID/`file`, without their children."""
         parents = {}
         for process in Path("/proc").glob("[0-9]*"):
             with suppress(OSError):
                 if text in (process / file).read_text("utf-8", "replace"):
                     state, parent = _stat(process)[:2]
-                    parents.update({} if state == "Z" else {int(process.name): int(parent)})
+                    if state != "Z":
+                        parents[int(process.name)] = int(parent)
         return [pid for pid, parent in parents.items() if parent not in parents]
 
     def is_busy(self, pid: int) -> bool:
@@ -186,13 +195,18 @@ def _connect(address: Any) -> socket.socket:
 def _answer(connection: socket.socket, name: str, args: list[Any]) -> None:
     with connection, suppress(OSError):
         try:
-            found = _connect(*args) if name == "connect" else getattr(Operations(), name)(*args)
+            if name == "connect":
+                found = _connect(*args)
+            else:
+                found = getattr(Operations(), name)(*args)
         except OSError as error:
             send(connection, {"error": [error.errno, error.strerror or str(error)]})
             return
-        send(connection, {"result": None if name == "connect" else found})
         if name == "connect":
+            send(connection, {"result": None})
             splice(connection, found)
+        else:
+            send(connection, {"result": found})
 
 
 def _serve(host: str, port: int) -> None:

@@ -44,16 +44,21 @@ class Aliases:
 
     def incoming(self, answer: Json) -> Json:
         """Return an answer of the cluster as the test must see it."""
-        if items := answer.get("items"):
+        items = answer.get("items")
+        if items:
             answer = {**answer, "items": [item for item in items if not self._is_foreign(item)]}
         return dict(_renamed("", answer, self._original))
 
     def _alias(self, key: str, text: str) -> str:
-        return text + self._suffix if key == "repository" or text in self._names else text
+        if key == "repository" or text in self._names:
+            return text + self._suffix
+        return text
 
     def _original(self, key: str, text: str) -> str:
         name = text.removesuffix(self._suffix)
-        return name if self._alias(key, name) == text else text
+        if self._alias(key, name) == text:
+            return name
+        return text
 
     def _is_foreign(self, item: Json) -> bool:
         scope = item["metadata"].get("namespace") or item["metadata"]["name"]
@@ -65,7 +70,9 @@ def _renamed(key: str, value: Any, rename: Callable[[str, str], str]) -> Any:
         return {name: _renamed(name, each, rename) for name, each in value.items()}
     if isinstance(value, (list, tuple)):
         return [_renamed(key, each, rename) for each in value]
-    return rename(key, value) if isinstance(value, str) else value
+    if isinstance(value, str):
+        return rename(key, value)
+    return value
 
 
 class _LaneUserClient(ProxyUserClient):

@@ -18,7 +18,8 @@ def description(client: Any) -> Json:
     platform = f"Kubernetes {client.read('/version')['gitVersion']}"
     providers = {node["spec"].get("providerID", "").partition("://")[0] for node in nodes}
     for provider in sorted(providers - {""}):
-        platform += f" on {_kind() if provider == 'kind' else provider}"
+        name = _kind() if provider == "kind" else provider
+        platform += f" on {name}"
     return {"platform": platform, "nodes": [_node(node) for node in nodes]}
 
 
@@ -31,8 +32,10 @@ def machines(client: Any) -> list[Json]:
 def _kind() -> str:
     """Return the version of this machine's kind; a cluster does not record what created it."""
     kind = shutil.which("kind")
-    done = kind and subprocess.run([kind, "version"], capture_output=True, text=True, check=False)  # noqa: S603 - the user's own
-    return " ".join(done.stdout.split()[:2]) if done else "kind"
+    if not kind:
+        return "kind"
+    done = subprocess.run([kind, "version"], capture_output=True, text=True, check=False)  # noqa: S603 - the user's own
+    return " ".join(done.stdout.split()[:2])
 
 
 def _node(node: Json) -> Json:

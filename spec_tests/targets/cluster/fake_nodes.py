@@ -67,7 +67,7 @@ class ClusterFakeNodes:
             self._client.finalize_pods(self._nodes, include_running=True)
 
     def _report_plugins_ready(self) -> None:
-        """Keep the worker from taking a node for out of service while a test acts as its plugin.
+        """Mark the fake nodes' plugin Pods as ready, so that the worker counts those nodes.
 
         The Pods stay Pending, so that the suite does not take them for running plugins.
         """

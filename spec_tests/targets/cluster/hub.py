@@ -53,7 +53,8 @@ class ClusterHub(_StandInHub, HuggingFaceHub):
     def empty(self) -> Iterator[None]:
         """Serve without the previous world's repositories, faults and requests."""
         self._repositories.clear()
-        self.faults, self.requests = Faults(SystemClock()), _FilteredLog(self._belongs_to_cluster)
+        self.faults = Faults(SystemClock())
+        self.requests = _FilteredLog(self._belongs_to_cluster)
         with self:
             yield
 

@@ -65,7 +65,9 @@ def _route(hubs: Path, default_url: str, request: Request) -> Response:
     if alias is None:
         response = _forward(default_url, request, request.target)
         # A refusal would revoke the artifacts that the cluster had before, and an outage does not.
-        return response if response.status < 400 else Response(503)
+        if response.status < 400:
+            return response
+        return Response(503)
     url = (hubs / alias["lane"]).read_text("utf-8")
     response = _forward(url, request, request.target.replace(alias[0], alias["name"], 1))
     for index, (name, value) in enumerate(response.headers):

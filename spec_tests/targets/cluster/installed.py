@@ -56,7 +56,7 @@ def ports(containers: Iterable[Json]) -> dict[str, int]:
 
 
 def is_observed(found: Json) -> bool:
-    """Return whether an object's status is of its present spec."""
+    """Return whether an object's observedGeneration is its current generation."""
     seen = (found.get("status") or {}).get("observedGeneration")
     return bool(seen == found["metadata"]["generation"])
 
@@ -66,7 +66,7 @@ class ClusterTimeout(RuntimeError):
 
 
 def within_minutes(probe: Any, what: str) -> Any:
-    """Wait for something that takes a Pod's start or end. Raises ClusterTimeout."""
+    """Poll for long enough that a Pod can start or end. Raises ClusterTimeout."""
     try:
         return eventually(probe, what, timeout_seconds=_TIMEOUT_SECONDS, interval_seconds=0.3)
     except WaitTimeout:
@@ -94,7 +94,7 @@ class Installed:
 
     @property
     def kubelet_dir(self) -> str:
-        """Return kubelet's directory: the one above the plugins' sockets."""
+        """Return kubelet's folder: the one above the plugins' sockets."""
         for path in self.host_paths:
             if "/plugins" in path:
                 return path.partition("/plugins")[0]
@@ -102,7 +102,7 @@ class Installed:
 
     @property
     def cache_root(self) -> str:
-        """Return the cache: the manifest's, or the one host path outside kubelet's directory."""
+        """Return the cache: the manifest's, or the one host path outside kubelet's folder."""
         found = [p for p in self.host_paths if not f"{p}/".startswith(f"{self.kubelet_dir}/")]
         if self._cache_host_path in found:
             return self._cache_host_path
@@ -140,10 +140,10 @@ class Installed:
         """
         worker = self._workload("Deployment", WORKER)
         added = [{"name": name, "value": value} for name, value in seeds.items()]
-        containers = [
-            each | {"env": [v for v in each.get("env", ()) if v["name"] not in seeds] + added}
-            for each in worker["spec"]["template"]["spec"]["containers"]
-        ]
+        containers = []
+        for container in worker["spec"]["template"]["spec"]["containers"]:
+            kept = [each for each in container.get("env", ()) if each["name"] not in seeds]
+            containers.append(container | {"env": kept + added})
         old = {pod["metadata"]["uid"] for pod in self._pods(WORKER)}
 
         def serves() -> bool:
@@ -175,7 +175,10 @@ class Installed:
             term | {"matchFields": [*term.get("matchFields", ()), *avoided]}
             for term in affinity.get(_REQUIRED, {}).get("nodeSelectorTerms", [{}])
         ]
-        required = {"nodeSelectorTerms": terms} if nodes else affinity.get(_REQUIRED)
+        if nodes:
+            required = {"nodeSelectorTerms": terms}
+        else:
+            required = affinity.get(_REQUIRED)
         spec = {
             "updateStrategy": {"type": "OnDelete"},  # The plugins of other nodes keep running.
             "template": {"spec": {"affinity": {"nodeAffinity": {_REQUIRED: required}}}},
@@ -190,7 +193,7 @@ class Installed:
         return {"data": {}, **self._client.apply(secret)}
 
     def keep_settings(self) -> None:
-        """Note the Settings, which tests change."""
+        """Save the Settings in the undo journal, because tests change them."""
         self.keep(self.settings())
 
     def point_at_hub(self, settings: Mapping[str, str]) -> None:
@@ -213,13 +216,17 @@ class Installed:
         if self.settings()["data"] == before["data"]:
             return False
         defaults = self._store_settings(before)
-        if default := defaults.get(contract.HUB_ENDPOINT_SETTING):
+        default = defaults.get(contract.HUB_ENDPOINT_SETTING)
+        if default:
             within_minutes(lambda: self._endpoints() <= {default}, "nodes leave the tests' hub")
         self._client.change(before, {"data": dict.fromkeys(defaults)})
         return True
 
     def _store_settings(self, before: Json) -> dict[str, str]:
-        """Store earlier Settings, and the defaults of protections added since; return those."""
+        """Restore earlier Settings, and return the defaults that were stored with them.
+
+        A Setting of `PROTECTION_DEFAULTS` that was added since gets its default, and stays.
+        """
         added = self.settings()["data"].keys() - before["data"].keys()
         defaults = {k: value for k, value in contract.PROTECTION_DEFAULTS.items() if k in added}
         data = {**dict.fromkeys(added), **before["data"]}
@@ -246,10 +253,12 @@ class Installed:
     def move_caches(self, folder: str) -> None:
         """Restart the plugins with another folder of their nodes as the cache."""
         moved = {"hostPath": {"path": folder, "type": "Directory"}}
-        volumes = [
-            volume | moved if volume.get("hostPath", {}).get("path") == self.cache_root else volume
-            for volume in self.template["spec"]["volumes"]
-        ]
+        volumes = []
+        for volume in self.template["spec"]["volumes"]:
+            if volume.get("hostPath", {}).get("path") == self.cache_root:
+                volumes.append(volume | moved)
+            else:
+                volumes.append(volume)
         old = self._pods(MODEL_MANAGER)
         containers = [
             _with_other_root(container, self.cache_root)
@@ -261,11 +270,11 @@ class Installed:
 
     @property
     def is_down(self) -> bool:
-        """Return whether `stand_down` is in force."""
+        """Return whether `stand_down` has stopped the installed programs."""
         return any(step["kind"] == "DaemonSet" for step in self._journal())
 
     def keep(self, found: Json) -> None:
-        """Note an object that is about to be deleted or replaced."""
+        """Save an object in the undo journal, before it is deleted or replaced."""
         kept = ("name", "namespace", "labels", "annotations")
         metadata = {key: value for key, value in found["metadata"].items() if key in kept}
         self._write([*self._journal(), {**found, "metadata": metadata}])
@@ -310,7 +319,8 @@ class Installed:
 
     def _undo_from(self, first: int) -> None:
         steps = self._journal()
-        if not (ours := steps[first:]):
+        ours = steps[first:]
+        if not ours:
             return
         old = self._pods(MODEL_MANAGER)
         # Objects first: a worker that starts looks for its webhook configurations.
@@ -402,7 +412,9 @@ class Installed:
         found = self._client.list(
             "v1", "Secret", namespace=_SPACE, fields=f"metadata.name={JOURNAL}"
         )
-        steps: list[Json] = json.loads(base64.b64decode(found[0]["data"]["steps"])) if found else []
+        if not found:
+            return []
+        steps: list[Json] = json.loads(base64.b64decode(found[0]["data"]["steps"]))
         return steps
 
     def _write(self, steps: list[Json]) -> None:
@@ -422,7 +434,9 @@ def _with_other_root(container: Json, root: str) -> Json:
     """
 
     def move(word: str) -> str:
-        return f"{word}/conformance" if word.rpartition("=")[2] == root else word
+        if word.rpartition("=")[2] == root:
+            return f"{word}/conformance"
+        return word
 
     moved = deepcopy(container)
     for key in moved.keys() & {"command", "args"}:
@@ -434,14 +448,17 @@ def _with_other_root(container: Json, root: str) -> Json:
             entry[key] = move(entry[key])
     # Any other mention, such as a probe's file or a volume below the root, needs the usual path.
     mention = rf'(?<![\w.-]){re.escape(root)}(?![\w.-]|/conformance")'
-    return container if re.search(mention, json.dumps(moved)) else moved
+    if re.search(mention, json.dumps(moved)):
+        return container
+    return moved
 
 
 def _inverse(before: Json, patch: Json) -> Json:
-    """Return the merge patch that undoes one."""
-    return {
-        key: _inverse(before[key], value)
-        if isinstance(value, dict) and key in before
-        else before.get(key)
-        for key, value in patch.items()
-    }
+    """Return the merge patch that undoes `patch` on the object `before`."""
+    undo: Json = {}
+    for key, value in patch.items():
+        if isinstance(value, dict) and key in before:
+            undo[key] = _inverse(before[key], value)
+        else:
+            undo[key] = before.get(key)
+    return undo

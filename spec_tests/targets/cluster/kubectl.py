@@ -69,14 +69,16 @@ def cluster_fault(*, running: bool = True) -> str:
         store["metadata"]["name"]
         for store in stores
         for condition in store.get("status", {}).get("conditions") or ()
-        if (condition["type"], condition["status"]) == ("CapacityLow", "True")
+        if condition["type"] == "CapacityLow" and condition["status"] == "True"
     ]
     if full:
         return (
             f"CapacityLow on {', '.join(full)}: every download there would fail. Free disk space, "
             "or raise the Setting model-store-high-watermark above USED of `kubectl get nms`"
         )
-    return "" if stores else "no node of the cluster runs a plugin"
+    if not stores:
+        return "no node of the cluster runs a plugin"
+    return ""
 
 
 def address_towards_server() -> str:

@@ -62,7 +62,7 @@ class KubernetesClient:
         self.guarded = True
         """Whether the worker's webhooks are in force."""
         self.keep: Callable[[Json], None] | None = None
-        """Notes an object of the installation that a test changes; without it, none may."""
+        """Saves an installed object before a test changes it. If None, no test may change one."""
         self._api = self.as_user("", {})
         self._resources: dict[tuple[str, str], Json] = {}
         self._created: list[tuple[str, str, str, str]] = []
@@ -124,11 +124,12 @@ class KubernetesClient:
         name: str = "",
         lasting: bool = False,
     ) -> Json:
-        """Create an object, or POST to a subresource; `clean` spares a lasting one."""
+        """Create an object, or POST to a subresource. `clean` deletes it unless it is `lasting`."""
         api_version = object_["apiVersion"]
         kind = object_["kind"]
         space = object_["metadata"].get("namespace", "") or namespace
-        path = self._path(api_version, kind, space, name if subresource else "", subresource)
+        parent = name if subresource else ""
+        path = self._path(api_version, kind, space, parent, subresource)
         ours = not subresource and kind not in _RESTORED
         if ours and space not in self.namespaces:
             labels = {**(object_["metadata"].get("labels") or {}), MARK: "true"}
@@ -299,7 +300,10 @@ class KubernetesClient:
 
     def finalize_pods(self, nodes: Collection[str], *, include_running: bool = False) -> None:
         """Force-delete the terminating Pods of nodes that have no kubelet."""
-        where = f"spec.nodeName={next(iter(nodes))}" if len(nodes) == 1 else ""
+        where = ""
+        if len(nodes) == 1:
+            (node,) = nodes
+            where = f"spec.nodeName={node}"
         for pod in self.list("v1", "Pod", fields=where):
             metadata = pod["metadata"]
             if pod["spec"].get("nodeName") in nodes and (
@@ -321,7 +325,8 @@ class KubernetesClient:
                 if kind == "ModelArtifact":
                     stack.callback(self.release, found)
         # A Pod that no kubelet ends would hold its claim until the garbage collector comes.
-        if nodes := [name for _, kind, _, name in created if kind == "Node"]:
+        nodes = [name for _, kind, _, name in created if kind == "Node"]
+        if nodes:
             self.finalize_pods(nodes, include_running=True)
         for one in created:
             self._wait_until_gone(*one)
@@ -336,7 +341,7 @@ class KubernetesClient:
         """Raise Unsupported for an object that existed before the test."""
         if namespace in self.namespaces:
             return
-        made = {(one[1], one[3]) for one in self._created}
+        made = {(its_kind, its_name) for _, its_kind, _, its_name in self._created}
         made.update(("Namespace", namespace) for namespace in self.namespaces)
         made.add(("Secret", contract.SETTINGS_SECRET))
         if kind != "NodeModelStore" and (kind, name) not in made:
@@ -347,8 +352,10 @@ class KubernetesClient:
         # The placement tests expect the labels of hardware, which have a prefix, on any node.
         own = {key: value for key, value in labels.items() if value and "/" not in key}
         wanted = ",".join(f"{key}={value}" for key, value in own.items())
-        mine = {one[3] for one in self._created if one[1] == "Node"}
-        found = self.list("v1", "Node", labels=wanted) if wanted else []
+        if not wanted:
+            return
+        mine = {name for _, kind, _, name in self._created if kind == "Node"}
+        found = self.list("v1", "Node", labels=wanted)
         if any(node["metadata"]["name"] not in mine for node in found):
             raise Unsupported("the test selects its nodes by labels that other nodes also have")
 
@@ -381,12 +388,16 @@ class KubernetesClient:
     def _path(
         self, api_version: str, kind: str, namespace: str, name: str = "", subresource: str = ""
     ) -> str:
-        root = f"/apis/{api_version}" if "/" in api_version else f"/api/{api_version}"
+        if "/" in api_version:
+            root = f"/apis/{api_version}"
+        else:
+            root = f"/api/{api_version}"
         if (api_version, kind) not in self._resources:
             for found in self._request("GET", root)["resources"]:
                 if "/" not in found["name"]:
                     self._resources[api_version, found["kind"]] = found
         resource = self._resources[api_version, kind]
-        inside = f"/namespaces/{namespace}" if namespace and resource["namespaced"] else ""
-        parts = (part for part in (root + inside, resource["name"], name, subresource) if part)
+        if namespace and resource["namespaced"]:
+            root += f"/namespaces/{namespace}"
+        parts = (part for part in (root, resource["name"], name, subresource) if part)
         return "/".join(parts)

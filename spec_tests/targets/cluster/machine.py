@@ -2,7 +2,7 @@
 
 The Pod is made from the DaemonSet's template. Its host paths lead into a tmpfs, and it is told the
 name of a Node that only this test uses, so that many tests can share a real node and their waiting.
-Where a test needs kubelet, the plugin has the real node's name and kubelet's real directory.
+Where a test needs kubelet, the plugin has the real node's name and kubelet's real folder.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ class PodMachine(ForeignDisk, ForeignMounts):
     """The disk, mounts and kubelet behind a `SpecNode`."""
 
     def __init__(self, access: NodeAccess, installed: Installed, name: str, sockets: Path) -> None:
-        """Prepare the folders; with the real node's name, kubelet's are the real ones."""
+        """Create the folders. A machine with the real node's name uses the real kubelet's."""
         self.name = name
         self.access = access
         self.disk = self.mounts = self
@@ -62,10 +62,12 @@ class PodMachine(ForeignDisk, ForeignMounts):
 
     def locate(self, path: PurePosixPath) -> str:
         """Return where a path of the plugin is on the real node."""
-        return f"{self._cache_disk if path.is_relative_to(self.cache_root) else self._root}{path}"
+        if path.is_relative_to(self.cache_root):
+            return f"{self._cache_disk}{path}"
+        return f"{self._root}{path}"
 
     def hold(self, pod_dir: PurePosixPath) -> None:
-        """Keep kubelet from removing the folder of a Pod that it does not know, by a mount."""
+        """Mount a tmpfs in a made-up Pod's folder, so that kubelet does not remove the folder."""
         if self.has_kubelet:
             folder = self._own(str(pod_dir))
             self.access.call("mount", f"{folder}/volumes/kubernetes.io~empty-dir/held", 4096)
@@ -90,7 +92,7 @@ class PodMachine(ForeignDisk, ForeignMounts):
     # mounts
 
     def table(self) -> tuple[Mount, ...]:
-        """Return the mounts in kubelet's directory of Pods, with the paths that the plugin sees."""
+        """Return the mounts in kubelet's folder of Pods, with the paths that the plugin sees."""
         lines = self.access.call("path", "/proc/self/mountinfo", "read_text", [], {}).splitlines()
         pods = self.kubelet_dir / "pods"
         return tuple(
@@ -119,7 +121,7 @@ class PodMachine(ForeignDisk, ForeignMounts):
         return f"{os.major(number)}:{os.minor(number)}"
 
     def allocate(self, size_bytes: int) -> None:
-        """Replace the ballast on the cache's filesystem."""
+        """Resize the file that fills the cache's filesystem."""
         self.access.call("allocate", f"{self._cache_disk}/ballast", size_bytes)
 
     def resize(self, total_bytes: int) -> None:
@@ -152,10 +154,8 @@ def plugin_pod(template: Json, machine: PodMachine, hub_address: str) -> Json:
         for key in (*_PROBES, "resources"):
             container.pop(key, None)
         for variable in container.get("env", ()):
-            if (
-                variable.get("valueFrom", {}).get("fieldRef", {}).get("fieldPath")
-                == "spec.nodeName"
-            ):
+            field = variable.get("valueFrom", {}).get("fieldRef", {})
+            if field.get("fieldPath") == "spec.nodeName":
                 variable.update(value=machine.name, valueFrom=None)
     for volume in spec["volumes"]:
         if "hostPath" in volume:
@@ -185,7 +185,9 @@ class PluginPod:
         self._port = ports(containers)["https"]
         self._tunnel = ExitStack()
         self._last_log: str | None = None
-        self.address = self.metrics_url = self._cgroup = ""
+        self.address = ""
+        self.metrics_url = ""
+        self._cgroup = ""
         self.pids: list[int] = []
 
     def wait_until_it_serves(self) -> None:
@@ -199,14 +201,14 @@ class PluginPod:
         )
         access = self._machine.access
         self.pids = access.call("processes", "cgroup", self._cgroup)
-        if not self.pids:  # a kill would be none
+        if not self.pids:  # Without them, `stop` would send no signal.
             raise RuntimeError(f"no process of the plugin's container is visible on {access.node}")
         host, port = self._tunnel.enter_context(access.tunnel((self.address, self._port)))
         self.metrics_url = f"https://{host}:{port}"
 
     @property
     def log(self) -> str:
-        """Return what it has written."""
+        """Return the plugin's log."""
         if self._last_log is not None:
             return self._last_log
         pod = f"/api/v1/namespaces/{contract.OPERATOR_NAMESPACE}/pods/{self._name}"
@@ -216,7 +218,9 @@ class PluginPod:
         """Send it a signal, wait until it has ended, and delete the Pod."""
         if self._last_log is not None:
             return
-        access, (pids, self.pids) = self._machine.access, (self.pids, [])
+        access = self._machine.access
+        pids = self.pids
+        self.pids = []
         for pid in pids:
             with suppress(ProcessLookupError):
                 access.call("kill", pid, number)
@@ -229,9 +233,8 @@ class PluginPod:
         self._last_log = self.log
         self._tunnel.close()
         # A registrar that ends late would remove its successor's socket.
-        self._client.delete_pod(
-            contract.OPERATOR_NAMESPACE, self._name, 5 * self._machine.has_kubelet
-        )
+        grace_seconds = 5 if self._machine.has_kubelet else 0
+        self._client.delete_pod(contract.OPERATOR_NAMESPACE, self._name, grace_seconds)
 
     def _status(self) -> Json:
         pod = self._client.get("v1", "Pod", self._name, namespace=contract.OPERATOR_NAMESPACE)

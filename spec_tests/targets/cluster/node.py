@@ -124,7 +124,7 @@ class ClusterNode(SpecNode):
 
     @property
     def pods_dir(self) -> Any:
-        """Return kubelet's default Pods directory."""
+        """Return kubelet's default Pods folder."""
         return NodePath("/var/lib/kubelet/pods")
 
     @property
@@ -171,11 +171,14 @@ class ClusterNode(SpecNode):
 
     def read_all(self, call: PublishCall) -> dict[str, bytes]:
         """Return every file as the Pod's container sees it."""
-        return self._container_dump(self._pods[_key(call)][1])[1]
+        _, pod = self._pods[_key(call)]
+        _, files = self._container_dump(pod)
+        return files
 
     def read_pod(self, pod: Pod, path: str) -> bytes:
         """Return a file as the container of a running Pod sees it."""
-        return self._container_dump(pod)[1][path]
+        _, files = self._container_dump(pod)
+        return files[path]
 
     def _pod(self, call: PublishCall) -> Pod:
         """Return the Pod for a call; one that was made for another call is replaced."""
@@ -207,7 +210,8 @@ class ClusterNode(SpecNode):
 
     def _latest_result(self, pod: Pod) -> CsiResult | None:
         """Return the plugin's latest new response, or OK once the Pod runs."""
-        if answer := self._new_event_error(pod):
+        answer = self._new_event_error(pod)
+        if answer:
             return answer
         if pod.phase() == "Running":
             return CsiResult("OK")
@@ -224,7 +228,8 @@ class ClusterNode(SpecNode):
             count = event.get("count") or 1
             if count > self._event_counts.get(uid, 0):
                 self._event_counts[uid] = count
-                return CsiResult(re.sub(r"(?<=[a-z])(?=[A-Z])", "_", match[1]).upper(), match[2])
+                code = re.sub(r"(?<=[a-z])(?=[A-Z])", "_", match[1]).upper()
+                return CsiResult(code, match[2])
         return None
 
     def _container_dump(self, pod: Pod) -> tuple[list[str], dict[str, bytes]]:

@@ -83,7 +83,7 @@ class _LentDisk(ForeignDisk):
         return EmulatedUsage(*self._access().call("usage", self._root))
 
     def allocate(self, size_bytes: int) -> None:
-        """Replace the ballast."""
+        """Resize the file that fills the tmpfs."""
         self._access().call("allocate", f"{self._root}/ballast", size_bytes)
 
     def place(self, root: Path, device: str, total_bytes: int = SIZE_BYTES) -> None:

@@ -41,7 +41,7 @@ _POLLS: Final = 50
 
 @dataclass(frozen=True, slots=True)
 class Site:
-    """Where a lane's worlds run."""
+    """The real node, the API client and the hub's address that one test process uses."""
 
     client: KubernetesClient
     installed: Installed
@@ -103,9 +103,10 @@ class PluginBackend:
             self._stack.callback(self._client.clean)
             for plugin in self._plugins:
                 self._stack.callback(plugin.stop, signal.SIGKILL)
-            for space in self._client.namespaces if self.lane is Lane.KUBELET else ():
-                for pod in self._client.list("v1", "Pod", namespace=space):
-                    self._client.delete_pod(space, pod["metadata"]["name"], 1)
+            if self.lane is Lane.KUBELET:
+                for space in self._client.namespaces:
+                    for pod in self._client.list("v1", "Pod", namespace=space):
+                        self._client.delete_pod(space, pod["metadata"]["name"], 1)
 
     @property
     def text(self) -> str:
@@ -124,19 +125,23 @@ class PluginBackend:
         pids = [pid for plugin in self._plugins for pid in plugin.pids]
         for _ in range(_POLLS):
             pause(0.04)
-            quiet = 0 if any(self.site.access.call("is_busy", pid) for pid in pids) else quiet + 1
+            if any(self.site.access.call("is_busy", pid) for pid in pids):
+                quiet = 0
+            else:
+                quiet += 1
             if quiet == _QUIET_POLLS:
                 return
 
     def add_node(self, name: str) -> PodMachine:
-        """Add a node. Those of peers keep their names: only one such world exists at a time."""
+        """Add a node. Its name gets no suffix in tests with peers, which run one at a time."""
         if self.lane is Lane.KUBELET:
             name = self.site.access.node
             self._client.remove(
                 {"apiVersion": contract.API, "kind": "NodeModelStore", "metadata": {"name": name}}
             )
         else:
-            name = name if self.lane is Lane.PEERS else f"{name}-{self.site.name}"
+            if self.lane is not Lane.PEERS:
+                name = f"{name}-{self.site.name}"
             self._fake_nodes.add(name)
         self._machines.append(
             PodMachine(self.site.access, self.site.installed, name, self._sockets)
@@ -163,7 +168,8 @@ class PluginBackend:
                 if token.get("audience") == contract.PEER_AUDIENCE:
                     seconds = token["expirationSeconds"], self._options.peer_token_seconds
                     token["expirationSeconds"] = min(seconds)
-        self._plugins.append(plugin := PluginPod(self._client, node, pod))
+        plugin = PluginPod(self._client, node, pod)
+        self._plugins.append(plugin)
         plugin.wait_until_it_serves()
         if self._options.peer_port:
             self._announce(node.name, plugin.address)
@@ -185,7 +191,9 @@ class PluginBackend:
 
         def address() -> str:
             found = self._client.get("v1", "Pod", made, namespace=_SPACE)["status"].get("podIP", "")
-            return found if found and site.access.reaches((found, self.peer_port)) else ""
+            if found and site.access.reaches((found, self.peer_port)):
+                return found
+            return ""
 
         self._announce(name, within_minutes(address, f"{name} has an address"))
 
@@ -196,7 +204,9 @@ class PluginBackend:
 
     def _announce(self, node: str, address: str) -> None:
         """Put a Pod object on a fake node, by which peers find an address."""
-        labels = self.site.installed.template["metadata"]["labels"]
+        labels = {}
+        if self.lane is Lane.PEERS:
+            labels = self.site.installed.template["metadata"]["labels"]
         port = {"name": peers.PORT, "containerPort": self.peer_port}
         metadata = {"name": f"peer-{node}", "namespace": _SPACE}
         # The DaemonSet would adopt and delete a Pod with its labels that nobody controls.
@@ -207,7 +217,7 @@ class PluginBackend:
             "kind": "Pod",
             "metadata": {
                 **metadata,
-                "labels": labels if self.lane is Lane.PEERS else {},
+                "labels": labels,
                 "ownerReferences": [{**controller, "controller": True}],
             },
             "spec": {
@@ -252,12 +262,12 @@ class PluginWorld(World):
         super().__init__(backend, replace(options, peer_port=backend.peer_port))
 
     def own(self, name: str) -> str:
-        """Return a name with the lane's."""
+        """Return a name with this lane's suffix, so that parallel tests do not collide."""
         suffix = f"-{self.backend.site.name}"
         return name.removesuffix(suffix) + suffix
 
     def configure(self, node: str) -> None:
-        """Create a node's object; only the lane of peers looks for them."""
+        """Create a node's NodeModelStore, with peer sync turned off unless the test needs peers."""
         self.stand_in.configure(node)
         if self.backend.lane is not Lane.PEERS and self.backend.peer_port:
             self.stand_in.reconfigure(node, lambda spec: spec.update(peerSyncEnabled=False))

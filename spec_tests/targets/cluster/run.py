@@ -68,8 +68,11 @@ def main(arguments: Sequence[str]) -> int:
 
 def run(manifest: Path, args: argparse.Namespace, others: Sequence[str]) -> int:
     """Run the parts that `args` select; `others` go to pytest."""
-    fault = "--part needs --privileged" if args.part and not args.privileged else ""
-    if fault := fault or cluster_fault(running=False):
+    if args.part and not args.privileged:
+        _say("--part needs --privileged")
+        return _REFUSED
+    fault = cluster_fault(running=False)
+    if fault:
         _say(fault)
         return _REFUSED
     with closing(KubectlProxy()) as proxy, tempfile.TemporaryDirectory() as slots:
@@ -88,7 +91,9 @@ def run(manifest: Path, args: argparse.Namespace, others: Sequence[str]) -> int:
     except ValueError as error:
         _say(f"the parts in {args.report} do not add up: {error}")
         return _REFUSED
-    return (failed or int(parts.any_failed)) if status in _ENDED else status
+    if status not in _ENDED:
+        return status
+    return failed or int(parts.any_failed)
 
 
 class _Parts:
@@ -103,7 +108,7 @@ class _Parts:
     ) -> None:
         self.to_merge: list[Path] = []
         self.any_failed = False
-        """A part that broke may have no report, or one in which no rule fails."""
+        """Whether pytest failed in any part. That part's report may not show it, or not exist."""
         self._args = args
         chosen = [part for part in PARTS if part.startswith(args.part or "")]
         self._names = chosen if args.privileged else [""]
@@ -113,21 +118,27 @@ class _Parts:
         self._client = KubernetesClient(shared[PROXY])
         self._installed = Installed(self._client, load(manifest))
         self._signals = StopSignals()
-        head = [] if sys.argv[1:2] == ["conformance"] else ["conformance", "--cluster"]
+        if sys.argv[1:2] == ["conformance"]:
+            head = []
+        else:
+            head = ["conformance", "--cluster"]
         command = shlex.join(["gpustack-delivery", *head, *sys.argv[1:]])
         self._environment = {**os.environ, **shared, COMMAND: command}
 
     def run(self) -> int:
-        if fault := cluster_fault():
+        fault = cluster_fault()
+        if fault:
             raise Unsupported(fault)
         for part in self._names:
-            if status := self._pytest(part, "--estimate", "--collect-only"):
+            status = self._pytest(part, "--estimate", "--collect-only")
+            if status:
                 return status
         self._names = [part for part in self._names if self._test_count(part)] or self._names[-1:]
         for part in self._names:
             with ExitStack() as stack:
                 try:
-                    status = self._run_part(part, self._reach_nodes(stack) if part else [])
+                    nodes = self._reach_nodes(stack) if part else []
+                    status = self._run_part(part, nodes)
                 finally:
                     self.restore("putting the cluster back as it was")
             self.any_failed |= status == 1
@@ -148,7 +159,8 @@ class _Parts:
     def _run_part(self, part: str, nodes: Sequence[NodeAccess]) -> int:
         folder = self._args.report.absolute()
         if len(self._names) > 1:
-            self.to_merge.append(folder := folder / part)
+            folder /= part
+            self.to_merge.append(folder)
         # An earlier run's report would pass for this one's.
         for each, name in product({folder, self._args.report}, _REPORT_FILES):
             (each / name).unlink(missing_ok=True)
@@ -172,7 +184,10 @@ class _Parts:
         return str(max(1, min(self._lanes, self._test_count(part))))
 
     def _reach_nodes(self, stack: ExitStack) -> list[NodeAccess]:
-        """Fail once for a missing image or a wrong address, and not after minutes in each test."""
+        """Start a privileged Pod on each node, and check that it answers.
+
+        A missing image or a wrong address then fails once, and not after minutes in each test.
+        """
         where = self._address, self._installed.kubelet_dir
         names = self._installed.nodes()
         nodes = [stack.enter_context(closing(NodeAccess(self._client, n, *where))) for n in names]
@@ -181,7 +196,7 @@ class _Parts:
         return nodes
 
     def _lend_disks(self, nodes: Sequence[NodeAccess]) -> None:
-        """Keep the tests' models and failure records out of the real caches."""
+        """Move each plugin's cache to a tmpfs, so that tests leave nothing in the real caches."""
         folder = self._installed.lent_disk
         for node in nodes:
             node.call("own", folder)
@@ -190,7 +205,9 @@ class _Parts:
         self._installed.move_caches(f"{folder}/cache")
 
     def _pytest(self, part: str, *options: str) -> int:
-        own = [f"--part={part}", f"--real-seconds={REAL_SECONDS}"] if part else []
+        own = []
+        if part:
+            own += [f"--part={part}", f"--real-seconds={REAL_SECONDS}"]
         own += [f"--lanes={self._lanes}", f"--hub-address={self._address}"]
         command = [sys.executable, "-m", "pytest", *own, *self._common, *options]
         return _wait_for(command, self._environment)

@@ -47,24 +47,31 @@ def reconfigure(world: Any, node: str, change: Callable[[Json], None]) -> None:
         for field in {*old, *new}
         if old.get(field) != new.get(field) and (field in new or _SETTINGS.get(field) in stored)
     }
-    if unknown := sorted(changed - _SETTINGS.keys()):
+    unknown = sorted(changed - _SETTINGS.keys())
+    if unknown:
         raise Unsupported(f"the test has to change {unknown[0]}, for which there is no Setting")
     if any(str(new.get(field)).endswith("://") for field in changed):
         raise Unsupported("the test needs a URL without a host, which the installed worker refuses")
     for field in changed:
-        value = new.get(field)
-        text = str(value).lower() if isinstance(value, bool) else value
-        world.set_setting(_SETTINGS[field], None if text is None else str(text))
+        world.set_setting(_SETTINGS[field], _as_setting(new.get(field)))
 
     def arrived() -> bool:
         pause(_POLL_SECONDS)
         now = _fields(world.api.get(contract.API, "NodeModelStore", node)["spec"])
-        return all(
-            now.get(field) == new[field] if field in new else now.get(field) != old[field]
-            for field in changed
-        )
+        are_set = all(now.get(field) == new[field] for field in changed if field in new)
+        are_reset = all(now.get(field) != old[field] for field in changed if field not in new)
+        return are_set and are_reset
 
     eventually(arrived, f"{node} has its configuration", timeout_seconds=_TIMEOUT_SECONDS)
+
+
+def _as_setting(value: object) -> str | None:
+    """Return a field's value as the text of a Setting, or None to remove the Setting."""
+    if value is None:
+        return None
+    if isinstance(value, bool):
+        return str(value).lower()
+    return str(value)
 
 
 def _stored(world: Any) -> Json:

@@ -77,10 +77,15 @@ class RealCluster:
         url = os.environ.get(PROXY) or self._stack.enter_context(closing(KubectlProxy())).url
         self._hub_address = hub_address or address_towards_server()
         self._process = os.environ.get("PYTEST_XDIST_WORKER", "gw0")
-        self.client = LaneClient(url, self._process) if part == WAITS else KubernetesClient(url)
+        self.client: KubernetesClient
+        if part == WAITS:
+            self.client = LaneClient(url, self._process)
+        else:
+            self.client = KubernetesClient(url)
         self.installed = Installed(self.client, manifest)
         self.client.guarded = part != PLUGIN
-        self.client.keep = self.installed.keep if part not in {"", WAITS} else None
+        if part not in {"", WAITS}:
+            self.client.keep = self.installed.keep
         if part == PLUGIN and not self.installed.is_down:
             raise pytest.UsageError("start --part plugin through `conformance --cluster`")
         self._version = self.client.version()
@@ -93,7 +98,7 @@ class RealCluster:
         self._usable_nodes = usable_nodes(self.client) if part == PLUGIN else []
         self._accesses: dict[str, NodeAccess] = {}
         self.reached: dict[str, bool] = {}
-        """By node, whether the API server reaches its plugin; a no takes half a minute."""
+        """Whether the API server reaches each node's plugin. A failed check takes half a minute."""
 
     def close(self) -> None:
         """Restore the Settings and delete the namespaces that tests created."""
@@ -137,8 +142,10 @@ class RealCluster:
             return self._plugin_world(options)
         if options.disk_bytes or options.peer_streams != usual.peer_streams:
             raise Unsupported("the test has to start its own plugin, which needs --privileged")
-        build = self._overlapping_world if self.part == WAITS else self._installed_world
-        return build(replace(options, kubernetes=self._version))
+        options = replace(options, kubernetes=self._version)
+        if self.part == WAITS:
+            return self._overlapping_world(options)
+        return self._installed_world(options)
 
     @contextmanager
     def _overlapping_world(self, options: WorldOptions) -> Iterator[World]:
@@ -153,9 +160,13 @@ class RealCluster:
     def _plugin_world(self, options: WorldOptions) -> Iterator[World]:
         lane = self._process
         workers = self._usable_nodes
-        number = 0 if self._lane is Lane.KUBELET else int(lane[2:]) % len(workers)
+        if self._lane is Lane.KUBELET:
+            number = 0
+        else:
+            number = int(lane[2:]) % len(workers)
         with ExitStack() as stack:
-            with nullcontext() if self._starts_at_once else _turn_to_start():
+            turn = nullcontext() if self._starts_at_once else _turn_to_start()
+            with turn:
                 access = self.access(workers[number])
                 assert access is not None
                 site = Site(self.client, self.installed, access, self._hub_address, lane)
@@ -188,7 +199,7 @@ class RealCluster:
 
 @contextmanager
 def _turn_to_start() -> Iterator[None]:
-    """Let few worlds start at once, so that those that run get the processors."""
+    """Let only one world for each processor start at a time, so that running tests keep going."""
     slots = [Path(os.environ[SLOTS], str(number)) for number in range(os.cpu_count() or 1)]
     for slot in cycle(slots):
         with slot.open("w") as file:
@@ -208,7 +219,8 @@ class ClusterBackend:
     def __init__(self, target: RealCluster, hub: HuggingFaceHub) -> None:
         self.url = target.client.url
         self.access = target.access
-        self.installed, self._privileged = target.installed, bool(target.part)
+        self.installed = target.installed
+        self._privileged = bool(target.part)
         self.hub: Any = hub
         self.cluster: Any = Unavailable(
             NEEDS_EMULATOR,
@@ -251,7 +263,8 @@ class ClusterBackend:
         """Return the nodes that run a plugin, in the order in which tests take them."""
         running = {pod["spec"]["nodeName"] for pod in self._plugins()}
         nodes = sorted(self._client.list("v1", "Node"), key=preference)
-        return [name for node in nodes if (name := node["metadata"]["name"]) in running]
+        names = [node["metadata"]["name"] for node in nodes]
+        return [name for name in names if name in running]
 
     def plugin_url(self, node: str) -> str:
         """Return the API server's proxy URL of a plugin's HTTPS port.
@@ -336,10 +349,11 @@ class ClusterBackend:
 
         Pins come from no Setting, and a store that is created anew lacks an empty list of them.
         """
-        return {
-            store["metadata"]["name"]: {k: v for k, v in store["spec"].items() if k != "pinned"}
-            for store in self._stores()
-        }
+        specs = {}
+        for store in self._stores():
+            name = store["metadata"]["name"]
+            specs[name] = {key: value for key, value in store["spec"].items() if key != "pinned"}
+        return specs
 
     def _stores(self) -> list[Json]:
         names = self.node_names()
@@ -371,14 +385,20 @@ def is_reached(url: str) -> bool:
 
 
 def usable_nodes(client: KubernetesClient) -> list[str]:
-    """Return the ready machines by preference; the control plane's only if there is no other."""
-    ready = [
-        preference(node)
-        for node in machines(client)
-        if any((c["type"], c["status"]) == ("Ready", "True") for c in node["status"]["conditions"])
-    ]
-    workers = [key for key in ready if not key[1]]
-    return [name for *_, name in sorted(workers or ready)]
+    """Return the ready nodes, best first. Control plane nodes count only if there is no other."""
+    ready = [node for node in machines(client) if _is_ready(node)]
+    workers = [node for node in ready if not _is_control_plane(node)]
+    return [node["metadata"]["name"] for node in sorted(workers or ready, key=preference)]
+
+
+def _is_ready(node: Json) -> bool:
+    conditions = node["status"]["conditions"]
+    return any(each["type"] == "Ready" and each["status"] == "True" for each in conditions)
+
+
+def _is_control_plane(node: Json) -> bool:
+    labels = node["metadata"].get("labels") or {}
+    return "node-role.kubernetes.io/control-plane" in labels
 
 
 def preference(node: Json) -> tuple[bool, bool, str]:
@@ -388,8 +408,7 @@ def preference(node: Json) -> tuple[bool, bool, str]:
     accelerated = labels.get(contract.ACCELERATED) == "true" or any(
         name.endswith("/gpu") for name in resources
     )
-    control_plane = "node-role.kubernetes.io/control-plane" in labels
-    return not accelerated, control_plane, node["metadata"]["name"]
+    return not accelerated, _is_control_plane(node), node["metadata"]["name"]
 
 
 class ClusterLog:

@@ -167,7 +167,8 @@ class ClusterWorld(World):
             Unsupported: this machine is outside the Pods' network or their policy.
         """
         address = pod["status"]["podIP"], port
-        if access := self.backend.access(pod["spec"]["nodeName"]):
+        access = self.backend.access(pod["spec"]["nodeName"])
+        if access:
             local: tuple[str, int] = self._hubs.enter_context(access.tunnel(address))
             return local
         try:
@@ -208,9 +209,9 @@ class ClusterWorld(World):
 
     def marked(self, content: bytes) -> bytes:
         """XOR the last bytes with this world's random mark; a second call undoes it."""
-        if not self.nodes or not self._marks:
+        if not self.nodes or not self._marks or not content:
             return content
-        mark = self._mark[-len(content) :] if content else b""
+        mark = self._mark[-len(content) :]
         tail = bytes(one ^ two for one, two in zip(content[-len(mark) :], mark, strict=True))
         return content[: len(content) - len(mark)] + tail
 

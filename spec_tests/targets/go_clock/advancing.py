@@ -44,7 +44,7 @@ class GoClock(SkippingClock):
         self.shared.close()
 
     def follow(self, program: Program) -> None:
-        """Take account of a program that was started with `shared`."""
+        """Watch the timers of a program that was started with this clock's `shared` offset."""
         self._runtimes.append(GoRuntime(program))
 
     def advance(self, seconds: float, *, exact: bool = False) -> None:
@@ -61,7 +61,8 @@ class GoClock(SkippingClock):
         offset_before = self.offset
         try:
             while (left := target - self.monotonic()) > 0:
-                if (timer := self._next_timer(min(left, 1), exact=exact)) is None:
+                timer = self._next_timer(min(left, 1), exact=exact)
+                if timer is None:
                     pause(_POLL_SECONDS)
                 else:
                     now = self.monotonic()
@@ -102,7 +103,8 @@ class GoClock(SkippingClock):
         latest = self._woken_at if exact else self._woken_at + _SHORTEST_STEP
         began = min(self.monotonic() + _MARGIN_SECONDS, latest)
         for runtime in self._runtimes:
-            if (timeout := runtime.timeout()) is None:
+            timeout = runtime.timeout()
+            if timeout is None:
                 return None
             deadline = min(deadline, began + timeout)
         return None if self._any_active() else deadline

@@ -35,13 +35,17 @@ def obstacle(manifest: ProgramManifest) -> str:
     if not manifest.clock:
         return ""
     why = machine_obstacle() or _of_programs(manifest)
-    return why and f'the suite uses real time in spite of clock = "go", because {why}'
+    if not why:
+        return ""
+    return f'the suite uses real time in spite of clock = "go", because {why}'
 
 
 def distortion(rules: Collection[str]) -> str:
     """Return why a test of these rules has to run in real time; "" if it need not."""
     rule = min(REAL_TIME_RULES.keys() & rules, default="")
-    return rule and f"{rule} is tested in real time, because {REAL_TIME_RULES[rule]}"
+    if not rule:
+        return ""
+    return f"{rule} is tested in real time, because {REAL_TIME_RULES[rule]}"
 
 
 def _of_programs(manifest: ProgramManifest) -> str:

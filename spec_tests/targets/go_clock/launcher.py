@@ -41,9 +41,13 @@ _CLOCK_GETTIME: Final = bytes.fromhex(
 _HOLD: Final = ("/bin/sh", "-c", 'read -r _ && exec "$@" </dev/null', "launcher")
 """Runs its arguments once it has read a line, which leaves time to attach."""
 
-_POKE, _CONTINUE, _STEP, _GET_REGISTERS, _SET_REGISTERS, _DETACH, _SEIZE = (
-    5, 7, 9, 12, 13, 17, 0x4206,
-)  # fmt: skip
+_POKE = 5
+_CONTINUE = 7
+_STEP = 9
+_GET_REGISTERS = 12
+_SET_REGISTERS = 13
+_DETACH = 17
+_SEIZE = 0x4206
 _TRACE_EXEC = 0x10
 _KILL_WITH_TRACER = 0x100000
 _STOPPED_AT_EXEC: Final = signal.SIGTRAP | 4 << 8
@@ -143,8 +147,8 @@ def _run_until_exec(pid: int, executable: Path) -> bool:
     while (status := _next_stop(pid)) is not None:
         if status == _STOPPED_AT_EXEC and executable.samefile(f"/proc/{pid}/exe"):
             return True
-        is_signal = status < signal.NSIG
-        _ptrace(_CONTINUE, pid, 0, status if is_signal else 0)
+        forwarded_signal = status if status < signal.NSIG else 0
+        _ptrace(_CONTINUE, pid, 0, forwarded_signal)
     return False
 
 
@@ -175,7 +179,8 @@ def _call(pid: int, instruction: int, number: int, arguments: Sequence[int]) -> 
     saved = _Registers()
     _ptrace(_GET_REGISTERS, pid, 0, ctypes.addressof(saved))
     registers = _Registers(*saved)
-    registers[_RIP], registers[_RAX] = instruction, number
+    registers[_RIP] = instruction
+    registers[_RAX] = number
     for place, value in zip(_ARGUMENTS, arguments, strict=False):
         registers[place] = value
     _ptrace(_SET_REGISTERS, pid, 0, ctypes.addressof(registers))
@@ -197,7 +202,9 @@ def _step(pid: int) -> None:
 def _next_stop(pid: int) -> int | None:
     """Wait until a child stops, and return why; None if it has exited, which `Popen` collects."""
     found = os.waitid(os.P_PID, pid, os.WEXITED | os.WSTOPPED | os.WNOWAIT)
-    return found.si_status if found and found.si_code == os.CLD_TRAPPED else None
+    if found and found.si_code == os.CLD_TRAPPED:
+        return found.si_status
+    return None
 
 
 def _ptrace(request: int, pid: int, address: int = 0, data: int = 0) -> None:

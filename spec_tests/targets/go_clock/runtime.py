@@ -69,8 +69,7 @@ class GoRuntime:
         if self._has_children(newest_pid, calls):
             return None
         self._pollers = [thread for thread, call in calls.items() if call[0] in _EPOLL_WAITS]
-        timeouts = (ctypes.c_int(int(calls[t][_TIMEOUT_FIELD], 16)).value for t in self._pollers)
-        return min((math.inf if ms < 0 else ms / 1000 for ms in timeouts), default=0)
+        return min((_timeout_seconds(calls[thread]) for thread in self._pollers), default=0)
 
     def wake(self) -> None:
         """Interrupt the waits that `timeout` has seen, with the signal that Go sends to itself."""
@@ -89,6 +88,14 @@ class GoRuntime:
         others = self._children.union(new).difference(threads)
         self._children = {pid for pid in others if _LIBC.getsid(pid) == self.program.pid}
         return bool(self._children)
+
+
+def _timeout_seconds(call: list[bytes]) -> float:
+    """Return the timeout of an epoll call, given the fields of its thread's `syscall` file."""
+    milliseconds = ctypes.c_int(int(call[_TIMEOUT_FIELD], 16)).value
+    if milliseconds < 0:
+        return math.inf
+    return milliseconds / 1000
 
 
 def _read(file: str) -> bytes:
