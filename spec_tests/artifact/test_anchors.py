@@ -12,6 +12,7 @@ from emulator.hubs.wrong_answers import Rewrite, Status
 from spec_tests.conditions import (
     assert_resolution,
     assert_revalidated,
+    condition_of,
     degraded,
     fails_to_resolve,
     healthy,
@@ -55,14 +56,13 @@ def with_expected_digest(
 def expect_mismatch(world: World, artifact: Artifact, expected: str) -> None:
     """Expect DigestMismatch, with a message that names the listed and the expected digest."""
     fails_to_resolve(world, artifact, "DigestMismatch", "whose expectedDigest is not the hub's")
-    conditions = world.stored(artifact)["status"]["conditions"]
-    message = next(each["message"] for each in conditions if each["type"] == "Resolved")
+    message = condition_of(world.stored(artifact), "Resolved")["message"]
     for digest in (artifact.digest, expected):
         assert digest in message, f"the message of Resolved must name {digest}, but is {message!r}"
 
 
 def expect_fallback(world: World, artifact: Artifact, *, within_seconds: int) -> None:
-    """Wait until an artifact has resolved to its expected digest, and to nothing else."""
+    """Wait until an artifact's status has the expected digest, and nothing that a hub supplies."""
     when = "after a minute of outage"
     healthy(world, artifact, when, within_seconds=within_seconds)
     resolved = world.resolved(artifact)
@@ -85,7 +85,8 @@ def test_an_unexpected_digest_is_a_mismatch(world: World) -> None:
     last digit. The second must fail with DigestMismatch and name both digests.
     """
     world.artifact()
-    almost = TINY.digest[:-1] + ("1" if TINY.digest.endswith("0") else "0")
+    other_digit = "1" if TINY.digest.endswith("0") else "0"
+    almost = TINY.digest[:-1] + other_digit
     expect_mismatch(world, with_expected_digest(world, almost), almost)
 
 
@@ -293,7 +294,7 @@ def test_revalidation_lists_the_resolved_commit(world: World, *, addition: bool)
 
 
 def without_readme(entries: Any) -> Any:
-    """Return a listing that lacks a file of its root, which leaves no folder empty."""
+    """Return a listing without README.md, whose removal leaves no folder empty."""
     return [entry for entry in entries if entry["path"] != "README.md"]
 
 

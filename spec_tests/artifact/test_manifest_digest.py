@@ -96,11 +96,9 @@ def test_a_real_repository_has_its_published_digest(
     world.hub.faults.add(Rewrite(lambda _: listing(QWEN)), at="tree")
     artifact = world.unresolved("qwen", world.repository("acme/qwen"), spec=spec)
     found = resolves(world, artifact)
-    assert (found["manifestDigest"], found["fileCount"], found["sizeBytes"]) == (
-        digest,
-        count,
-        size,
-    ), "manifestDigest, fileCount and sizeBytes of Qwen2.5-0.5B-Instruct"
+    assert found["manifestDigest"] == digest, "manifestDigest of Qwen2.5-0.5B-Instruct"
+    assert found["fileCount"] == count, "fileCount of Qwen2.5-0.5B-Instruct"
+    assert found["sizeBytes"] == size, "sizeBytes of Qwen2.5-0.5B-Instruct"
 
 
 SORTING: Final = ExpectedTree(
@@ -172,7 +170,7 @@ def test_a_lone_surrogate_invalidates_the_manifest(world: World) -> None:
 
 
 def with_file(path: str) -> Callable[[Any], Any]:
-    """Return a change of a listing: it has one more file."""
+    """Return a function that adds a file to a listing."""
     return lambda entries: [*entries, {"type": "file", "path": path, "size": 1, "oid": "0" * 40}]
 
 
@@ -185,9 +183,26 @@ def all_invalid(world: World, changes: Mapping[str, Callable[[Any], Any]]) -> No
         fails_to_resolve(world, artifact, "InvalidManifest", f"whose listing has {case}")
 
 
-def digest_of(entry: dict[str, Any], value: str) -> dict[str, Any]:
-    """Return a git file's listing entry with another blob id."""
-    return entry if "lfs" in entry or entry["type"] != "file" else entry | {"oid": value}
+def with_blob_id(value: str) -> Callable[[Any], Any]:
+    """Return a function that replaces the blob id of every git file in a listing."""
+
+    def change(entry: dict[str, Any]) -> dict[str, Any]:
+        if "lfs" in entry or entry["type"] != "file":
+            return entry
+        return entry | {"oid": value}
+
+    return lambda entries: [change(entry) for entry in entries]
+
+
+def with_lfs(**fields: object) -> Callable[[Any], Any]:
+    """Return a function that replaces fields of every LFS file in a listing."""
+
+    def change(entry: dict[str, Any]) -> dict[str, Any]:
+        if "lfs" not in entry:
+            return entry
+        return entry | {"lfs": entry["lfs"] | fields}
+
+    return lambda entries: [change(entry) for entry in entries]
 
 
 MALFORMED: Final[dict[str, Callable[[Any], Any]]] = {
@@ -197,21 +212,12 @@ MALFORMED: Final[dict[str, Callable[[Any], Any]]] = {
         *entries,
         {"type": "file", "path": "a", "size": -1, "oid": "0" * 40},
     ],
-    "a blob id of 64 digits": lambda entries: [digest_of(entry, "a" * 64) for entry in entries],
-    "an LFS digest in uppercase": lambda entries: [
-        entry | {"lfs": entry["lfs"] | {"oid": "A" * 64}} if "lfs" in entry else entry
-        for entry in entries
-    ],
-    "a blob id in uppercase": lambda entries: [digest_of(entry, "A" * 40) for entry in entries],
-    "a blob id of 39 digits": lambda entries: [digest_of(entry, "a" * 39) for entry in entries],
-    "an LFS digest that is not hexadecimal": lambda entries: [
-        entry | {"lfs": entry["lfs"] | {"oid": "z" * 64}} if "lfs" in entry else entry
-        for entry in entries
-    ],
-    "an LFS size that differs": lambda entries: [
-        entry | {"lfs": entry["lfs"] | {"size": 1}} if "lfs" in entry else entry
-        for entry in entries
-    ],
+    "a blob id of 64 digits": with_blob_id("a" * 64),
+    "an LFS digest in uppercase": with_lfs(oid="A" * 64),
+    "a blob id in uppercase": with_blob_id("A" * 40),
+    "a blob id of 39 digits": with_blob_id("a" * 39),
+    "an LFS digest that is not hexadecimal": with_lfs(oid="z" * 64),
+    "an LFS size that differs": with_lfs(size=1),
     "an unknown type": lambda entries: [*entries[:-1], entries[-1] | {"type": "submodule"}],
 }
 

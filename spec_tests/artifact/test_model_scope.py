@@ -141,7 +141,7 @@ def test_git_gets_the_token_of_a_private_repository(scope: ModelScopeWorld) -> N
 
 
 def wide_tree(directories: int, files: int, within: str = "") -> ExpectedTree:
-    """Return a tree of so many directories of so many files each, and one file at the root."""
+    """Return a tree with one file at the root, and `directories` folders of `files` files each."""
     below = (
         ExpectedFile(f"{within}d{directory}/{number}.txt", b"%d" % number, lfs=False)
         for directory in range(directories)
@@ -195,12 +195,11 @@ def test_too_many_direct_children_are_an_outage(scope: ModelScopeWorld, director
 
 
 def with_field(field: str, value: object) -> Callable[[Any], Any]:
-    """Return a change of a listing: one file has another value in a field."""
+    """Return a function that changes one field of config.json in a listing."""
 
     def change(answer: Any) -> Any:
-        files = answer["Data"]["Files"]
-        odd = next(file for file in files if file["Path"] == "config.json")
-        odd[field] = value
+        files = {file["Path"]: file for file in answer["Data"]["Files"]}
+        files["config.json"][field] = value
         return answer
 
     return change

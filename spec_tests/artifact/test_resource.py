@@ -74,7 +74,8 @@ def test_discovery_lists_scope_short_name_and_category(world: World) -> None:
         (each for each in listed if each["name"] == "modelartifacts"),
         "resource modelartifacts in discovery",
     )
-    assert (found["kind"], found["namespaced"]) == ("ModelArtifact", True), "kind and namespaced"
+    assert found["kind"] == "ModelArtifact", "the kind in discovery"
+    assert found["namespaced"] is True, "namespaced in discovery"
     for field, name in (("shortNames", "mart"), ("categories", "gpustack")):
         assert name in found[field], f"{field} must have {name}, but are {found[field]}"
 

@@ -152,7 +152,7 @@ def test_the_interval_is_a_day_unless_set(worlds: Worlds) -> None:
 def checks_a_day_after_its_status(resolved: PrivateArtifact) -> bool:
     """Date lastValidatedTime back, and return whether the check comes a day after it.
 
-    A worker need not go by that field. For one that does, this saves the minutes that a day takes.
+    A worker need not schedule by that field. If it does, the test need not simulate a whole day.
     """
     world = resolved.world
     stored = world.stored(resolved.artifact)
@@ -196,7 +196,7 @@ def test_a_changed_secret_is_checked_at_once(resolved: PrivateArtifact) -> None:
         uids = {
             each["involvedObject"].get("uid")
             for each in events
-            if (each.get("type"), each.get("reason")) == ("Warning", "InvalidToken")
+            if each.get("type") == "Warning" and each.get("reason") == "InvalidToken"
         }
         return [artifact.name for artifact in artifacts if artifact.uid in uids]
 

@@ -36,7 +36,7 @@ def test_model_scope_is_reached_as_the_settings_say(world: World, route: str) ->
 
 
 def expect_resolution_and_check(world: World, kind: str, route: str) -> None:
-    """Resolve and revalidate an artifact of a hub that needs all of the Settings."""
+    """Resolve and revalidate an artifact through the configured endpoint, proxy and CA bundle."""
     with ExitStack() as stack:
         try:
             routed = stack.enter_context(routed_hub(world, kind, route))
@@ -68,7 +68,7 @@ def expect_resolution_and_check(world: World, kind: str, route: str) -> None:
 
 
 def expect_plain_resolution(world: World, kind: str) -> None:
-    """Resolve an artifact of the hub that the endpoint's Setting alone leads to."""
+    """Resolve an artifact of a hub that needs neither a proxy nor a CA bundle."""
     if kind == "modelScope":
         scope = ModelScopeWorld(world)
         artifact = scope.unresolved("model", scope.repository())

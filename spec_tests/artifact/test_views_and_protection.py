@@ -166,7 +166,10 @@ def test_a_new_worker_keeps_a_referenced_artifact(worlds: Worlds) -> None:
     warming = PrefetchWorld(world)
     for name in ("deployed", "mounted", "released"):
         artifact = world.artifact(name)
-        (warming.instance if name == "mounted" else warming.deployment)(name, artifact)
+        if name == "mounted":
+            warming.instance(name, artifact)
+        else:
+            warming.deployment(name, artifact)
         delete_when_protected(world, artifact)
     with world.worker_stopped():
         warming.delete("ModelDeployment", "released")

@@ -39,7 +39,7 @@ def unavailable(world: World) -> Any:
 
 
 def slow(world: World, seconds: int) -> Artifact:
-    """Create an artifact whose download takes so long under the node's bandwidth limit."""
+    """Create an artifact, and limit the node's bandwidth so that its download takes `seconds`."""
     # A resume may keep whole files only, so a small one comes first.
     small = ExpectedFile("first.bin", pseudo_random(50_000, seed=6), lfs=True)
     tree = ExpectedTree((small, ExpectedFile(MODEL, large(10, seed=6), lfs=True)))
@@ -76,7 +76,8 @@ def test_backoff_doubles_from_a_minute_to_an_hour(world: World) -> None:
     """
     artifact = world.artifact()
     for number, minutes in enumerate((1, 2, 4, 8, 16, 32, 60, 60), 1):
-        world.hub.faults.add(Status(503 if number % 2 else 403), at="tree")
+        status = 503 if number % 2 else 403
+        world.hub.faults.add(Status(status), at="tree")
         entry = fail_once(world, artifact, minutes, f"failure number {number}")
         if number == 3:
             fail_once(world, model(world, "unlucky"), 1, "the first failure of another digest")
@@ -160,7 +161,8 @@ def test_a_mount_in_backoff_fails_without_a_hub_request(
     digest. Until retryTime every mount gets Unavailable, causes no hub request and leaves retryTime
     as it is. The next mount starts an attempt.
     """
-    world = worlds(disk_bytes=DISK if reason == "InsufficientCapacity" else 0)
+    disk_bytes = DISK if reason == "InsufficientCapacity" else 0
+    world = worlds(disk_bytes=disk_bytes)
     artifact = world.artifact()
     theirs = world.artifact(namespace="team-b")
     if reason == "SourceUnavailable":

@@ -172,7 +172,7 @@ def test_a_mounted_tree_is_never_collected(small: World) -> None:
 
 
 def await_collection(world: World, artifact: Artifact) -> None:
-    """Let periodic collections pass until a tree is gone, for at most its grace and one more."""
+    """Wait for up to three periodic collections, until a tree is gone from the disk."""
     for _ in range(3):
         world.advance(301)
         if not on_disk(world, artifact):

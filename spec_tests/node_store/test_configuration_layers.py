@@ -88,10 +88,14 @@ def test_a_setting_reaches_the_node_within_a_minute(world: World, target: Any) -
     )
     assert world.node.store()["metadata"]["generation"] > before, "the generation after the change"
     for name in wanted:
-        world.set_setting(name, "" if name == "model-artifact-https-proxy" else None)
+        if name == "model-artifact-https-proxy":
+            world.set_setting(name, "")
+        else:
+            world.set_setting(name, None)
     world.advance(60)
     for section in ("watermarks", "download", "hub"):
-        now, then = ({k: v for k, v in of[section].items() if v} for of in (spec(world), defaults))
+        now = without_empty(spec(world)[section])
+        then = without_empty(defaults[section])
         assert now == then, f"{section} after the Settings were removed, and the proxy blanked"
 
 
@@ -221,7 +225,7 @@ def test_the_spec_has_kubelets_thresholds(world: World) -> None:
         stores = world.api.list(contract.API, "NodeModelStore")
         return {each["metadata"]["name"]: each["spec"].get("kubelet", {}) for each in stores}
 
-    shown = {node: found for node in stored() if (found := thresholds_in_configz(world, node))}
+    shown = without_empty({node: thresholds_in_configz(world, node) for node in stored()})
     if not shown:
         raise Unsupported("no registered node has a kubelet whose configz endpoint answers")
     world.expect(
@@ -234,7 +238,9 @@ def test_the_spec_has_kubelets_thresholds(world: World) -> None:
 def thresholds_in_configz(world: World, node: str) -> dict[str, Any]:
     """Return a kubelet's thresholds under the spec's names, and none if it does not answer."""
     code, answer = world.admin.request("GET", f"/api/v1/nodes/{node}/proxy/configz")
-    kubelet = answer["kubeletconfig"] if code == 200 else {}
+    if code != 200:
+        return {}
+    kubelet = answer["kubeletconfig"]
     hard = kubelet.get("evictionHard", {})
     return without_empty(
         {
@@ -245,9 +251,9 @@ def thresholds_in_configz(world: World, node: str) -> dict[str, Any]:
     )
 
 
-def without_empty(thresholds: dict[str, Any]) -> dict[str, Any]:
-    """Return the thresholds that are set."""
-    return {key: each for key, each in thresholds.items() if each}
+def without_empty(fields: dict[str, Any]) -> dict[str, Any]:
+    """Return the fields that have a value."""
+    return {key: value for key, value in fields.items() if value}
 
 
 @pytest.mark.rule("NS-OWN-06", "OP-CAP-02", "NS-OWN-04")

@@ -35,9 +35,11 @@ def world(worlds: Worlds) -> World:
 
 
 def set_driver(world: World, node: str, *, listed: bool) -> None:
-    """Let a node's CSINode list the driver, or no longer; another vendor's is always there."""
+    """Add the driver to a node's CSINode, or remove it. Another vendor's driver always stays."""
     found = world.api.get("storage.k8s.io/v1", "CSINode", node)
-    drivers = ["other.csi.example", contract.DRIVER] if listed else ["other.csi.example"]
+    drivers = ["other.csi.example"]
+    if listed:
+        drivers.append(contract.DRIVER)
     found["spec"] = {"drivers": [{"name": name, "nodeID": node} for name in drivers]}
     world.api.update(found)
 
@@ -186,7 +188,7 @@ def test_the_node_store_is_deleted_with_its_node(world: World) -> None:
 
 
 def node_stores(world: World) -> list[str]:
-    """Return the names of the world's nodes that have an object."""
+    """Return the names of the world's nodes that have a NodeModelStore."""
     return [name for name, node in world.nodes.items() if node.store()]
 
 
@@ -295,6 +297,14 @@ def test_a_new_worker_keeps_the_store_of_a_deregistered_driver(world: World) -> 
         world.restart_worker()
 
 
+def covers_status_updates(rule: Mapping[str, Any]) -> bool:
+    """Return whether a webhook's rule matches an update of nodemodelstores/status."""
+    resources = {"nodemodelstores/status", "nodemodelstores/*", "*/status", "*/*"}
+    if resources.isdisjoint(rule["resources"]):
+        return False
+    return "UPDATE" in rule["operations"] or "*" in rule["operations"]
+
+
 @pytest.mark.rule("NS-OWN-12")
 def test_the_status_webhook_fails_closed(world: World) -> None:
     """The worker's webhooks are installed. A validating one with failurePolicy Fail judges every
@@ -305,9 +315,7 @@ def test_the_status_webhook_fails_closed(world: World) -> None:
         webhook
         for found in world.api.list("admissionregistration.k8s.io/v1", kind)
         for webhook in found["webhooks"]
-        for rule in webhook["rules"]
-        if {"nodemodelstores/status", "nodemodelstores/*", "*/status", "*/*"} & {*rule["resources"]}
-        and {"UPDATE", "*"} & {*rule["operations"]}
+        if any(covers_status_updates(rule) for rule in webhook["rules"])
     ]
     assert "Fail" in [guard["failurePolicy"] for guard in guards], (
         "the failurePolicy of the webhooks for nodemodelstores/status"
@@ -352,10 +360,14 @@ def test_only_the_plugin_may_write_the_status(world: World) -> None:
 
 def with_right(world: World, write: Callable[[], tuple[int, str]]) -> tuple[int, str]:
     """Return the answer to a write once RBAC, which may lag behind a new binding, lets it pass."""
-    return world.until(
-        lambda: answer if "cannot update resource" not in (answer := write())[1] else None,
-        "the test's own RoleBinding is in force",
-    )
+
+    def attempt() -> tuple[int, str] | None:
+        code, message = write()
+        if "cannot update resource" in message:
+            return None
+        return code, message
+
+    return world.until(attempt, "the test's own RoleBinding is in force")
 
 
 @pytest.mark.rule("NS-OWN-14")

@@ -39,7 +39,8 @@ def test_a_credential_never_appears_in_a_response(world: World) -> None:
     stalled(world)
     answers.append(world.node.publish(call))
     with judging("NS-DL-22"):  # a file may be gone again when the attempt ends
-        if written := world.leaks().get("NS-DL-22"):
+        written = world.leaks().get("NS-DL-22")
+        if written:
             raise AssertionError(written[0])
     world.hub.faults.remove(stall)
     world.hub.faults.release()

@@ -79,15 +79,18 @@ def test_the_first_mount_starts_an_attempt_and_reports_progress(world: World) ->
 
 
 def _sent_around_a_stall(world: World, artifact: Artifact, offset: int) -> int:
-    """Return the bytes that the hub has sent of a model's only file, whose one byte is held up.
+    """Return how many bytes of a model's only file the hub has sent while it stalls at `offset`.
 
     The hub's log has no count for a response that is still open, so the ranges are added up.
     """
     (file,) = artifact.tree.files
-    return sum(
-        offset - first if first <= offset <= last else last + 1 - first
-        for first, last in _ranges(world, len(file.content), f"*{file.path}*")
-    )
+    sent = 0
+    for first, last in _ranges(world, len(file.content), f"*{file.path}*"):
+        if first <= offset <= last:
+            sent += offset - first
+        else:
+            sent += last + 1 - first
+    return sent
 
 
 @pytest.mark.rule("NS-DL-02")
@@ -242,7 +245,8 @@ def test_every_path_is_escaped_once(world: World) -> None:
     ended(world, artifact)
     base = f"/acme/odd-names/resolve/{repository.commit}/"
     asked = {entry.path.removeprefix(base) for entry in world.hub_requests(base + "*", host="hub")}
-    if unknown := asked - set(NAMES):
+    unknown = asked - set(NAMES)
+    if unknown:
         wrong = min(unknown)
         cut_off = [name for name in NAMES if name.startswith(wrong)]  # at a # or a ?
         meant = (cut_off or get_close_matches(wrong, NAMES, cutoff=0))[0]
@@ -301,9 +305,13 @@ def test_a_large_file_is_downloaded_in_parallel_ranges(world: World, *, addition
 
 def _ranges(world: World, size: int, path: str = "*") -> list[tuple[int, int]]:
     """Return the first and last byte of each request; no range means the whole file."""
-    requests = (entry for entry in world.hub_requests(path, host="cdn") if entry.method == "GET")
-    spans = (entry.range.removeprefix("bytes=").partition("-") for entry in requests)
-    return [(int(first or 0), min(int(last or size), size - 1)) for first, _, last in spans]
+    ranges = []
+    for entry in world.hub_requests(path, host="cdn"):
+        if entry.method == "GET":
+            first, _, last = entry.range.removeprefix("bytes=").partition("-")
+            last_byte = min(int(last or size), size - 1)
+            ranges.append((int(first or 0), last_byte))
+    return ranges
 
 
 def assert_sent_once(world: World) -> None:

@@ -79,7 +79,8 @@ def test_an_error_does_not_repeat_its_url(world: World) -> None:
         for name, call in calls.items():
             message = world.node.publish(call).message
             assert "Signature=" not in message, f"a signed URL in a mount's answer after {name}"
-        if written := world.leaks().get("NS-FR-08"):
+        written = world.leaks().get("NS-FR-08")
+        if written:
             raise AssertionError(written[0])
     with judging("NS-RES-13"):
         for name, artifact in artifacts.items():

@@ -152,11 +152,12 @@ def test_an_invalid_spec_stops_collection(worlds: Worlds, *, addition: bool) -> 
         said = world.node.condition("Ready")["message"]
         assert "collection skipped" in said, f"the Ready message lacks 'collection skipped': {said}"
         world.reconfigure(lambda spec: spec["hub"].pop("caBundleConfigMap"))
+        seconds = 10 if addition else 301
         world.expect(
             "Ready trees on a full disk after the spec was corrected",
             lambda: ready_names(world, unused),
             [],
-            within_seconds=10 if addition else 301,
+            within_seconds=seconds,
         )
         world.advance(0)  # The status may show a removal before the collection has ended.
         said = world.node.condition("Ready").get("message", "")

@@ -266,9 +266,8 @@ def apply_thresholds(world: World, kubelet: Mapping[str, Any] | None, high: int 
     world.reconfigure(change)
     world.until(world.node.observed, "the spec is applied", within_seconds=30)
     reported = world.node.condition("Ready")
-    assert (reported["status"], reported["reason"]) == ("True", "Serving"), (
-        f"Ready with spec.kubelet {kubelet}"
-    )
+    assert reported["status"] == "True", f"Ready with spec.kubelet {kubelet}"
+    assert reported["reason"] == "Serving", f"the reason of Ready with spec.kubelet {kubelet}"
     return str(reported.get("message", ""))
 
 
@@ -441,7 +440,8 @@ def test_a_truncated_status_keeps_referenced_and_recent_entries(world: World) ->
     for artifact in recent:
         world.node.publish(world.node.call(artifact, pod=artifact.name))
     kinds = {artifact.digest: "recent" for artifact in recent}
-    kinds |= {each.digest: "old-mounted" if each is old[0] else "old-unused" for each in old}
+    kinds |= {artifact.digest: "old-unused" for artifact in old[1:]}
+    kinds[old[0].digest] = "old-mounted"
 
     def listed() -> Counter[str]:
         digests = (model["digest"] for model in world.node.store()["status"]["models"])

@@ -137,7 +137,9 @@ def test_the_metrics_follow_collections(worlds: Worlds, *, addition: bool) -> No
     def expect_bytes(name: str, size: int, after: str, slack: int = 3 * METADATA_BYTES) -> None:
         def read() -> float:
             found = world.node.metrics().value(f"{PREFIX}_{name}")
-            return size if 0 <= found - size <= slack else found
+            if size <= found <= size + slack:
+                return size
+            return found
 
         world.expect(f"{PREFIX}_{name} after {after}", read, size, within_seconds=30)
 

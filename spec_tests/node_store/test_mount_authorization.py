@@ -38,9 +38,7 @@ NO_REFUSALS: Final = {"OK", "ABORTED", "UNAVAILABLE", "DEADLINE_EXCEEDED"}
 
 
 def expect_refusal(world: World, call: PublishCall, what: str) -> CsiResult:
-    """Publish, and check that the volume is neither mounted nor promised; NS-AUT-12
-    has the code.
-    """
+    """Check that a mount call is refused. The tests of NS-AUT-12 judge with which code."""
     answer = world.node.publish(call)
     if answer.code in NO_REFUSALS:
         raise AssertionError(f"a mount {what}: expected a refusal, but the plugin {answer}")
@@ -50,7 +48,10 @@ def expect_refusal(world: World, call: PublishCall, what: str) -> CsiResult:
 def expect_refusals(world: World, call: PublishCall, key: str, *values: str | None) -> None:
     """Check that a call is refused with each value of one attribute; None leaves it out."""
     for value in values:
-        what = f"without {key}" if value is None else f"with the wrong {key}={value!r}"
+        if value is None:
+            what = f"without {key}"
+        else:
+            what = f"with the wrong {key}={value!r}"
         expect_refusal(world, with_context(call, {key: value}), what)
 
 
@@ -266,7 +267,9 @@ def test_changes_during_a_broken_watch_are_noticed(world: World) -> None:
     def outcome(artifact: Artifact) -> str:
         answer = ask(world, artifact)
         unmount(world, artifact)
-        return answer.code if answer.code in NO_REFUSALS else "a refusal"
+        if answer.code in NO_REFUSALS:
+            return answer.code
+        return "a refusal"
 
     what = "the answer to a mount of an artifact that was {} while the watch was interrupted"
     with judging("NS-AUT-04"):
@@ -328,7 +331,7 @@ ONE_PER_RULE: Final = ("not ephemeral", "no artifact", "another uid")
 
 
 def folders(world: World) -> set[str]:
-    """Return the folders of the cache; a file there may be a log that tells of the refusal."""
+    """Return the cache's folders. Files are left out, because a plugin may log a refusal there."""
     return {path for path, facts in world.node.cache().items() if facts.startswith("d")}
 
 

@@ -189,7 +189,10 @@ def test_a_restart_corrects_the_status(world: World) -> None:
     def facts() -> Json:
         status = world.node.store()["status"]
         keys = ("state", "sizeBytes", "referenced", "reason", "source")
-        models = {m["digest"][:15]: {k: m[k] for k in keys if m.get(k)} for m in status["models"]}
+        models = {}
+        for entry in status["models"]:
+            short_digest = entry["digest"][:15]
+            models[short_digest] = {key: entry[key] for key in keys if entry.get(key)}
         used = world.node.entry(unused.digest).get("lastUsedTime")
         return {
             "models": models,

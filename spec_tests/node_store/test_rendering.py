@@ -41,14 +41,14 @@ def test_a_hub_artifact_is_an_inline_volume(world: World, consumer: Consumer) ->
         assert volume.get("nodePublishSecretRef") is None, (
             "nodePublishSecretRef of a public artifact"
         )
-    assert (volume["driver"], volume["readOnly"]) == (contract.DRIVER, True), (
-        "the volume's driver and readOnly"
-    )
+    assert volume["driver"] == contract.DRIVER, "the volume's driver"
+    assert volume["readOnly"] is True, "the volume's readOnly"
     assert volume["volumeAttributes"] == artifact.attributes, "the volume's attributes"
     path = mount(pod, "csi")["mountPath"]
-    assert path if consumer is deploy else path == "/weights", (
-        f"the mountPath is {path!r}; a Pod needs one, and the Instance asked for '/weights'"
-    )
+    if consumer is deploy:
+        assert path, f"the mountPath is {path!r}, but a Pod needs one"
+    else:
+        assert path == "/weights", "the mountPath that the Instance asked for"
 
 
 @pytest.mark.rule("NS-MNT-01")

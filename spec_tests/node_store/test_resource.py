@@ -61,7 +61,8 @@ def test_the_status_follows_the_specs_generation(world: World) -> None:
         expect_observed("the NodeModelStore was created again", 30)
     with judging("NS-RES-21"):
         found = world.node.condition("Ready")
-        assert (found["status"], found["reason"]) == ("True", "Serving"), "Ready under a valid spec"
+        assert found["status"] == "True", "Ready under a valid spec"
+        assert found["reason"] == "Serving", "the reason of Ready under a valid spec"
 
 
 def capacity(world: World) -> Json:
@@ -74,11 +75,13 @@ def capacity(world: World) -> Json:
 
 
 def expect_stored(world: World, least: int, what: str) -> None:
-    """Wait until storedBytes is a figure, or above it by no more than the plugin's own records."""
+    """Wait until storedBytes is `least`, plus at most the size of the plugin's own records."""
 
     def stored() -> int:
         found: int = capacity(world)["storedBytes"]
-        return least if 0 <= found - least <= 2 * METADATA_BYTES else found
+        if least <= found <= least + 2 * METADATA_BYTES:
+            return least
+        return found
 
     world.expect(f"status.capacity.storedBytes {what}", stored, least, within_seconds=30)
 

@@ -57,7 +57,7 @@ def progress(status: Json) -> dict[str, float]:
 
 
 def without_progress(status: Json) -> Json:
-    """Return a status without the fields that are written on thresholds."""
+    """Return a status with its byte counts set to zero, to compare everything but progress."""
     models = [{**each, "downloadedBytes": 0} for each in status.get("models") or ()]
     return {**status, "models": models, "capacity": {**status["capacity"], "storedBytes": 0}}
 
@@ -160,9 +160,13 @@ def test_a_change_is_written_at_once_with_current_progress(world: World) -> None
     def downloaded() -> int:
         return int(world.node.entry(slow.digest).get("downloadedBytes", 0))
 
+    def downloaded_beyond(earlier: int) -> int | None:
+        now = downloaded()
+        return now if now > earlier else None
+
     first_bytes = world.until(downloaded, "the status has downloadedBytes", within_seconds=60)
     before = world.until(
-        lambda: now if (now := downloaded()) > first_bytes else 0,
+        lambda: downloaded_beyond(first_bytes),
         f"downloadedBytes grows beyond {first_bytes:,}",
         within_seconds=60,
     )

@@ -135,7 +135,7 @@ def test_the_hub_sends_one_copy_for_many_nodes(
 
 
 def forged(listing: Json) -> Json:
-    """Return a listing whose digest is claimed and whose entries are others."""
+    """Return a listing with the right manifest digest and wrong digests for its files."""
     entries = [{**entry, "digest": "sha256:" + "0" * 64} for entry in listing["entries"]]
     return {**listing, "entries": entries}
 
@@ -166,7 +166,8 @@ def test_a_faulty_peer_fails_over_to_the_next(worlds: Worlds, lie: str) -> None:
     the right files, and the hub sends nothing more.
     """
     world = worlds(nodes=("node-a", "node-b"), peer_port=free_port())
-    artifact, (first, second) = world.artifact(), world.nodes.values()
+    artifact = world.artifact()
+    first, second = world.nodes.values()
     first.mount(artifact)
     ready(world, artifact, first)
     sent = sent_by_hub(world)
@@ -237,7 +238,12 @@ def test_a_download_resumes_after_a_peer_dies_mid_file(worlds: Worlds, fallback:
     world = worlds(peer_port=free_port())
     tree = one_file("big.safetensors", pseudo_random(MIB + 41, seed=11) * 100)
     artifact = world.artifact(repository=world.repository("acme/big", tree))
-    names = ("mortal",) if fallback == "hub" else ("mortal", "second")
+    if fallback == "hub":
+        names = ["mortal"]
+        most_from_hub = tree.size_bytes - 64 * MIB
+    else:
+        names = ["mortal", "second"]
+        most_from_hub = 0
     with ExitStack() as stack:
         # Each has 80 of the 100 MiB in it: whichever is asked first dies before the end.
         peers = [
@@ -248,9 +254,7 @@ def test_a_download_resumes_after_a_peer_dies_mid_file(worlds: Worlds, fallback:
     expect_files(world.node, call, tree)
     from_hub = sent_by_hub(world)
     assert from_peers >= 80 * MIB, "bytes taken from peers that could send 80 MiB each"
-    assert from_hub <= (tree.size_bytes - 64 * MIB if fallback == "hub" else 0), (
-        "bytes sent by the hub after a peer died at 80 of 100 MiB"
-    )
+    assert from_hub <= most_from_hub, "bytes sent by the hub after a peer died at 80 of 100 MiB"
     assert from_hub + from_peers <= tree.size_bytes + 64 * MIB, (
         "bytes sent by all sources, against the file and one checkpoint interval"
     )

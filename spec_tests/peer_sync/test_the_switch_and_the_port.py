@@ -18,7 +18,7 @@ pytestmark = pytest.mark.feature("peer-sync")
 
 
 def applied(world: World, *, enabled: bool) -> None:
-    """Wait until every node's specification says so, and its plugin has read it."""
+    """Wait until peerSyncEnabled has this value on every node, and each plugin has read it."""
 
     def reported() -> bool:
         specs = [node.store()["spec"] for node in world.nodes.values()]
@@ -46,7 +46,10 @@ def test_disabled_peer_sync_still_serves_but_pulls_from_the_hub(worlds: Worlds) 
         with FakePeer(world, f"peer-{name}", artifact.tree) as peer:
             world.node.mount(artifact, pod=artifact.name)
         sent = {"hub": sent_by_hub(world) - before, "peer": peer.sent_bytes}
-        expected = {"hub": 2000, "peer": 0} if enabled is False else {"hub": 0, "peer": 2000}
+        if enabled is False:
+            expected = {"hub": 2000, "peer": 0}
+        else:
+            expected = {"hub": 0, "peer": 2000}
         assert sent == expected, f"bytes by source while peerSyncEnabled is {name}"
         if enabled is False:
             assert peer.requested_paths == [], "requests to a peer while peerSyncEnabled is false"

@@ -42,7 +42,7 @@ ESCAPES = (
 
 @pytest.fixture
 def world(worlds: Worlds) -> World:
-    """Give a world whose one node serves."""
+    """Give a world of one node, whose peer port is open."""
     return worlds(peer_port=free_port())
 
 
@@ -66,11 +66,13 @@ def test_a_listing_is_the_published_manifest(world: World) -> None:
         reported = StrictDict(json.loads(body), "the listing")
         honest = listing_of(artifact.tree)
         assert reported["digest"] == artifact.digest, "the listing's digest"
-        found, expected = ({e["path"]: e for e in each["entries"]} for each in (reported, honest))
+        found = {entry["path"]: entry for entry in reported["entries"]}
+        expected = {entry["path"]: entry for entry in honest["entries"]}
         assert found == expected, f"the entries in the listing of {artifact.name!r}"
         file = artifact.tree.files[0]
-        answer = client.get(file_path(artifact.digest, file.path))[:2]
-        assert answer == (200, file.content), f"the HTTP status and body of {file.path}"
+        status, body, _ = client.get(file_path(artifact.digest, file.path))
+        assert status == 200, f"the HTTP status of {file.path}"
+        assert body == file.content, f"the body of {file.path}"
     with judging("PS-SRV-03"):
         status = client.status(file_path(pulled.digest, "config.json"))
         assert status >= 400, "the HTTP status of one tree's file under another tree's digest"
@@ -136,14 +138,14 @@ def test_a_file_is_served_whole_or_by_range(world: World) -> None:
         (f"bytes=10-{size + 10}", 10, size),
     ):
         status, body, headers = client.get(path, headers={"Range": asked})
-        assert (status, body) == (206, content[start:end]), f"the HTTP status and body for {asked}"
+        assert status == 206, f"the HTTP status for {asked}"
+        assert body == content[start:end], f"the body for {asked}"
         assert headers["Content-Range"] == f"bytes {start}-{end - 1}/{size}", (
             f"Content-Range for {asked}"
         )
     status, _, headers = client.get(path, headers={"Range": f"bytes={size}-"})
-    assert (status, headers["Content-Range"]) == (416, f"bytes */{size}"), (
-        "the HTTP status and Content-Range for a range beyond the end"
-    )
+    assert status == 416, "the HTTP status for a range beyond the end"
+    assert headers["Content-Range"] == f"bytes */{size}", "Content-Range for a range beyond the end"
 
 
 @pytest.mark.rule("PS-SRV-01")
@@ -158,7 +160,8 @@ def test_an_unsupported_range_gets_the_whole_file(world: World) -> None:
     path = file_path(TINY.digest, "model.safetensors")
     for asked in ("bytes=0-0,5-9", "bytes=5-2", "items=0-1", "bytes=-", "bytes=a-b", "0-1"):
         status, body, headers = client.get(path, headers={"Range": asked})
-        assert (status, body) == (200, content), f"the HTTP status and body for {asked}"
+        assert status == 200, f"the HTTP status for {asked}"
+        assert body == content, f"the body for {asked}"
         assert "Content-Range" not in headers, f"the response's headers for {asked}"
 
 
@@ -170,7 +173,7 @@ def test_only_published_trees_are_served(world: World, *, addition: bool) -> Non
     """
     world.node.mount(world.artifact())
     client = PeerClient(world, "node-a")
-    for path, expected in (
+    cases = [
         ("/peer/v1/trees/" + "g" * 64, 400),
         ("/peer/v1/trees/" + TINY.digest, 400),
         ("/peer/v1/trees/" + TINY.digest[7:].upper(), 400),
@@ -178,14 +181,15 @@ def test_only_published_trees_are_served(world: World, *, addition: bool) -> Non
         (file_path("sha256:" + "0" * 64, "config.json"), 404),
         (file_path(TINY.digest, "missing.json"), 404),
         (file_path(TINY.digest, "tokenizer"), 404),
-        *([("/", 404), ("/metrics", 404)] if addition else []),
-    ):
+    ]
+    if addition:
+        cases += [("/", 404), ("/metrics", 404)]
+    for path, expected in cases:
         status, body, _ = client.get(path)
         assert status >= 400, f"the HTTP status of GET {path}"
         if addition:
-            assert (status, set(json.loads(body))) == (expected, {"error"}), (
-                f"the HTTP status and JSON keys of GET {path}"
-            )
+            assert status == expected, f"the HTTP status of GET {path}"
+            assert set(json.loads(body)) == {"error"}, f"the JSON keys of GET {path}"
 
 
 @pytest.mark.rule("PS-SRV-03")
@@ -293,9 +297,8 @@ def test_file_requests_over_the_stream_limit_are_queued(worlds: Worlds) -> None:
         second.sock.settimeout(30)
         assert first_chunk + answer.read() == content, "the body of the first response"
         waited = second.getresponse()
-        assert (waited.status, waited.read()) == (206, other.tree.files[0].content), (
-            "the HTTP status and body of the request that waited"
-        )
+        assert waited.status == 206, "the HTTP status of the request that waited"
+        assert waited.read() == other.tree.files[0].content, "the body of the request that waited"
     finally:
         first.close()
         second.close()

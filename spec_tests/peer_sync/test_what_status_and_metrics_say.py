@@ -30,18 +30,18 @@ def test_hub_and_peer_bytes_are_counted_separately(worlds: Worlds) -> None:
     the bytes under its own kind of source and reports that source, also after a restart.
     """
     world = worlds(nodes=("node-a", "node-b"), peer_port=free_port())
-    artifact, (first, second) = world.artifact(), world.nodes.values()
+    artifact = world.artifact()
+    first, second = world.nodes.values()
     first.mount(artifact)
     assert ready(world, artifact, first)["source"] == "Hub", "the first node's source"
     world.advance(0)  # The next node may know its peers from a watch.
     second.mount(artifact)
     assert ready(world, artifact, second)["source"] == "Peer", "the second node's source"
-    assert (received(first, "hub"), received(first, "peer")) == (TINY.size_bytes, 0), (
-        "the first node's download_bytes_total for hub and peer"
-    )
-    assert (received(second, "hub"), received(second, "peer")) == (0, TINY.size_bytes), (
-        "the second node's download_bytes_total for hub and peer"
-    )
+    metric = "download_bytes_total"
+    assert received(first, "hub") == TINY.size_bytes, f"the first node's {metric} for hub"
+    assert received(first, "peer") == 0, f"the first node's {metric} for peer"
+    assert received(second, "hub") == 0, f"the second node's {metric} for hub"
+    assert received(second, "peer") == TINY.size_bytes, f"the second node's {metric} for peer"
     second.restart_plugin()
     second.mount(artifact, pod="later")
     world.advance(5)
@@ -75,7 +75,13 @@ def test_corrupt_peer_bytes_do_not_decide_the_source(worlds: Worlds) -> None:
     """
     world = worlds(peer_port=free_port())
     weights = TINY.contents()["model.safetensors"]
-    with FakePeer(world, "liar", TINY, content=lambda c: b"x" + c[1:] if c == weights else c):
+
+    def corrupt_weights(content: bytes) -> bytes:
+        if content == weights:
+            return b"x" + content[1:]
+        return content
+
+    with FakePeer(world, "liar", TINY, content=corrupt_weights):
         artifact = world.artifact()
         world.node.mount(artifact)
     assert ready(world, artifact)["source"] == "Hub", (

@@ -47,8 +47,11 @@ def test_a_plugins_token_for_this_audience_is_needed(world: World, *, addition: 
         "for something else": client.token(audience="vault"),
         "of another account in the operator's namespace": client.token(world.own("stranger")),
     }
+    paths = [LISTING, file_path(TINY.digest, "config.json")]
+    if addition:
+        paths.append("/")
     for name, token in refused.items():
-        for path in (LISTING, file_path(TINY.digest, "config.json"), *(["/"] if addition else [])):
+        for path in paths:
             assert client.status(path, token) == 401, f"the HTTP status of {path} (token: {name})"
     assert client.status(LISTING) == 200, "the HTTP status of a listing for a plugin"
     assert client.status(file_path(TINY.digest, "config.json")) == 200, (

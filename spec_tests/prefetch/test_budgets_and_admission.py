@@ -39,7 +39,7 @@ def granted(worlds: Worlds) -> PrefetchWorld:
 
 
 def until_used(warming: PrefetchWorld, wanted: int | None, namespace: str = "team-a") -> None:
-    """Wait until a grant's measured figure is the wanted one."""
+    """Wait until usedBytes of a namespace's ModelStoreBinding has the wanted value."""
     used = partial(warming.used, namespace=namespace)
     warming.expect(f"usedBytes of the binding in {namespace}", used, wanted, within_seconds=120)
 

@@ -25,7 +25,7 @@ PINNED: Final = {"pinned": True}
 
 @pytest.fixture
 def warming(worlds: Worlds) -> PrefetchWorld:
-    """Give a worker, two registered nodes whose reports the test writes, and grants to pin."""
+    """Give a worker, two nodes whose status the test writes, and a binding that allows pins."""
     warming = registered(worlds, NODES)
     warming.store()
     warming.binding(allowPinned=True)

@@ -59,7 +59,7 @@ def artifact(warming: PrefetchWorld) -> Artifact:
 
 
 def add_instance_types(warming: PrefetchWorld) -> None:
-    """Create three, with the fields of MP-PLC-01's addition."""
+    """Create three InstanceTypes, with the fields that our addition to MP-PLC-01 reads."""
     warming.instance_type("a100", acceleratable=True, acceleratorGroup="nvidia")
     warming.instance_type("mi300", acceleratable=True, acceleratorGroup="amd")
     warming.instance_type("small", acceleratable=False, generalGroup="generic")
@@ -322,7 +322,7 @@ def test_admission_and_delivery_select_the_same_nodes(
 def refusal(
     warming: PrefetchWorld, namespace: str, copies: float, placement: dict[str, Any] | None
 ) -> str:
-    """Return why a namespace with a budget of so many copies gets no first prefetch, or ""."""
+    """Create a prefetch under a quota of `copies` times its size. Return the refusal, or ""."""
     artifact = warming.world.artifact(namespace=namespace)
     warming.binding(quota=int(copies * artifact.tree.size_bytes), namespace=namespace)
     if placement is None:

@@ -182,10 +182,11 @@ def test_a_failed_node_degrades_the_prefetch(
 
 
 def expiring_prefetch(warming: PrefetchWorld, artifact: Artifact, stale: int, **spec: Any) -> None:
-    """Create a prefetch of two days' retention; the first nodes' copies are staler than that."""
+    """Create a prefetch with a TTL of two days, which has expired on the first `stale` nodes."""
     retention = {"pinned": True, "ttlAfterLastUse": "48h"}
     for number, node in enumerate(NODES):
-        warming.report(node, warming.entry(artifact, unused_hours=90 if number < stale else 1))
+        hours = 90 if number < stale else 1
+        warming.report(node, warming.entry(artifact, unused_hours=hours))
     warming.prefetch(artifact, retention=retention, **spec)
 
 
@@ -217,7 +218,9 @@ def wait_for_lapses(warming: PrefetchWorld, count: int) -> None:
 
     def said() -> int | str:
         message: str = warming.condition("Lapsed").get("message", "")
-        return count if re.search(rf"\b{count}\b", message) else message
+        if re.search(rf"\b{count}\b", message):
+            return count
+        return message
 
     warming.expect("the number of lapsed copies in the message of Lapsed", said, count)
 
@@ -300,9 +303,11 @@ def test_prefetch_printer_columns(warming: PrefetchWorld, artifact: Artifact) ->
     assert shown >= {"warm", "model", "1", "3"}, (
         f"the row must show the prefetch, its artifact and 1 of 3 ready nodes, but is {cells}"
     )
-    row = dict(zip((each["name"] for each in table["columnDefinitions"]), cells, strict=True))
+    columns = [each["name"] for each in table["columnDefinitions"]]
+    row = dict(zip(columns, cells, strict=True))
     if {"Ready", "Desired"} <= row.keys():
-        assert (str(row["Ready"]), str(row["Desired"])) == ("1", "3"), "the cells Ready and Desired"
+        assert str(row["Ready"]) == "1", "the cell Ready"
+        assert str(row["Desired"]) == "3", "the cell Desired"
 
 
 @pytest.mark.rule("MP-STA-06")

@@ -70,18 +70,21 @@ def identities(pods: list[Json]) -> list[str]:
 
 def wait_for_volumes(warming: PrefetchWorld, artifact: Artifact, name: str = "warm") -> None:
     """Wait until a prefetch's Pod on every node has the volume of an artifact's consumers."""
-    expected = {
+    expected: Json = {
         "driver": contract.DRIVER,
         "readOnly": True,
         "volumeAttributes": artifact.attributes,
-        "nodePublishSecretRef": {"name": f"{artifact.name}-token"} if artifact.token else None,
+        "nodePublishSecretRef": None,
     }
+    if artifact.token:
+        expected["nodePublishSecretRef"] = {"name": f"{artifact.name}-token"}
 
     def mounted() -> list[Json]:
-        pods = live_pods(warming, name, artifact.namespace)
-        return [
-            {key: csi.get(key) for key in expected} for pod in pods for csi in volumes(pod, "csi")
-        ]
+        found = []
+        for pod in live_pods(warming, name, artifact.namespace):
+            for csi in volumes(pod, "csi"):
+                found.append({key: csi.get(key) for key in expected})
+        return found
 
     warming.expect(
         f"the CSI volumes of the warm-up Pods of {artifact.namespace}/{name}",
@@ -294,8 +297,10 @@ def run(pod: Json, weights: Path, tools: Path) -> str:
     hashes = tools / "hashes"
     hashes.touch()
     for tool in TOOLS:
-        copy = f" | {found['tee']} -a {shlex.quote(str(hashes))}" if tool == "sha256sum" else ""
-        (tools / tool).write_text(f'#!/bin/sh\n{found[tool]} "$@"{copy}\n', encoding="utf-8")
+        command = f'{found[tool]} "$@"'
+        if tool == "sha256sum":
+            command += f" | {found['tee']} -a {shlex.quote(str(hashes))}"
+        (tools / tool).write_text(f"#!/bin/sh\n{command}\n", encoding="utf-8")
         (tools / tool).chmod(0o755)
     container = pod["spec"]["containers"][0]
     inside = mount(pod, "csi")["mountPath"]
@@ -374,10 +379,10 @@ def test_a_tainted_node_is_warmed_by_a_bound_pod(
     """Two of three targets have taints that keep other Pods off. Every warm-up Pod must be bound to
     its node all the same. With our addition it must also tolerate a taint that evicts.
     """
-    for node, effect in (
-        ("node-b", "NoSchedule"),
-        ("node-c", "NoExecute" if addition else "NoSchedule"),
-    ):
+    effects = {"node-b": "NoSchedule", "node-c": "NoSchedule"}
+    if addition:
+        effects["node-c"] = "NoExecute"
+    for node, effect in effects.items():
         taint = {"key": "dedicated", "value": node, "effect": effect}
         taints = [{"key": "nvidia.com/gpu", "effect": "NoSchedule"}, taint]
         warming.api.patch("v1", "Node", node, {"spec": {"taints": taints}})

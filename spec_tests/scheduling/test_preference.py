@@ -164,11 +164,11 @@ def test_a_holder_is_preferred_and_not_required(
 
 
 def assert_only_preferences(pod: dict[str, Any], count: int) -> None:
-    """Check that so many preferred terms are all that places a Pod; an empty one has no effect."""
-    terms = {
-        kind: sum(not isinstance(term, dict) or bool(term.get("preference")) for term in found)
-        for kind, found in pod["spec"]["affinity"]["nodeAffinity"].items()
-    }
+    """Check that a Pod is placed only by `count` preferred terms. Empty terms do not count."""
+    terms = {}
+    for kind, found in pod["spec"]["affinity"]["nodeAffinity"].items():
+        empty = [term for term in found if isinstance(term, dict) and not term.get("preference")]
+        terms[kind] = len(found) - len(empty)
     assert terms == {"preferredDuringSchedulingIgnoredDuringExecution": count}, (
         "the numbers of the Pod's node affinity terms"
     )

@@ -54,8 +54,10 @@ def progress(world: World, artifact: Artifact) -> dict[str, Any]:
 def figures(answer: dict[str, Any]) -> dict[str, Any]:
     """Return the figures of a response. Zeros are left out, except for the percentage."""
     fields = ("ready", "downloading", "failed", "live", "downloadingBytes", "failureReasons")
-    percent = {key: answer[key] for key in answer.keys() & {"downloadingPercent"}}
-    return {field: answer[field] for field in fields if answer.get(field)} | percent
+    found = {field: answer[field] for field in fields if answer.get(field)}
+    if "downloadingPercent" in answer:
+        found["downloadingPercent"] = answer["downloadingPercent"]
+    return found
 
 
 def wait_for_figures(warming: PrefetchWorld, artifact: Artifact, **expected: object) -> None:
@@ -220,7 +222,8 @@ def test_live_bytes_come_from_the_plugin_itself(worlds: Worlds, *, addition: boo
     stalled(world)
     for each, _, offset in stalls:
         # Without our addition, some of the bytes may wait in a read buffer.
-        wait_for_live_bytes(world, each, offset if addition else offset - 100_000)
+        buffered = 0 if addition else 100_000
+        wait_for_live_bytes(world, each, offset - buffered)
     world.node.stop_plugin()
     size = artifact.tree.size_bytes
     warming.report(
@@ -252,7 +255,10 @@ def wait_for_live_bytes(world: World, artifact: Artifact, least_bytes: int) -> N
 
 @contextmanager
 def ports(count: int, silent: int) -> Iterator[tuple[list[int], set[int]]]:
-    """Give loopback ports, and those that were called; the first never answer, the rest hang up."""
+    """Give listening loopback ports, and a set with the indexes of those that got a connection.
+
+    The first `silent` ports never answer, and the others close each connection at once.
+    """
     called: set[int] = set()
     done = threading.Event()
     with ExitStack() as stack:

@@ -33,10 +33,10 @@ def warming(worlds: Worlds) -> PrefetchWorld:
 def row(warming: PrefetchWorld, path: str, name: str) -> dict[str, Any]:
     """Return an object's cells by column. The name of a wide column ends in " (wide)"."""
     table = warming.world.admin.table(f"{ROOT}/{path}")
-    columns = [
-        each["name"] + (" (wide)" if each["priority"] else "")
-        for each in table["columnDefinitions"]
-    ]
+    columns = []
+    for column in table["columnDefinitions"]:
+        suffix = " (wide)" if column["priority"] else ""
+        columns.append(column["name"] + suffix)
     cells = only(
         (each["cells"] for each in table["rows"] if each["cells"][0] == name),
         f"row of {name} in {path}",
@@ -69,8 +69,9 @@ def test_artifact_printer_columns(warming: PrefetchWorld, *, addition: bool) -> 
     cells = wait_for_cells(warming, path, "unresolved", Resolved="False")
     columns = ["Name", "Source", "Revision", "Size", "Ready", "Downloading", "Resolved"]
     assert list(cells) == [*columns, "Age (wide)"], "the columns of modelartifacts"
+    zero = {0} if addition else NONE
     for column in ("Ready", "Downloading"):
-        assert cells[column] in ({0} if addition else NONE), f"{column} of an unresolved artifact"
+        assert cells[column] in zero, f"{column} of an unresolved artifact"
     for node, state in zip(NODES, ("Ready", "Ready", "Downloading"), strict=True):
         warming.report(node, warming.entry(artifact, state))
     expected = {
@@ -110,9 +111,8 @@ def test_node_store_printer_columns(warming: PrefetchWorld, *, addition: bool) -
     )
     assert cells["Used"] in {35, "35", "35%"}, "the cell Used at a usedPercent of 35"
     # The contract does not say whether Models counts all entries or only the ready ones.
-    assert cells["Models"] in ({3, 6} if addition else {3, "3", 6, "6"}), (
-        "the cell Models with three ready entries of six"
-    )
+    allowed = {3, 6} if addition else {3, "3", 6, "6"}
+    assert cells["Models"] in allowed, "the cell Models with three ready entries of six"
     if addition:
         assert cells["Downloading"] == 2, "the cell Downloading, which must be a number"
 
