@@ -1,4 +1,4 @@
-"""How a run on a cluster changes the installation, and how its parts add up."""
+"""How a run on a cluster changes the installation, and how its parts' results are merged."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def test_stopping_a_plugin_keeps_the_daemon_sets_own_affinity():
 
 
 def test_a_store_that_was_created_anew_follows_the_settings(monkeypatch):
-    """The old one had an empty list of pins, which a test of an earlier part had left."""
+    """A new store lacks the empty list of pins that an earlier test left in the old one."""
     spec = {"download": {"concurrency": 8}, "pinned": []}
     followed = []
     store = {"metadata": {"name": "a", "generation": 1}, "status": {"observedGeneration": 1}}
@@ -74,7 +74,7 @@ def test_a_part_that_fails_without_a_report_fails_the_run(monkeypatch, statuses,
 
 
 @pytest.mark.parametrize("gap", ["passed-in-part", "unsupported"])
-def test_junit_shows_no_pass_for_a_test_with_a_gap(gap):
+def test_junit_shows_a_partly_passed_or_unsupported_test_as_skipped(gap):
     """A merged report has a result for each rule of a test, and here the last one is a pass."""
     results = [
         verdicts.TestResult("a.py::test_a", (rule,), verdicts.TestOutcome(outcome), 1, "why")

@@ -1,4 +1,4 @@
-"""The invariants blame a program for a wrong version that healed, and for nothing else."""
+"""The invariants catch a wrong version that a program wrote, even if it was corrected later."""
 
 from __future__ import annotations
 
@@ -82,14 +82,13 @@ def test_a_wrong_version_counts_unless_the_test_wrote_it(rule, resource, wrong):
 
 
 def test_a_digest_may_be_restored_only_after_the_test_forged_it():
-    first, second = (
-        {"spec": HUB, "status": {"resolved": {"manifestDigest": digest}}} for digest in "12"
-    )
+    first = {"spec": HUB, "status": {"resolved": {"manifestDigest": "1"}}}
+    second = {"spec": HUB, "status": {"resolved": {"manifestDigest": "2"}}}
     assert list(violations(versions("modelartifacts", first, second, first))) == ["AR-HF-01"]
     assert violations(versions("modelartifacts", first, second, first, by_the_suite=[1])) == {}
 
 
-def test_a_pin_may_leave_only_after_something_could_have_withdrawn_it():
+def test_a_pin_may_be_removed_only_after_its_prefetch_is_deleted_or_has_a_ttl():
     pinned, unpinned = versions("nodemodelstores", {"spec": {"pinned": [DIGEST]}}, {})
     created, deleted = versions("modelprefetches", {}, None)
     (expiring,) = versions("modelprefetches", {"spec": {"retention": {"ttlAfterLastUse": "1h"}}})
@@ -116,7 +115,8 @@ def test_a_violation_counts_only_for_a_selected_rule(options, counts):
     with ExitStack() as stack:
         worlds = WorldFactory(target, stack, test)
         worlds()
-        assert list(worlds.violations()) == (["NS-RES-07"] if counts else [])
+        expected = ["NS-RES-07"] if counts else []
+        assert list(worlds.violations()) == expected
 
 
 @pytest.mark.needs("kernel-mounts")

@@ -1,4 +1,4 @@
-"""What `make kind` asks of Docker, kind, kubectl and Helm, which are stand-ins here."""
+"""The commands that `make kind` runs, tested with fakes of Docker, kind, kubectl and Helm."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ def test_a_cluster_that_cannot_be_used_says_what_to_do(calls, monkeypatch, varia
 
 
 def test_a_cluster_that_was_just_started_is_waited_for(calls, monkeypatch):
-    """Nothing else is asked of its API server until that is ready, here at the third call."""
+    """The fake API server is ready at the third call, and must get no other request before."""
     monkeypatch.setenv("NODES", "true kindest/node:v1.34.3")
     kind_cluster(calls).create()
     asked = [call for call in calls.read_text().splitlines() if call.startswith("kubectl")]

@@ -46,7 +46,6 @@ def written(folder: Path, text: str) -> Path:
 
 
 def test_our_manifest_matches_the_package() -> None:
-    """Our manifest bears our version, brings both programs and leads to objects for both."""
     manifest = load(OURS)
     assert manifest.version == version("gpustack-delivery")
     assert manifest.title == "gpustack-delivery"
@@ -58,8 +57,7 @@ def test_our_manifest_matches_the_package() -> None:
     assert not services(without_worker(objects), 1, 2)
 
 
-def test_the_operators_manifest_is_consistent():
-    """It loads, and it expects failures only of rules that apply to it."""
+def test_the_operators_manifest_expects_failures_only_of_applicable_rules():
     manifest = load(ROOT / "conformance/gpustack-operator/manifest.toml")
     expected = tomllib.loads(manifest.expected_failures.read_text())
     replaced = replaced_rules(manifest.contract)
@@ -94,7 +92,7 @@ def test_a_file_of_objects_is_parsed_once(tmp_path, monkeypatch):
     ],
 )
 def test_ports_that_a_plugin_is_not_told_come_from_its_daemon_set(tmp_path, keys, fixed):
-    """A peer port counts only with the feature."""
+    """The peer port counts only if the manifest declares the feature peer-sync."""
     ports = [{"name": "https", "containerPort": 1}, {"name": "peer-sync", "containerPort": 2}]
     pod = {"serviceAccountName": "default", "containers": [{"ports": ports}]}
     daemons = {"kind": "DaemonSet", "spec": {"template": {"spec": pod}}}
@@ -102,7 +100,7 @@ def test_ports_that_a_plugin_is_not_told_come_from_its_daemon_set(tmp_path, keys
     assert fixed_ports(load(written(tmp_path, f'{MINIMAL}objects = ["a.yaml"]\n{keys}'))) == fixed
 
 
-def test_consumers_have_the_manifests_form(tmp_path):
+def test_consumers_are_created_from_the_manifests_consumer_specs(tmp_path):
     """The suite adds only the fields that the contract names."""
     text = MINIMAL + "[consumer-specs]\nModelDeployment = {model = {name = 'm'}}\nInstance = {}\n"
     world = MagicMock(consumer_specs=load(written(tmp_path, text)).consumer_specs)
@@ -113,20 +111,17 @@ def test_consumers_have_the_manifests_form(tmp_path):
     assert list(single) == ["additionalVolumes"]
 
 
-def test_a_partial_implementation_is_titled_so(tmp_path: Path) -> None:
-    """With one of the two commands the title says which."""
+def test_the_title_of_a_partial_implementation_names_its_program(tmp_path: Path) -> None:
     assert load(written(tmp_path, MINIMAL)).title == "other (partial: model-manager only)"
 
 
-def test_a_command_is_filled_in(tmp_path: Path) -> None:
-    """Placeholders are filled, and a program with a slash is found beside the manifest."""
+def test_a_commands_placeholders_and_relative_path_are_resolved(tmp_path: Path) -> None:
     text = MINIMAL.replace('"plugin"', '"./bin/plugin"')
     words = load(written(tmp_path, text)).command(MODEL_MANAGER, {"node": "node-a"})
     assert words == [f"{tmp_path.resolve()}/bin/plugin", "--node=node-a"]
 
 
-def test_objects_are_filled_in(tmp_path: Path) -> None:
-    """The authority and the worker's address stand where a file asks for them."""
+def test_placeholders_in_object_files_are_replaced(tmp_path: Path) -> None:
     (tmp_path / "hooks.yaml").write_text(
         "kind: ValidatingWebhookConfiguration\n"
         "webhooks: [{clientConfig: {caBundle: {ca_bundle}, url: '{worker_url}/check'}}]\n"
@@ -183,13 +178,11 @@ def test_objects_are_filled_in(tmp_path: Path) -> None:
     ],
 )
 def test_an_invalid_manifest_is_refused(tmp_path: Path, text: str, complaint: str) -> None:
-    """Each mistake is refused by name, and never ignored."""
     with pytest.raises(ManifestError, match=complaint):
         load(written(tmp_path, text))
 
 
 def test_every_feature_is_about_rules_that_exist() -> None:
-    """No feature names a rule that is in no catalogue, and a rule of none needs none."""
     rules = load_rules(ROOT / "spec_tests").rules
     for beginnings in FEATURES.values():
         for beginning in beginnings:
@@ -199,7 +192,6 @@ def test_every_feature_is_about_rules_that_exist() -> None:
 
 
 def test_preflight_accepts_a_valid_manifest(tmp_path: Path) -> None:
-    """A program on the search path, and objects that define what worlds are made of."""
     check(load(written(tmp_path, HEAD + PLUGIN + CHART)))
 
 
@@ -228,7 +220,6 @@ def test_preflight_accepts_a_valid_manifest(tmp_path: Path) -> None:
     ],
 )
 def test_preflight_errors_are_one_line(tmp_path: Path, text: str, message: str) -> None:
-    """It names the key, and leaves no traceback to read."""
     (tmp_path / "folder").mkdir()
     (tmp_path / "list.yaml").write_text("- a\n---\n- b\n", encoding="utf-8")
     (tmp_path / "broken.yaml").write_text("a: [b\n", encoding="utf-8")
@@ -239,8 +230,10 @@ def test_preflight_errors_are_one_line(tmp_path: Path, text: str, message: str) 
 
 
 @pytest.mark.parametrize("named", ["", "theirs"])
-def test_a_worker_alone_has_an_account_to_admit(tmp_path: Path, named: str) -> None:
-    """It is the manifest's, or else the suite's; what the manifest lacks for it is added."""
+def test_a_manifest_without_a_plugin_still_gets_a_plugin_account(
+    tmp_path: Path, named: str
+) -> None:
+    """The suite adds the ServiceAccount and permissions with which it stands in for the plugin."""
     account = f'model-manager-account = "{named}"\n' if named else ""
     manifest = load(written(tmp_path, HEAD + 'worker = ["{python}"]\n' + CHART + account))
     check(manifest)
@@ -251,7 +244,6 @@ def test_a_worker_alone_has_an_account_to_admit(tmp_path: Path, named: str) -> N
 
 
 def test_shipped_manifests_name_only_what_is_shipped() -> None:
-    """Their objects lie in the installed packages, and their programs need no PATH."""
     packages = [ROOT / "conformance", ROOT / "gpustack_delivery"]
     for file in (ROOT / "conformance").rglob("*.toml"):
         if "\nversion = " not in file.read_text("utf-8"):
@@ -265,8 +257,8 @@ def test_shipped_manifests_name_only_what_is_shipped() -> None:
             assert any(path.is_relative_to(package) for package in packages), (file, pattern)
 
 
-def test_the_cache_is_named_among_several_host_paths(tmp_path: Path) -> None:
-    """Without the key, or with a path that the plugin does not mount, the reason lists them."""
+def test_cache_host_path_selects_one_of_several_host_paths(tmp_path: Path) -> None:
+    """If cache-host-path is missing or wrong, the error lists the plugin's host paths."""
 
     def cache(key: str) -> str:
         installed = Installed(MagicMock(), load(written(tmp_path, MINIMAL + key)))
@@ -290,8 +282,8 @@ def test_the_cache_is_named_among_several_host_paths(tmp_path: Path) -> None:
     ],
 )
 @pytest.mark.parametrize("key", ["args", "command"])
-def test_a_lent_disk_is_not_taken_for_the_cache_that_it_replaces(tmp_path, key, args, path):
-    """It gets a path of its own in the container, unless the plugin relies on a default path."""
+def test_a_temporary_cache_gets_another_path_in_the_container(tmp_path, key, args, path):
+    """The path stays as it is if the plugin relies on a default, or names a path below it."""
 
     def containers(root):
         return [{key: [a.format(root) for a in args], "volumeMounts": [{"mountPath": root}]}]
@@ -307,7 +299,7 @@ def test_a_lent_disk_is_not_taken_for_the_cache_that_it_replaces(tmp_path, key, 
 
 
 def test_restoring_a_cluster_deletes_the_storage_class_of_a_killed_run() -> None:
-    """No namespace takes it along, and the next run could not create it again."""
+    """A StorageClass outlives the tests' namespaces, and would conflict with the next run's."""
     left = [{"kind": "StorageClass", "metadata": {"name": "on-first-use"}}]
     client = MagicMock()
     client.list = lambda _, kind, **__: [found for found in left if found["kind"] == kind]

@@ -77,7 +77,7 @@ def test_the_clusters_own_artifacts_meet_an_outage_and_no_refusal(lanes):
     assert fetch(f"{url}/api/models/their/model")[0] == 503
 
 
-def test_an_outage_concerns_one_lane(lanes):
+def test_an_outage_of_one_tests_hub_does_not_affect_a_parallel_test(lanes):
     url, first, _ = lanes
     first.faults.add(Status(503), at="any")
     assert fetch(f"{url}/api/models/acme/tiny-gw0")[0] == 503
@@ -87,8 +87,8 @@ def test_an_outage_concerns_one_lane(lanes):
     assert fetch(f"{url}/api/models/acme/tiny-gw1")[0] == 200
 
 
-def test_no_test_that_overlaps_disturbs_the_worker():
-    """A cluster would refuse it too, but the emulator would not."""
+def test_no_test_marked_overlaps_stops_the_worker_or_changes_a_setting():
+    """A real cluster would reveal this mistake, but a run on the emulator would not."""
     marked = {
         node.name: ast.unparse(node)
         for source in sources("spec_tests")
@@ -109,7 +109,7 @@ def test_the_hub_of_the_serial_tests_revokes_no_artifact_of_the_cluster():
 
 
 def test_the_model_scope_of_the_serial_tests_revokes_no_artifact_of_the_cluster():
-    """The same holds for ModelScope's API and its git endpoint, and no test sees those requests."""
+    """A repository that the cluster already uses gets an outage, and stays out of the log."""
     artifact = {"spec": {"source": {"modelScope": {"repository": "a/old"}}}}
     paths = "/api/v1/models/a/old/commits", "/a/old.git/info/refs", "/api/v1/models/a/new/commits"
     with ClusterModelScope("127.0.0.1", [artifact]) as hub:

@@ -51,7 +51,8 @@ class StartingWorker:
     def get(self, *_, **__):
         if not self.exists:
             raise failure(404, "NotFound", "not found", {})
-        return {"metadata": {"resourceVersion": "2" if self.seconds >= self._acts_after else "1"}}
+        version = "2" if self.seconds >= self._acts_after else "1"
+        return {"metadata": {"resourceVersion": version}}
 
     def delete(self, *_, **__):
         self.get()
@@ -60,7 +61,6 @@ class StartingWorker:
 
 @pytest.mark.parametrize(("admits_after", "acts_after"), [(0, 3), (2, 5)])
 def test_a_worker_is_awaited_until_it_acts(admits_after, acts_after):
-    """The artifact that shows it is gone afterwards."""
     worker = StartingWorker(admits_after, acts_after)
     Readiness(60).wait(worker, worker.pass_a_second)
     assert worker.seconds == acts_after
@@ -68,7 +68,6 @@ def test_a_worker_is_awaited_until_it_acts(admits_after, acts_after):
 
 
 def test_a_worker_that_never_acts_is_awaited_once():
-    """Its tests say what is wrong with it."""
     worker = StartingWorker(0, math.inf)
     readiness = Readiness(60)
     for _ in range(2):
@@ -98,7 +97,7 @@ def cluster():
 def test_a_setting_is_awaited_before_the_next_artifact(  # noqa: PLR0917 - a table
     cluster, real_seconds, said, name, value, waited, doubted
 ):
-    """In real time that happens only if the manifest says how long it takes."""
+    """On a real clock, the suite waits only if the manifest has settings-seconds."""
     clock = ManualClock()
     backend = SimpleNamespace(cluster=cluster, clock=clock, max_advance_seconds=real_seconds)
     backend.advance = clock.advance
@@ -143,8 +142,8 @@ def test_a_program_without_a_user_agent_is_not_taken_for_the_suite(cluster):
     assert not write.by_the_suite
 
 
-def test_refusals_and_missing_kinds_are_told(cluster):
-    """A missing object, a conflict and the test's own requests are not."""
+def test_refused_requests_and_missing_kinds_are_reported(cluster):
+    """A missing object, a conflict and the test's own requests do not count as refusals."""
     admin = token_of(cluster, "admin")
     stranger = token_of(cluster, "stranger")
     log = SimpleNamespace(text=r'"no matches for kind \"Widget\" in version \"a.io/v1\""')
@@ -176,7 +175,7 @@ def test_refusals_and_missing_kinds_are_told(cluster):
     ],
 )
 def test_a_failure_begins_with_its_cause(suite, body, stashed, verdict):
-    """A refusal leaves the verdict as it is, and a doubt withholds it. Both fail the run."""
+    """After a refused request the rule fails. After a skipped wait it gets a suite error."""
     suite.makepyfile(
         "from types import SimpleNamespace\nfrom spec_tests.stash import DOUBTS, REFUSALS\n"
         f"{HEAD}def test_all(request):\n    request.node.stash{stashed}\n    {body}\n"
@@ -198,7 +197,8 @@ def test_an_expected_failure_keeps_its_cause_and_fails_the_tests_other_rules(sui
     ended = run(suite, "--spec-report=out", "--expected-failures=known.toml")
     assert ended.ret == pytest.ExitCode.TESTS_FAILED
     listed, _, other = json.loads((suite.path / "out/report.json").read_text())["rules"][:3]
-    assert (listed["verdict"], other["verdict"]) == ("expected-failure", "failed")
+    assert listed["verdict"] == "expected-failure"
+    assert other["verdict"] == "failed"
     assert other["tests"][0]["outcome"] == "failed"
     for rule in (listed, other):
         assert rule["tests"][0]["reason"].startswith("the cause; then: ")

@@ -28,7 +28,7 @@ def world(monkeypatch: pytest.MonkeyPatch, implementation) -> Iterator[World]:
 
 
 def test_a_restart_lasts_until_the_new_worker_has_won_its_election(world: World) -> None:
-    """The wait asks no hub and leaves no artifact, and the next one resolves without delay."""
+    """The wait sends no hub request and leaves no object. A new artifact then resolves at once."""
     began = world.now()
     world.restart_worker()
     assert 15 <= world.now() - began <= 30

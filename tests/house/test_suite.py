@@ -1,4 +1,4 @@
-"""The suite's own machinery: citations, needs, verdicts, strictness, on a catalogue of four."""
+"""The suite's markers, verdicts and strict lists, tested with a catalogue of four rules."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ ALL = 'import pytest\n@pytest.mark.rule("XX-ONE-01", "XX-ONE-02", "XX-TWO-01")\n
 
 @pytest.fixture
 def suite(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> pytest.Pytester:
-    """Give a suite of its own, whose fourth rule is pending, to a run of pytest in this process."""
+    """Give a temporary suite with four rules, of which the fourth is pending."""
     (pytester.path / "rules").mkdir()
     (pytester.path / "rules" / "page.yaml").write_text(RULES)
     (pytester.path / "pending.txt").write_text("XX-TWO-02  # nobody wrote it\n")
@@ -40,7 +40,7 @@ def suite(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> pytest.
 
 
 def run(suite: pytest.Pytester, *arguments: str) -> pytest.RunResult:
-    """Run the planted suite with the plugin."""
+    """Run the temporary suite with the plugin."""
     return suite.runpytest_inprocess("-p", "spec_tests.plugin", "--strict-markers", *arguments)
 
 
@@ -51,7 +51,7 @@ def report(suite: pytest.Pytester) -> dict[str, str]:
 
 
 def test_a_complete_run_leaves_its_report(suite: pytest.Pytester) -> None:
-    """Three files state every rule's verdict, and what came from outside is escaped."""
+    """The report has three files with the verdicts, and the HTML escapes the rules' texts."""
     suite.makepyfile(ALL + "def test_all(): pass\n")
     assert run(suite).ret == pytest.ExitCode.OK
     folder = suite.path / "build/spec-report/in-process"
@@ -80,8 +80,7 @@ def test_a_complete_run_leaves_its_report(suite: pytest.Pytester) -> None:
     assert "src=" not in page
 
 
-def test_a_red_test_prints_its_sentence(suite: pytest.Pytester) -> None:
-    """A failing test shows the sentence it broke, and its rules are failed with the evidence."""
+def test_a_failed_test_prints_the_text_of_its_rules(suite: pytest.Pytester) -> None:
     suite.makepyfile(ALL + "def test_all(): assert 1 == 2\n")
     result = run(suite)
     assert result.ret == pytest.ExitCode.TESTS_FAILED
@@ -91,8 +90,7 @@ def test_a_red_test_prints_its_sentence(suite: pytest.Pytester) -> None:
     assert "assert 1 == 2" in text
 
 
-def test_a_broken_suite_is_not_a_failed_rule(suite: pytest.Pytester) -> None:
-    """An error that is no assertion is the suite's own, and still fails the run."""
+def test_an_exception_other_than_an_assertion_is_a_suite_error(suite: pytest.Pytester) -> None:
     suite.makepyfile(ALL + "def test_all(): {}['missing']\n")
     assert run(suite).ret == pytest.ExitCode.TESTS_FAILED
     assert report(suite)["XX-ONE-01"] == "suite-error"
@@ -111,15 +109,14 @@ def test_a_broken_suite_is_not_a_failed_rule(suite: pytest.Pytester) -> None:
 def test_a_write_that_a_webhook_stops_is_a_failed_rule(
     suite: pytest.Pytester, message: str, verdict: str
 ) -> None:
-    """The implementation's own webhooks speak for it; other errors of the API are the suite's."""
+    """Webhooks belong to the implementation. Any other API error is an error of the suite."""
     error = f"from emulator.errors import ApiError\nraise ApiError({{'message': {message!r}}})"
     suite.makepyfile(ALL + "def test_all():\n    " + error.replace("\n", "\n    "))
     assert run(suite).ret == pytest.ExitCode.TESTS_FAILED
     assert report(suite)["XX-ONE-01"] == verdict
 
 
-def test_a_rule_fails_for_its_own_sentence(suite: pytest.Pytester) -> None:
-    """What breaks in a rule's own block leaves the others alone, and the test goes on."""
+def test_a_failure_in_a_judging_block_fails_only_its_rule(suite: pytest.Pytester) -> None:
     suite.makepyfile(
         "from spec_tests.judging import judging\n" + ALL + "def test_all():\n"
         "    with judging('XX-ONE-02'):\n        assert {'code': 'OK'} == {}, 'answered OK'\n"
@@ -134,7 +131,6 @@ def test_a_rule_fails_for_its_own_sentence(suite: pytest.Pytester) -> None:
 def test_a_rule_of_an_unclaimed_level_does_not_fail(
     suite: pytest.Pytester, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A test of two levels, of which one is claimed, judges the rules of that one alone."""
     monkeypatch.setattr(plugin, "_unclaimed", lambda _: {"XX-ONE-02": "the level is not claimed"})
     suite.makepyfile(
         "from spec_tests.judging import judging\n" + ALL + "def test_one():\n"
@@ -142,11 +138,11 @@ def test_a_rule_of_an_unclaimed_level_does_not_fail(
     )
     assert run(suite).ret == pytest.ExitCode.OK
     found = report(suite)
-    assert (found["XX-ONE-01"], found["XX-ONE-02"]) == ("passed", "unsupported")
+    assert found["XX-ONE-01"] == "passed"
+    assert found["XX-ONE-02"] == "unsupported"
 
 
 def test_an_unsupported_set_up_makes_later_blocks_unsupported(suite: pytest.Pytester) -> None:
-    """Their rules are not reported as untested."""
     suite.makepyfile(
         "from spec_tests.judging import Unsupported, judging\n" + ALL + "def test_all():\n"
         "    def set_up(): raise Unsupported('no disk')\n"
@@ -156,8 +152,7 @@ def test_an_unsupported_set_up_makes_later_blocks_unsupported(suite: pytest.Pyte
     assert report(suite)["XX-TWO-01"] == "unsupported"
 
 
-def test_a_test_that_ends_early_says_nothing_of_the_rest(suite: pytest.Pytester) -> None:
-    """A rule whose block was not reached is untested, and not failed for what came before."""
+def test_a_rule_whose_block_was_not_reached_is_untested(suite: pytest.Pytester) -> None:
     suite.makepyfile(
         "from spec_tests.judging import judging\n" + ALL + "def test_all():\n"
         "    assert False\n    with judging('XX-TWO-01'):\n        pass\n"
@@ -167,7 +162,6 @@ def test_a_test_that_ends_early_says_nothing_of_the_rest(suite: pytest.Pytester)
 
 
 def test_a_partly_supported_rule_passes_in_part(suite: pytest.Pytester) -> None:
-    """A rule with a passing test and one that no target can make has not simply passed."""
     suite.makepyfile(
         "from spec_tests.targets import Unsupported\n" + ALL + "def test_all(): pass\n"
         '@pytest.mark.rule("XX-ONE-02")\ndef test_more(): raise Unsupported("no such disk")\n'
@@ -176,8 +170,7 @@ def test_a_partly_supported_rule_passes_in_part(suite: pytest.Pytester) -> None:
     assert report(suite)["XX-ONE-02"] == "passed-in-part"
 
 
-def test_a_secret_fails_its_own_rules(suite: pytest.Pytester) -> None:
-    """A token in a log breaks the rules about tokens, whichever test found it."""
+def test_a_leaked_secret_fails_only_the_rules_about_secrets(suite: pytest.Pytester) -> None:
     suite.makepyfile(
         "import pytest\n@pytest.fixture(autouse=True)\ndef search(request):\n    yield\n"
         "    found = {'XX-ONE-02': ['the log holds the secret hf_abc…']}\n"
@@ -188,8 +181,7 @@ def test_a_secret_fails_its_own_rules(suite: pytest.Pytester) -> None:
     assert [*report(suite).values()] == ["passed", "failed", "passed", "untested"]
 
 
-def test_the_worst_test_decides(suite: pytest.Pytester) -> None:
-    """A rule with a passing and a failing test is failed."""
+def test_a_rule_with_a_passing_and_a_failing_test_fails(suite: pytest.Pytester) -> None:
     suite.makepyfile(
         ALL + "def test_all(): pass\n"
         '@pytest.mark.rule("XX-ONE-02")\ndef test_again(): assert False\n'
@@ -204,7 +196,6 @@ def test_the_worst_test_decides(suite: pytest.Pytester) -> None:
 
 
 def test_a_pending_rule_that_passes_fails_the_run(suite: pytest.Pytester) -> None:
-    """A pending rule with a passing test must leave the list first."""
     suite.makepyfile(
         ALL + 'def test_all(): pass\n@pytest.mark.rule("XX-TWO-02")\ndef test_new(): pass\n'
     )
@@ -213,8 +204,8 @@ def test_a_pending_rule_that_passes_fails_the_run(suite: pytest.Pytester) -> Non
     result.stdout.fnmatch_lines(["BREACH XX-TWO-02 has a passing test*"])
 
 
-def test_idle_rights_are_strict(suite: pytest.Pytester) -> None:
-    """What is granted and never used needs a reason in the list; what has one must be idle."""
+def test_the_list_of_unused_permissions_must_be_exact(suite: pytest.Pytester) -> None:
+    """Every unused permission must be listed with a reason, and every listed one must be unused."""
     suite.makepyfile(
         "from spec_tests.stash import RIGHTS\n" + ALL + "def test_all(pytestconfig):\n"
         "    rights = pytestconfig.stash[RIGHTS]\n"
@@ -243,8 +234,7 @@ def test_expected_failures_are_strict(suite: pytest.Pytester) -> None:
     )
     (suite.path / "known.toml").write_text('XX-ONE-02 = "not built yet"\n')
     assert run(suite, "--expected-failures", "known.toml").ret == pytest.ExitCode.OK
-    # test_all names the rule too and passes: the rule is expected-failure, the test unexpectedly
-    # green.
+    # The rule counts as an expected failure although test_all, which also names it, passes.
     assert report(suite)["XX-ONE-02"] == "expected-failure"
     (suite.path / "known.toml").write_text('XX-TWO-01 = "old"\nXX-TEN-01 = "none"\n')
     result = run(suite, "--expected-failures", "known.toml")
@@ -255,7 +245,6 @@ def test_expected_failures_are_strict(suite: pytest.Pytester) -> None:
 
 @pytest.mark.parametrize("where", ["body", "fixture"])
 def test_an_unsupported_condition_is_reported(suite: pytest.Pytester, where: str) -> None:
-    """A condition that cannot be had leaves the rule unsupported, with the reason."""
     raising = "raise Unsupported('no such disk')\n"
     fixture = f"@pytest.fixture\ndef made(): {raising if where == 'fixture' else 'pass'}\n"
     body = f"def test_all(made): {raising if where == 'body' else 'pass'}\n"
@@ -268,16 +257,16 @@ def test_an_unsupported_condition_is_reported(suite: pytest.Pytester, where: str
     assert '"reason": "no such disk"' in text
 
 
-def test_a_target_needs_its_manifest(suite: pytest.Pytester) -> None:
-    """Without a manifest there is nothing that the processes target could start."""
+def test_the_processes_target_needs_a_manifest(suite: pytest.Pytester) -> None:
     suite.makepyfile(ALL + "def test_all(): pass\n")
     result = run(suite, "--target", "processes")
     assert result.ret == pytest.ExitCode.USAGE_ERROR
     result.stderr.fnmatch_lines(["*needs --manifest FILE*"])
 
 
-def test_a_missing_need_is_named(suite: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A test whose need is missing is not run, says so by name, and leaves its rules untested."""
+def test_a_test_that_needs_a_missing_tool_is_reported_as_not_run(
+    suite: pytest.Pytester, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(plugin, "missing", lambda names: names)
     suite.makepyfile(ALL + '@pytest.mark.needs("kubectl")\ndef test_all(): pass\n')
     result = run(suite)
@@ -295,7 +284,6 @@ def test_a_missing_need_is_named(suite: pytest.Pytester, monkeypatch: pytest.Mon
     ],
 )
 def test_a_wrong_marker_stops_the_run(suite: pytest.Pytester, text: str, complaint: str) -> None:
-    """A test without a rule, with an unknown rule or with an unknown need is an error of usage."""
     suite.makepyfile("import pytest\n" + text)
     result = run(suite)
     assert result.ret == pytest.ExitCode.USAGE_ERROR
@@ -322,7 +310,6 @@ def test_a_part_of_the_suite_writes_no_report(suite: pytest.Pytester) -> None:
     ],
 )
 def test_a_malformed_rule_is_refused(tmp_path: Path, item: str) -> None:
-    """A rule without a text, an identifier, a section or a known boundary stops the catalogue."""
     (tmp_path / "rules").mkdir()
     (tmp_path / "rules" / "page.yaml").write_text(f"- {item}\n")
     (tmp_path / "pending.txt").write_text("")
