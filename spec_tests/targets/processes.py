@@ -110,7 +110,9 @@ class Processes:
         peer_port = self._ports.get("peer-sync", options.peer_port)
         options = replace(options, kernel_mounts=True, peer_port=peer_port)
         self.gaps.shared_network = self.networks.obstacle
-        why_real_time = distortion(self.rules) if self.clock else self._obstacle
+        why_real_time = self._obstacle
+        if self.clock:
+            why_real_time = distortion(self.rules)
         with (
             self._new_clock(skips=bool(self.clock) and not why_real_time) as clock,
             Cluster(

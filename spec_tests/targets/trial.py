@@ -36,7 +36,10 @@ def run(manifest: ProgramManifest) -> tuple[bool, list[str]]:
     options = WorldOptions(worker=WORKER in commands, plugins=MODEL_MANAGER in commands)
     try:
         with closing(target), target.world(options) as world:
-            works = _mounts(world) if options.plugins else _resolves(world)
+            if options.plugins:
+                works = _mounts(world)
+            else:
+                works = _resolves(world)
     except (AssertionError, ApiError) as error:
         return False, [*_causes(target), str(error)]
     if not works and target.refusals.requests:

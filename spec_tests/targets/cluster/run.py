@@ -79,7 +79,9 @@ def run(manifest: Path, args: argparse.Namespace, others: Sequence[str]) -> int:
         parts = _Parts(manifest, args, others, {PROXY: proxy.url, SLOTS: slots})
         try:
             parts.restore()  # after a run that was killed
-            status = 0 if args.restore else parts.run()
+            status = 0
+            if not args.restore:
+                status = parts.run()
         except KeyboardInterrupt:
             status = STOPPED
         except (ApiError, ClusterTimeout, OSError, ProgramExited, Unsupported) as error:

@@ -34,7 +34,8 @@ def reconfigure(world: Any, node: str, change: Callable[[Json], None]) -> None:
     Raises:
         Unsupported: no Setting does so.
     """
-    node = world.nodes[node].name if node in world.nodes else node
+    if node in world.nodes:
+        node = world.nodes[node].name
     before = world.api.get(contract.API, "NodeModelStore", node)["spec"]
     wanted = deepcopy(before)
     change(wanted)

@@ -66,8 +66,12 @@ class GoClock(SkippingClock):
                     pause(_POLL_SECONDS)
                 else:
                     now = self.monotonic()
-                    shortest = _SHORTEST_FAR_STEP if left > _FAR_SECONDS else _SHORTEST_STEP
-                    stop = timer if exact else max(timer, now + shortest)
+                    if exact:
+                        stop = timer
+                    elif left > _FAR_SECONDS:
+                        stop = max(timer, now + _SHORTEST_FAR_STEP)
+                    else:
+                        stop = max(timer, now + _SHORTEST_STEP)
                     self._step_to(min(stop, now + _LONGEST_STEP, target))
                     stepped_at = time.monotonic()
                 before = counted_until
@@ -100,14 +104,18 @@ class GoClock(SkippingClock):
         deadline = self.next_deadline()
         # The programs' sleeps began at some time since the last step. If that was long ago, assume
         # an early one: a step that is too short costs only another step.
-        latest = self._woken_at if exact else self._woken_at + _SHORTEST_STEP
+        latest = self._woken_at
+        if not exact:
+            latest += _SHORTEST_STEP
         began = min(self.monotonic() + _MARGIN_SECONDS, latest)
         for runtime in self._runtimes:
             timeout = runtime.timeout()
             if timeout is None:
                 return None
             deadline = min(deadline, began + timeout)
-        return None if self._any_active() else deadline
+        if self._any_active():
+            return None
+        return deadline
 
     def _step_to(self, stop: float) -> None:
         seconds = max(stop - self.monotonic(), 0)
