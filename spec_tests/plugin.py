@@ -120,6 +120,10 @@ def pytest_configure(config: pytest.Config) -> None:
         "feature(*names): features an implementation must declare for this test",
         "worker: this test needs the worker, so on a cluster it runs in the worker's part",
         "overlaps: on a cluster, this test shares the worker with others while it waits",
+        "kubelet: this test of the plugin runs Pods, so on a cluster it needs the real kubelet",
+        "peers: in this test of the plugin, a node looks for peers; on a cluster, one at a time",
+        "emulator_only: this test controls Kubernetes itself, so a cluster leaves it out",
+        "installed_disk: this test of the worker reads a node's cache, so a cluster leaves it out",
     ):
         config.addinivalue_line("markers", line)
     config.stash[REGISTRY] = load(_SUITE)

@@ -386,6 +386,7 @@ def test_a_download_resumes_mid_file(world: World, after: str) -> None:
 
 
 @pytest.mark.rule("NS-DL-30")
+@pytest.mark.kubelet
 def test_a_pod_starts_at_kubelets_next_retry(world: World) -> None:
     """A Pod waits for a download for almost three minutes. After the publication it starts within
     kubelet's longest pause of about two minutes.

@@ -36,6 +36,7 @@ def test_proxy_ca_token_and_redirect_work_together(world: World, kind: str, rout
 
 
 @pytest.mark.rule("PS-CLI-01")
+@pytest.mark.peers
 @pytest.mark.feature("peer-sync")
 def test_a_peer_is_reached_without_the_hubs_proxy(worlds: Worlds) -> None:
     """A node has a proxy for the hub, and a peer holds its model. The peer sends the files, and the

@@ -257,6 +257,7 @@ def without_empty(fields: dict[str, Any]) -> dict[str, Any]:
 
 
 @pytest.mark.rule("NS-OWN-06", "OP-CAP-02", "NS-OWN-04")
+@pytest.mark.emulator_only
 def test_kubelets_thresholds_are_read_every_half_hour(world: World) -> None:
     """Nothing changes for half an hour, and then kubelet's thresholds change twice, half an hour
     apart. The NodeModelStore is not written at first. Then it follows each change, and drops a
@@ -280,6 +281,7 @@ def test_kubelets_thresholds_are_read_every_half_hour(world: World) -> None:
 
 
 @pytest.mark.rule("NS-OWN-06")
+@pytest.mark.emulator_only
 def test_kubelets_thresholds_are_read_when_the_object_is_written(world: World) -> None:
     """kubelet's thresholds change, and then a Setting makes the worker write the spec. The spec
     gets the new thresholds too, without a wait of half an hour.
@@ -295,6 +297,7 @@ def test_kubelets_thresholds_are_read_when_the_object_is_written(world: World) -
 
 
 @pytest.mark.rule("NS-OWN-07")
+@pytest.mark.emulator_only
 def test_a_failed_configz_read_keeps_the_last_thresholds(world: World) -> None:
     """kubelet does not answer for over half an hour, and a Setting changes. The spec gets the
     Setting, and keeps the last thresholds.
@@ -311,6 +314,7 @@ def test_a_failed_configz_read_keeps_the_last_thresholds(world: World) -> None:
 
 
 @pytest.mark.rule("NS-OWN-07")
+@pytest.mark.emulator_only
 def test_a_new_worker_keeps_the_last_thresholds(world: World) -> None:
     """A new worker starts while kubelet does not answer. It updates the spec, and leaves the
     earlier thresholds in it.
@@ -331,6 +335,7 @@ def test_a_new_worker_keeps_the_last_thresholds(world: World) -> None:
 
 
 @pytest.mark.rule("NS-OWN-07")
+@pytest.mark.emulator_only
 def test_thresholds_are_absent_until_configz_is_read(worlds: Worlds) -> None:
     """A node's kubelet does not answer when its driver registers, and comes back later. The
     NodeModelStore is created without spec.kubelet, and gets it within half an hour.

@@ -279,6 +279,7 @@ def test_changes_during_a_broken_watch_are_noticed(world: World) -> None:
 
 
 @pytest.mark.rule("NS-AUT-09")
+@pytest.mark.kubelet
 def test_a_forged_namespace_is_overwritten(world: World) -> None:
     """A Pod of team-b sets the attribute pod.namespace to team-a, whose artifact is cached. It is
     judged in team-b, so it is refused and stays Pending.
@@ -373,6 +374,7 @@ def test_a_volume_of_another_kind_is_permission_denied(world: World) -> None:
 
 
 @pytest.mark.rule("NS-AUT-12")
+@pytest.mark.kubelet
 def test_a_refusal_is_a_failed_mount_event(world: World) -> None:
     """A Pod names an artifact of another namespace. The plugin's refusal appears on the Pod as a
     FailedMount event.
@@ -419,6 +421,7 @@ def test_a_revocation_stops_new_mounts_only(world: World, *, addition: bool) -> 
 
 
 @pytest.mark.rule("NS-AUT-13")
+@pytest.mark.kubelet
 def test_a_revoked_artifacts_mount_survives_a_kubelet_restart(world: World) -> None:
     """A Pod's artifact is revoked, and then kubelet restarts. The Pod keeps running and can read
     its files.

@@ -20,6 +20,7 @@ from spec_tests.worlds import TINY
 
 
 @pytest.mark.rule("NS-MNT-03", "NS-AUT-12")
+@pytest.mark.kubelet
 def test_a_hand_written_pod_mounts_under_the_same_rules(world: World) -> None:
     """Hand-written Pods of two namespaces name one artifact. The Pod in the artifact's namespace
     reads its files, and the other one is refused and stays Pending.
@@ -67,6 +68,7 @@ def test_end_to_end_from_artifact_to_mounted_file(worlds: Worlds) -> None:
 
 
 @pytest.mark.rule("NS-REF-04")
+@pytest.mark.kubelet
 def test_a_deleted_pod_leaves_nothing_mounted(world: World) -> None:
     """A running Pod is deleted. Its volume is unmounted, the target directory is removed, and the
     Pod goes away.

@@ -14,6 +14,7 @@ pytestmark = pytest.mark.worker
 
 
 @pytest.mark.rule("OP-UNI-01")
+@pytest.mark.installed_disk
 def test_uninstall_deletes_node_stores_and_keeps_the_cache(worlds: Worlds) -> None:
     """The CSIDriver and the plugins of two nodes with a cached model are removed, and return ten
     minutes later. Every NodeModelStore must be gone in between, and both nodes must then mount the

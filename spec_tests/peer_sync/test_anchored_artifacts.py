@@ -40,6 +40,7 @@ def with_expected_digest(world: World) -> Artifact:
 
 
 @pytest.mark.rule("NS-DL-05")
+@pytest.mark.peers
 def test_an_expected_digest_is_downloaded_only_from_peers(worlds: Worlds) -> None:
     """An artifact has resolved to its expected digest, and another node holds that tree. The
     listing and the files come from that peer, without any hub request.
@@ -56,6 +57,7 @@ def test_an_expected_digest_is_downloaded_only_from_peers(worlds: Worlds) -> Non
 
 
 @pytest.mark.rule("NS-DL-05")
+@pytest.mark.peers
 def test_a_forged_listing_is_not_trusted(worlds: Worlds) -> None:
     """Two peers list other files under an anchored artifact's digest, and a third is honest. The
     tree comes from the honest one.
@@ -75,6 +77,7 @@ def test_a_forged_listing_is_not_trusted(worlds: Worlds) -> None:
 
 
 @pytest.mark.rule("NS-DL-05")
+@pytest.mark.peers
 def test_an_expected_digest_fails_without_a_valid_peer(worlds: Worlds) -> None:
     """No node holds an anchored artifact's digest, then only a peer that omits a file from its
     listing, then one that sends wrong bytes. Each attempt fails without a hub request. Once an

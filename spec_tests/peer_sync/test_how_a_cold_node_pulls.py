@@ -46,6 +46,7 @@ def mounted_everywhere(world: World, artifact: Artifact, nodes: Iterable[SpecNod
 
 
 @pytest.mark.rule("PS-CLI-01", "NS-REQ-05")
+@pytest.mark.peers
 def test_a_cold_node_takes_the_tree_from_a_peer(worlds: Worlds) -> None:
     """Each of two nodes downloads a model that it then no longer mounts, and one model has an empty
     file and names that need escaping. Each node gets the other's model from it, so the hub sends
@@ -69,6 +70,7 @@ def test_a_cold_node_takes_the_tree_from_a_peer(worlds: Worlds) -> None:
 
 
 @pytest.mark.rule("PS-CLI-01", "NS-DL-22")
+@pytest.mark.peers
 def test_peers_replace_a_hub_that_is_down_but_not_one_that_refuses(worlds: Worlds) -> None:
     """A peer holds a private model. While the hub refuses the credential, nothing is taken from the
     peer. While the hub is down, the peer delivers the tree, and never sees the hub's token.
@@ -92,6 +94,7 @@ def test_peers_replace_a_hub_that_is_down_but_not_one_that_refuses(worlds: World
 
 
 @pytest.mark.rule("NS-DL-06")
+@pytest.mark.peers
 def test_a_download_from_a_peer_reserves_its_space(worlds: Worlds) -> None:
     """A peer holds a model of 9 MB, where the high watermark allows 8 MB. The attempt fails as
     InsufficientCapacity, as it would from the hub.
@@ -103,6 +106,7 @@ def test_a_download_from_a_peer_reserves_its_space(worlds: Worlds) -> None:
 
 
 @pytest.mark.rule("PS-CLI-01")
+@pytest.mark.peers
 @pytest.mark.parametrize(
     ("start", "nodes"),
     [("one-by-one", NODES), pytest.param("together", NODES, marks=ADDITION)],
@@ -160,6 +164,7 @@ PEER_FAULTS: Final[dict[str, dict[str, Any]]] = {
 
 
 @pytest.mark.rule("PS-CLI-01")
+@pytest.mark.peers
 @pytest.mark.parametrize("lie", PEER_FAULTS)
 def test_a_faulty_peer_fails_over_to_the_next(worlds: Worlds, lie: str) -> None:
     """Three peers have a wrong listing or wrong bytes, and a fourth is honest. The cold node gets
@@ -182,6 +187,7 @@ def test_a_faulty_peer_fails_over_to_the_next(worlds: Worlds, lie: str) -> None:
 
 
 @pytest.mark.rule("PS-CLI-01", "NS-REQ-05")
+@pytest.mark.peers
 @WITH_ADDITION
 def test_the_hub_is_used_when_every_peer_is_faulty(worlds: Worlds, *, addition: bool) -> None:
     """The only peer has a forged listing. No file is requested from it, and the hub delivers the
@@ -201,6 +207,7 @@ def test_the_hub_is_used_when_every_peer_is_faulty(worlds: Worlds, *, addition: 
 
 
 @pytest.mark.rule("PS-CLI-01")
+@pytest.mark.peers
 @ADDITION
 def test_a_failed_peer_is_skipped_for_a_minute(worlds: Worlds) -> None:
     """A peer sends a forged listing, and then claims two more trees. It gets no request for a
@@ -230,6 +237,7 @@ def test_a_failed_peer_is_skipped_for_a_minute(worlds: Worlds) -> None:
 
 
 @pytest.mark.rule("PS-CLI-02", "PS-CLI-03")
+@pytest.mark.peers
 @pytest.mark.parametrize("fallback", ["hub", "peer"])
 def test_a_download_resumes_after_a_peer_dies_mid_file(worlds: Worlds, fallback: str) -> None:
     """A peer dies after 80 MiB of a 100 MiB file. The hub or another peer continues from a
@@ -264,6 +272,7 @@ def test_a_download_resumes_after_a_peer_dies_mid_file(worlds: Worlds, fallback:
 
 
 @pytest.mark.rule("PS-CLI-02")
+@pytest.mark.peers
 @WITH_ADDITION
 def test_a_file_with_corrupt_peer_bytes_is_downloaded_again(
     worlds: Worlds, *, addition: bool
@@ -286,6 +295,7 @@ def test_a_file_with_corrupt_peer_bytes_is_downloaded_again(
 
 
 @pytest.mark.rule("PS-CLI-01")
+@pytest.mark.peers
 def test_waiting_for_a_stalled_peer_times_out(worlds: Worlds) -> None:
     """Another node reports a download of the same digest that never moves. The cold node gets the
     tree from the hub within seven minutes.

@@ -30,6 +30,7 @@ def applied(world: World, *, enabled: bool) -> None:
 
 
 @pytest.mark.rule("PS-OFF-01", "NS-REQ-05")
+@pytest.mark.peers
 def test_disabled_peer_sync_still_serves_but_pulls_from_the_hub(worlds: Worlds) -> None:
     """peerSyncEnabled is true, then false, then absent, and each time the node mounts a model that
     a peer holds. The model comes from the hub only while the field is false, and the node serves

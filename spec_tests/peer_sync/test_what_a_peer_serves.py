@@ -47,6 +47,7 @@ def world(worlds: Worlds) -> World:
 
 
 @pytest.mark.rule("PS-SRV-01", "PS-SRV-03")
+@pytest.mark.peers
 def test_a_listing_is_the_published_manifest(world: World) -> None:
     """A node publishes two trees, one of them from a peer, and restarts. It lists each with the
     path, size and digest of every file, and serves each file only under its own tree.
@@ -79,6 +80,7 @@ def test_a_listing_is_the_published_manifest(world: World) -> None:
 
 
 @pytest.mark.rule("PS-SRV-02", "PS-SRV-03")
+@pytest.mark.peers
 def test_a_plugin_outlives_its_trees_and_its_token(worlds: Worlds) -> None:
     """A node pulls a tree from a peer and serves it. Within 15 minutes the tree is collected, and
     the plugin's first peer token is replaced and expires. The node no longer serves that tree, and
@@ -193,6 +195,7 @@ def test_only_published_trees_are_served(world: World, *, addition: bool) -> Non
 
 
 @pytest.mark.rule("PS-SRV-03")
+@pytest.mark.peers
 def test_an_unfinished_download_is_not_served(worlds: Worlds) -> None:
     """A node's download has finished its small files, and is held up in the weights. The tree's
     listing and files are refused until it is published.

@@ -25,6 +25,7 @@ def received(node: SpecNode, kind: str) -> float:
 
 
 @pytest.mark.rule("PS-CLI-03", "NS-RES-11", "NS-MET-02")
+@pytest.mark.peers
 def test_hub_and_peer_bytes_are_counted_separately(worlds: Worlds) -> None:
     """One node downloads a model from the hub, and a second pulls it from the first. Each counts
     the bytes under its own kind of source and reports that source, also after a restart.
@@ -49,6 +50,7 @@ def test_hub_and_peer_bytes_are_counted_separately(worlds: Worlds) -> None:
 
 
 @pytest.mark.rule("PS-CLI-03", "NS-RES-11")
+@pytest.mark.peers
 @pytest.mark.parametrize(
     ("peer_mib", "majority"), [(9, "Hub"), pytest.param(60, "Peer", marks=ADDITION)]
 )
@@ -69,6 +71,7 @@ def test_the_source_of_most_bytes_is_reported(worlds: Worlds, peer_mib: int, maj
 
 
 @pytest.mark.rule("PS-CLI-03", "NS-RES-11")
+@pytest.mark.peers
 def test_corrupt_peer_bytes_do_not_decide_the_source(worlds: Worlds) -> None:
     """A peer sends three small files correctly, and the weights with a wrong byte. The hub sends
     the weights again, which are most of the bytes, so the tree's source is Hub.

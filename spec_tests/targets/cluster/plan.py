@@ -1,16 +1,19 @@
-"""Plans a run on a cluster: a test's part by its markers, its lane and waits by its source."""
+"""Plans a run on a cluster: each test's part, its lane, and how long it waits.
+
+A part is one run of pytest, and a lane is one of its parallel processes. A test's markers choose
+both. Its waits are the constants that it passes to `advance` and `stay_idle`.
+"""
 
 from __future__ import annotations
 
 import heapq
-import inspect
 import json
 import os
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import StrEnum
-from functools import cache, cached_property
+from functools import cached_property
 from itertools import takewhile
 from pathlib import Path
 from typing import Final
@@ -18,11 +21,12 @@ from typing import Final
 import pytest
 from xdist.scheduler import LoadScopeScheduling  # type: ignore[import-untyped]  # no stubs
 
+from spec_tests import judging
 from spec_tests.targets.cluster.node import NEEDS_EMULATOR, NO_NODE_ACCESS
 from spec_tests.targets.real_time import refusal, steps
 
 SLOTS: Final = "CONFORMANCE_SLOTS"
-"""The variable with a folder that the processes of a run share."""
+"""The environment variable that names a folder which the processes of a run share."""
 PLUGIN: Final = "plugin"
 WORKER: Final = "worker"
 WAITS: Final = "worker-waits"
@@ -33,12 +37,12 @@ IN_LANES: Final = {PLUGIN, WAITS}
 REAL_SECONDS: Final = 901
 """The longest wait that a privileged run allows by default."""
 _WORK_SECONDS: Final = {PLUGIN: 20, WAITS: 20, WORKER: 5}
-"""What a test takes beside its waits, on two cores."""
+"""How long a test takes without its waits, on two cores."""
 _STARTS_AT_ONCE: Final = 4
 
 
 class Lane(StrEnum):
-    """What a test of the part `plugin` cannot share with another."""
+    """The plugin's tests that need the same thing to themselves, and so run one after the other."""
 
     ANY = ""
     KUBELET = "kubelet"
@@ -47,7 +51,7 @@ class Lane(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Planned:
-    """One test; `refusal` says why it is left out."""
+    """The plan for one test. `refusal` says why it cannot run, and is empty if it can."""
 
     part: str
     lane: Lane
@@ -59,24 +63,16 @@ PLANNED: Final = pytest.StashKey[Planned]()
 
 
 def plan(items: Sequence[pytest.Function], real_seconds: float) -> None:
-    """Give each test its `PLANNED`."""
-    source_of = cache(inspect.getsource)  # Every lane plans, and most tests share their fixtures.
+    """Store each test's plan in its stash, under `PLANNED`."""
     for item in items:
-        definitions = item._fixtureinfo.name2fixturedefs.values()
-        fixtures = [each.func for chain in definitions for each in chain]
-        ours = [each for each in fixtures if "spec_tests" in inspect.getfile(each)]
-        source = "".join(map(source_of, (item.function, *ours)))
         part = _part(item)
         waits = list(steps(item.function, real_seconds))
-        seconds = sum(takewhile(lambda wait: wait <= real_seconds, waits))
-        # The first blocks of a test may judge rules that need no long wait.
-        why = "" if "judging(" in source else refusal(waits, real_seconds)
-        if part == WORKER and "files_containing(" in source:
-            why = NO_NODE_ACCESS
-        if "emulated_node(" in source:  # more time would not help
-            why = NEEDS_EMULATOR
-        lane = _lane(source) if part == PLUGIN else Lane.ANY
-        item.stash[PLANNED] = Planned(part, lane, 0 if why else seconds, why)
+        reason = _refusal(item, waits, real_seconds)
+        seconds: float = 0
+        if not reason:
+            # A test ends at the first wait that is too long.
+            seconds = sum(takewhile(lambda wait: wait <= real_seconds, waits))
+        item.stash[PLANNED] = Planned(part, _lane(item, part), seconds, reason)
 
 
 def _part(item: pytest.Item) -> str:
@@ -87,21 +83,36 @@ def _part(item: pytest.Item) -> str:
     return PLUGIN
 
 
-def _lane(source: str) -> Lane:
-    if "world.pod(" in source:
+def _lane(item: pytest.Item, part: str) -> Lane:
+    if part != PLUGIN:
+        return Lane.ANY
+    if item.get_closest_marker("kubelet"):
         return Lane.KUBELET
-    pulls = any(word in source for word in ("FakePeer(", "nodes=", "with_expected_digest("))
-    return Lane.PEERS if pulls and "peer_port=" in source else Lane.ANY
+    if item.get_closest_marker("peers"):
+        return Lane.PEERS
+    return Lane.ANY
+
+
+def _refusal(item: pytest.Function, waits: Sequence[float], real_seconds: float) -> str:
+    """Return why a test cannot run on a cluster, or "" if it can."""
+    if item.get_closest_marker("emulator_only"):
+        return NEEDS_EMULATOR
+    if item.get_closest_marker("installed_disk"):
+        return NO_NODE_ACCESS
+    if judging.last_blocks(item.function):
+        return ""  # Its first blocks may judge rules that need no long wait.
+    return refusal(waits, real_seconds)
 
 
 def spread(items: list[pytest.Item], part: str, lanes: int) -> None:
     """Order tests for pytest-xdist, so that the longest waits all begin at once."""
     ours = [item for item in items if item.stash[PLANNED].part == part]
-    _lanes_file().write_text(json.dumps({i.nodeid: i.stash[PLANNED].lane for i in ours}), "utf-8")
+    lane_of_test = {item.nodeid: item.stash[PLANNED].lane for item in ours}
+    _lanes_file().write_text(json.dumps(lane_of_test), "utf-8")
     items.sort(key=lambda item: -_seconds(item, part))
     # Each lane is handed its second test with its first: let that be one that takes no time.
-    seconds = items[max(lanes, len(items) - lanes) :]
-    items[lanes:] = [*seconds, *items[lanes : len(items) - len(seconds)]]
+    start_of_shortest = max(lanes, len(items) - lanes)
+    items[lanes:] = items[start_of_shortest:] + items[lanes:start_of_shortest]
 
 
 class LaneScheduling(LoadScopeScheduling):  # type: ignore[misc]  # pytest-xdist is untyped
@@ -116,12 +127,12 @@ class LaneScheduling(LoadScopeScheduling):  # type: ignore[misc]  # pytest-xdist
 
 
 def _lanes_file() -> Path:
-    """Return where the processes that collect tell the one that schedules."""
+    """Return the file in which the test processes tell the scheduler each test's `Lane`."""
     return Path(os.environ[SLOTS], "lanes.json")
 
 
 def count_file(folder: Path, part: str) -> Path:
-    """Return where a part's estimate tells the runner how many tests that part has."""
+    """Return the file that holds the number of a part's tests, once that part is estimated."""
     return folder / f"tests-of-{part}"
 
 
@@ -134,8 +145,9 @@ def note_count(items: Sequence[pytest.Item], part: str) -> int:
 
 def _seconds(item: pytest.Item, part: str) -> float:
     planned = item.stash[PLANNED]
-    runs = not planned.refusal and part in {planned.part, ""}
-    return runs * (planned.wait_seconds + _WORK_SECONDS[part or WORKER])
+    if planned.refusal or part not in {planned.part, ""}:
+        return 0
+    return planned.wait_seconds + _WORK_SECONDS[part or WORKER]
 
 
 def minutes(items: Sequence[pytest.Item], part: str, lanes: int) -> int:
@@ -148,5 +160,6 @@ def minutes(items: Sequence[pytest.Item], part: str, lanes: int) -> int:
     ends = [0] * lanes
     for seconds in sorted(units.values(), reverse=True):
         heapq.heappushpop(ends, ends[0] + seconds)
-    work = sum(bool(_seconds(item, part)) for item in items) * _WORK_SECONDS[part]
+    running = [item for item in items if _seconds(item, part) > 0]
+    work = len(running) * _WORK_SECONDS[part]
     return round(max(*ends, work / _STARTS_AT_ONCE) / 60) + 3
