@@ -332,9 +332,8 @@ def test_revalidation_lists_the_resolved_commit_on_model_scope(world: World) -> 
     forget_resolution(world, scope.hub, artifact)
     world.advance(330)
     again = [entry for entry in scope.requests() if entry.method != "HEAD"]
-    assert {entry.path for entry in again} == {"/api/v1/models/acme/tiny/repo/files"}, (
-        "the paths that the check requested"
-    )
+    paths = {entry.path for entry in again}
+    assert paths == {"/api/v1/models/acme/tiny/repo/files"}, "the paths that the check requested"
     others = [entry.query for entry in again if f"Revision={repository.commit}" not in entry.query]
     assert others == [], f"listings of another revision than the commit {repository.commit}"
     assert any("Recursive=" in entry.query for entry in again), (

@@ -268,7 +268,8 @@ def test_one_changed_byte_changes_the_digest(world: World) -> None:
     content = bytearray(TINY.contents()["model.safetensors"])
     content[7] ^= 1
     changed = ExpectedFile("model.safetensors", bytes(content), lfs=True)
-    tree = ExpectedTree((*(f for f in TINY.files if f.path != changed.path), changed))
+    unchanged = [file for file in TINY.files if file.path != changed.path]
+    tree = ExpectedTree((*unchanged, changed))
     world.artifact("before")
     world.default_repository().hub.commit(tree.contents())
     resolves_to(world, world.artifact("after"), tree, "after a commit changed one byte")

@@ -140,11 +140,11 @@ def test_git_gets_the_token_of_a_private_repository(scope: ModelScopeWorld) -> N
         )
 
 
-def wide_tree(directories: int, files: int, within: str = "") -> ExpectedTree:
-    """Return a tree with one file at the root, and `directories` folders of `files` files each."""
+def wide_tree(folders: int, files: int, within: str = "") -> ExpectedTree:
+    """Return a tree with one file at the root, and folders that hold `files` files each."""
     below = (
-        ExpectedFile(f"{within}d{directory}/{number}.txt", b"%d" % number, lfs=False)
-        for directory in range(directories)
+        ExpectedFile(f"{within}d{folder}/{number}.txt", b"%d" % number, lfs=False)
+        for folder in range(folders)
         for number in range(files)
     )
     return ExpectedTree((ExpectedFile("config.json", b"{}", lfs=False), *below))
@@ -169,7 +169,7 @@ def test_a_listing_of_3000_entries_counts_as_truncated(
     """A listing has 2,999 or 3,000 entries, directories included. Both must resolve with every
     file, and that of 3,000 must be repeated per directory.
     """
-    tree = wide_tree(1, entries - 2)  # the root's file and the directory are entries too
+    tree = wide_tree(1, entries - 2)  # the root's file and the folder are entries too
     artifact = scope.unresolved("a", scope.repository(tree=tree))
     resolves(scope.world, artifact)
     assert scope.world.resolved(artifact)["fileCount"] == entries - 1, (
@@ -330,9 +330,8 @@ def test_a_node_delivers_from_model_scope(worlds: Worlds, *, private: bool) -> N
     )
     pod = world.pod(artifact)
     pod.wait_until_running()
-    assert {path: world.node.read_pod(pod, path) for path in TINY.contents()} == TINY.contents(), (
-        "the files that the Pod reads"
-    )
+    files = {path: world.node.read_pod(pod, path) for path in TINY.contents()}
+    assert files == TINY.contents(), "the files that the Pod reads"
     assert len(world.hub_requests("*acme/tiny*")) == 0, "requests to Hugging Face"
     with_token = [entry.path for entry in scope.requests(host="cdn") if entry.authorized]
     with judging("NS-DL-23"):

@@ -273,7 +273,8 @@ def test_mount_retries_keep_an_attempt_alive(world: World) -> None:
     has repeated none of its slow ranges.
     """
     repository = world.repository("acme/slow", one_file(MODEL, large(10, seed=6)))
-    first, second = (world.artifact(repository=repository, namespace=f"team-{x}") for x in "ab")
+    first = world.artifact(repository=repository, namespace="team-a")
+    second = world.artifact(repository=repository, namespace="team-b")
     world.reconfigure(lambda spec: spec["download"].update(bytesPerSecond=9000))
     ask(world, first)
     ask(world, second)

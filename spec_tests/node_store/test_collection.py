@@ -71,7 +71,8 @@ def test_passing_the_high_watermark_collects_to_the_low_one(small: World) -> Non
     and the plugin restarts. Above the high watermark, trees are removed in the order of their
     unmounts until the low watermark is reached, also after the watermarks have changed.
     """
-    held, *models = (model(small, name, MEGABYTE) for name in ("held", *"abcd"))
+    held = model(small, "held", MEGABYTE)
+    models = [model(small, name, MEGABYTE) for name in ("a", "b", "c", "d")]
     for artifact in (held, *reversed(models)):
         small.node.mount(artifact, pod=artifact.name)
         small.advance(1)
@@ -82,10 +83,12 @@ def test_passing_the_high_watermark_collects_to_the_low_one(small: World) -> Non
     small.node.restart_plugin()
     small.node.disk.fill(79)
     small.advance(901)
-    assert on_disk(small, *models) == [*"abcd"], "unused trees at 79% usage, watermarks 80/70%"
+    assert on_disk(small, *models) == ["a", "b", "c", "d"], (
+        "unused trees at 79% usage, watermarks 80/70%"
+    )
     small.node.disk.fill(83)
     small.advance(301)
-    assert on_disk(small, *models) == [*"cd"], "unused trees after 83% usage, watermarks 80/70%"
+    assert on_disk(small, *models) == ["c", "d"], "unused trees after 83% usage, watermarks 80/70%"
     small.reconfigure(lambda spec: spec.update(watermarks={"highPercent": 60, "lowPercent": 55}))
     small.advance(301)
     assert on_disk(small, *models) == ["d"], "unused trees after 63% usage, watermarks 60/55%"
@@ -99,7 +102,8 @@ def test_a_tree_is_kept_for_ten_minutes_after_its_last_use(small: World, plugin:
     minutes and are then removed, while a mounted tree stays.
     """
     names = ["mounted", "long-used", "used-again", "never-mounted"]
-    mounted, long_used, used_again, never_mounted = models = [model(small, name) for name in names]
+    models = [model(small, name) for name in names]
+    mounted, long_used, used_again, never_mounted = models
     for artifact in (mounted, long_used):
         small.node.mount(artifact, pod=artifact.name)
     use_once(small, used_again)
@@ -136,7 +140,8 @@ def test_a_mounted_tree_is_never_collected(small: World) -> None:
     removed.
     """
     names = ["shared", "artifact-deleted", "mount-vanished"]
-    shared, deleted, vanished = models = [model(small, name) for name in names]
+    models = [model(small, name) for name in names]
+    shared, deleted, vanished = models
     calls = [small.node.mount(shared, pod=pod) for pod in ("first", "second", "third")]
     small.node.mount(deleted, pod="orphan")
     lost = small.node.mount(vanished, pod="lost")
@@ -185,7 +190,8 @@ def test_a_pinned_tree_is_not_collected(small: World) -> None:
     high watermark. Both count as usage, and survive periodic collections, a restart and a
     reservation. When one pin is withdrawn, only that tree is removed.
     """
-    early, late = (model(small, name, MEGABYTE) for name in ("pinned-early", "pinned-late"))
+    early = model(small, "pinned-early", MEGABYTE)
+    late = model(small, "pinned-late", MEGABYTE)
     models = (early, late, model(small, "unpinned"))
     pinned = [early.name, late.name]
     small.reconfigure(lambda spec: spec.update(pinned=[early.digest]))
@@ -217,7 +223,8 @@ def test_a_partial_is_removed_after_a_day_without_a_mount(small: World) -> None:
     after the last mount that asked for it, and beyond that while the spec is invalid.
     """
     names = ["abandoned", "resumed", "asked-for"]
-    _, resumed, asked_for = models = [model(small, name, 300_000, 2000) for name in names]
+    models = [model(small, name, 300_000, 2000) for name in names]
+    _, resumed, asked_for = models
     leave_unfinished(small, *models)
     small.advance(2 * 3600)
     leave_unfinished(small, resumed)
@@ -332,7 +339,7 @@ def test_an_orphaned_partial_is_removed_at_startup(small: World) -> None:
     small.hub.faults.add(Stall(offset=1000))
     small.node.publish(small.node.call(artifact))
     stalled(small)
-    small.advance(0)  # A plugin may create the directory only when the first bytes arrive.
+    small.advance(0)  # A plugin may create the folder only when the first bytes arrive.
     small.node.stop_plugin()
     name = artifact.digest.partition(":")[2]
     found = [path for path in small.node.cache_root.rglob(f"*{name}*") if path.is_dir()]

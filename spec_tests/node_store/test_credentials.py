@@ -14,6 +14,7 @@ from spec_tests.conditions import failed, ready, stalled
 from spec_tests.contract import ExpectedFile, ExpectedTree, one_file
 from spec_tests.judging import judging
 from spec_tests.node_steps import ask, ended, unmount
+from spec_tests.pods import Artifact
 from spec_tests.scenario import World
 from spec_tests.targets import Unsupported
 from spec_tests.worlds import OTHER_HOST, TINY, HubRepository, system_authority
@@ -99,10 +100,14 @@ def test_a_credential_is_forgotten_with_its_attempt(world: World) -> None:
     none.
     """
     repository = world.repository("acme/private", private=True)
-    delivered, unlucky, later = (
-        world.artifact(name, repository=repository, spec={"allowPatterns": [path]}, keep=[path])
-        for name, path in (("delivered", "config.json"), ("unlucky", MODEL), ("later", "README.md"))
-    )
+
+    def artifact_of(name: str, path: str) -> Artifact:
+        spec = {"allowPatterns": [path]}
+        return world.artifact(name, repository=repository, spec=spec, keep=[path])
+
+    delivered = artifact_of("delivered", "config.json")
+    unlucky = artifact_of("unlucky", MODEL)
+    later = artifact_of("later", "README.md")
     world.node.mount(delivered)
     world.hub.faults.add(Flip(offset=1000), path=MODEL)
     ask(world, unlucky)

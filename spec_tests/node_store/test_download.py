@@ -131,7 +131,8 @@ def test_the_listing_uses_the_resolved_commit_and_the_mounts_token(
     old = world.repository("acme/private", private=True)
     first = world.artifact("old", repository=old)
     tuned = ExpectedFile(MODEL, pseudo_random(300_000, seed=77), lfs=True)
-    served, tree = world.served(ExpectedTree((tuned, *(f for f in TINY.files if f.path != MODEL))))
+    unchanged = [file for file in TINY.files if file.path != MODEL]
+    served, tree = world.served(ExpectedTree((tuned, *unchanged)))
     old.hub.commit(served.contents())
     new = replace(old, commit=old.hub.resolve("main").id, tree=tree)
     for artifact, repository in ((first, old), (world.artifact("new", repository=new), new)):
@@ -266,9 +267,8 @@ def test_redirects_are_followed(world: World) -> None:
     assert world.hub_requests(f"*/resolve/*/{MODEL}", host="hub"), (
         f"the hub got no request for REPOSITORY/resolve/COMMIT/{MODEL}"
     )
-    assert sum(entry.sent_bytes for entry in world.hub_requests(host="cdn")) >= 300_000, (
-        "bytes sent by the content host, against the size of the weights"
-    )
+    sent = sum(entry.sent_bytes for entry in world.hub_requests(host="cdn"))
+    assert sent >= 300_000, "bytes sent by the content host, against the size of the weights"
 
 
 @pytest.mark.rule("NS-DL-14", "NS-DL-12")

@@ -119,7 +119,8 @@ def test_the_bandwidth_limit_is_shared_by_all_downloads(world: World, *, additio
 def test_a_node_without_peers_downloads_from_the_hub(world: World) -> None:
     """A node without peers mounts a model. Every file is requested from the hub."""
     world.node.mount(world.artifact())
-    missing = [f.path for f in TINY.files if f.content and not world.hub_requests(f"*/{f.path}")]
+    paths = [file.path for file in TINY.files if file.content]
+    missing = [path for path in paths if not world.hub_requests(f"*/{path}")]
     assert missing == [], "mounted files that the hub was not asked for"
 
 

@@ -291,9 +291,8 @@ def test_a_forged_namespace_is_overwritten(world: World) -> None:
     )
     world.until(thief.refusals, "the Pod of team-b has a refusal as an event", within_seconds=30)
     assert thief.phase() == "Pending", "the phase of the Pod that named another namespace"
-    assert not [m for m in world.node.mounts.table() if m.target == thief.target], (
-        "mounts on the refused Pod's target"
-    )
+    mounts = [mount for mount in world.node.mounts.table() if mount.target == thief.target]
+    assert not mounts, "mounts on the refused Pod's target"
 
 
 @pytest.mark.rule("NS-AUT-10", "NS-AUT-11")
@@ -343,7 +342,7 @@ def test_a_refusal_has_no_side_effects(world: World) -> None:
     """
     call = world.node.call(world.artifact())
     call.target.parent.mkdir(parents=True)
-    world.stay_idle(1)  # a plugin that is starting may still create its directories
+    world.stay_idle(1)  # a plugin that is starting may still create its folders
     before = folders(world)
     mounts = world.node.mounts.table()
     answers = {name: world.node.publish(change(call)) for name, change in REFUSALS.items()}

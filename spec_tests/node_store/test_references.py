@@ -102,7 +102,7 @@ def test_a_reference_that_cannot_be_recorded_mounts_nothing(world: World) -> Non
             "the plugin has no separate directory of mount references that the test could break"
         )
     (folder,) = emptied
-    # The plugin has to run, or it might refuse to start, and it may recreate a missing directory.
+    # The plugin has to run, or it might refuse to start, and it may recreate a missing folder.
     while folder.is_dir():
         folder.rmdir()
         with suppress(IsADirectoryError):
@@ -224,9 +224,9 @@ def test_references_are_rebuilt_from_the_mounts(world: World) -> None:
     kernel has a mount of it.
     """
     node = world.node
-    shared, vanished, unrecorded = (
-        model(world, name) for name in ("shared", "vanished", "unrecorded")
-    )
+    shared = model(world, "shared")
+    vanished = model(world, "vanished")
+    unrecorded = model(world, "unrecorded")
     for pod in ("first", "second"):
         node.mount(shared, pod=pod)
     lost = node.mount(vanished, pod="vanished")

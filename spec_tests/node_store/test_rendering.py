@@ -59,9 +59,8 @@ def test_a_consumer_controls_its_pod(world: World, consumer: Consumer) -> None:
     created = consumer(world, world.artifact().name)
     pod = rendered(world, created)
     owners = pod["metadata"].get("ownerReferences", [])
-    assert [owner["uid"] for owner in owners if owner.get("controller")] == [created.uid], (
-        "the UIDs of the Pod's controlling owners"
-    )
+    controllers = [owner["uid"] for owner in owners if owner.get("controller")]
+    assert controllers == [created.uid], "the UIDs of the Pod's controlling owners"
 
 
 @pytest.mark.rule("NS-MNT-02")

@@ -152,7 +152,9 @@ def test_a_reservation_that_does_not_fit_collects_first(world: World) -> None:
     until a third model of 3 MB is requested, and is then collected so that its first attempt
     succeeds.
     """
-    old, running, new = (model(world, name, 3 * MEGABYTE) for name in ("old", "running", "new"))
+    old = model(world, "old", 3 * MEGABYTE)
+    running = model(world, "running", 3 * MEGABYTE)
+    new = model(world, "new", 3 * MEGABYTE)
     use_once(world, old)
     world.advance(601)
     world.hub.faults.add(Stall(offset=100), path="running-*")

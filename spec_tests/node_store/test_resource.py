@@ -279,10 +279,12 @@ def test_status_and_metrics_name_no_tenant(worlds: Worlds) -> None:
     URL.
     """
     world = worlds(disk_bytes=DISK)
-    good, outage, denied, corrupt, unlisted, crowded = (
-        model(world, f"hush-{name}", namespace="hush-team")
-        for name in ("good", "outage", "denied", "corrupt", "unlisted", "crowded")
-    )
+    good = model(world, "hush-good", namespace="hush-team")
+    outage = model(world, "hush-outage", namespace="hush-team")
+    denied = model(world, "hush-denied", namespace="hush-team")
+    corrupt = model(world, "hush-corrupt", namespace="hush-team")
+    unlisted = model(world, "hush-unlisted", namespace="hush-team")
+    crowded = model(world, "hush-crowded", namespace="hush-team")
     other = world.repository("hush-owner/other")
     wrong = world.artifact("hush-listing", repository=other, digest="sha256:" + "5" * 64)
     world.node.mount(good, pod="hush-pod")

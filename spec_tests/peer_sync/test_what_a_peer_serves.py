@@ -108,7 +108,8 @@ def test_a_plugin_outlives_its_trees_and_its_token(worlds: Worlds) -> None:
         with FakePeer(world, "second", late.tree) as peer:
             use_once(world, late)
         tokens = (header.removeprefix("Bearer ") for header in peer.credentials)
-        assert {client.status(tree_path(late.digest), token) for token in tokens} == {200}, (
+        statuses = {client.status(tree_path(late.digest), token) for token in tokens}
+        assert statuses == {200}, (
             "the HTTP status that a peer port gives the token which the plugin sent 7 minutes "
             "after its token file was renewed"
         )

@@ -328,7 +328,9 @@ def test_the_projection_follows_the_namespaces_changes(granted: PrefetchWorld) -
     """
     granted.label("node-b", {"pool": "b"})
     granted.binding("small", quota=15_000)
-    large, medium, tiny = (granted.model(f"of-{size}", size) for size in (16_000, 15_000, 1))
+    large = granted.model("of-16000", 16_000)
+    medium = granted.model("of-15000", 15_000)
+    tiny = granted.model("of-1", 1)
     granted.prefetch(large, placement=ONE_NODE)
     granted.wait_for_targets(1)
     granted.prefetch(large, "beside", placement=in_pool("b"))  # The widest count is still one.

@@ -73,7 +73,8 @@ def test_every_target_is_pinned(warming: PrefetchWorld) -> None:
     second = warming.model("second", 2_000)
     warming.prefetch(first, retention=PINNED)
     for node in NODES:
-        warming.report(node, *(warming.entry(each, unused_hours=9_000) for each in (first, second)))
+        entries = [warming.entry(each, unused_hours=9_000) for each in (first, second)]
+        warming.report(node, *entries)
         warming.wait_for_pins(node, first)
     updates: list[tuple[Json, list[Artifact]]] = [
         ({"retention": {"pinned": False}}, []),

@@ -413,7 +413,10 @@ def test_a_target_that_lacks_the_content_gets_a_pod(
     warming.prefetch(artifact, minReady=1)
 
     def warmed() -> list[str]:
-        return [node for node in map(node_of, warming.pods()) if addition or node != "node-a"]
+        nodes = [node_of(pod) for pod in warming.pods()]
+        if addition:
+            return nodes
+        return [node for node in nodes if node != "node-a"]
 
     warming.expect("the nodes with a warm-up Pod", warmed, ["node-b", "node-c"])
     before = identities(warming.pods()[-2:])

@@ -49,12 +49,10 @@ def test_each_digest_with_a_holder_adds_one_term(world: World, artifact: Artifac
     Its Pod must get one preferred term for each held digest, with the holder's hostname label.
     """
     world.artifact("twin")
-    other, _ = (
-        world.artifact(
-            name, repository=world.repository(f"acme/{name}", one_file("a.bin", content))
-        )
-        for name, content in (("other", b"other"), ("uncached", b"uncached"))
-    )
+    repository = world.repository("acme/other", one_file("a.bin", b"other"))
+    other = world.artifact("other", repository=repository)
+    repository = world.repository("acme/uncached", one_file("a.bin", b"uncached"))
+    world.artifact("uncached", repository=repository)
     report_model(world, "node-a", artifact)
     report_model(world, "node-b", other)
     PrefetchWorld(world).label("node-b", {"kubernetes.io/hostname": "host-b"})
@@ -123,7 +121,7 @@ def test_only_ready_nodes_with_a_complete_copy_are_preferred(worlds: Worlds) -> 
         "the UID of the deployment's Pod after the holders changed"
     )
     terms = preferred(rendered(world, instance(world, artifact.name)))
-    assert [*map(sorted, terms)] == [["downloading", "no-driver", "not-ready"]], (
+    assert [sorted(term) for term in terms] == [["downloading", "no-driver", "not-ready"]], (
         "the preferred nodes of a later Pod, after three recovered and holder lost its copy"
     )
 

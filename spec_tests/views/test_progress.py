@@ -98,9 +98,8 @@ def test_progress_sums_node_statuses(world: World) -> None:
     )
     answer = progress(world, artifact)
     with judging("VW-PRG-03"):
-        assert [node for node in NODES if node in json.dumps(answer)] == [], (
-            f"the nodes in {answer}"
-        )
+        named = [node for node in NODES if node in json.dumps(answer)]
+        assert named == [], f"the nodes in {answer}"
     with judging("VW-PRG-02"):
         assert answer.get("live", 0) == 0, "live, while no node runs a plugin"
     reasons = [{"reason": "SourceUnavailable", "count": 1}]
@@ -123,9 +122,8 @@ def test_progress_sums_node_statuses(world: World) -> None:
     reasons = [{"reason": "AccessDenied", "count": 1}, {"reason": "SourceUnavailable", "count": 2}]
     wait_for_figures(warming, artifact, ready=1, failed=3, failureReasons=reasons)
     world.advance(2)
-    first, second = (
-        datetime.fromisoformat(each["timestamp"]) for each in (answer, progress(world, artifact))
-    )
+    first = datetime.fromisoformat(answer["timestamp"])
+    second = datetime.fromisoformat(progress(world, artifact)["timestamp"])
     assert second > first, "the timestamps of two answers that are seconds apart"
 
 
