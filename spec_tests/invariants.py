@@ -32,10 +32,10 @@ def violations(writes: Sequence[StoredWrite]) -> Mapping[str, list[str]]:
     """Return the first violation of each rule in a history."""
     tenant_names = _tenant_names(writes)
     written_by_the_test: set[tuple[str, str]] = set()
-    pins_stand = _PinsStand()
+    pins = _PinCheck()
     found: dict[str, list[str]] = {}
     for write in writes:
-        pins_stand.see(write)
+        pins.see(write)
         for part, check in _CHECKS.get(write.resource, {}).items():
             if not write.after or not write.changes(part):
                 continue
@@ -49,7 +49,7 @@ def violations(writes: Sequence[StoredWrite]) -> Mapping[str, list[str]]:
             findings = list(check(write))
             if write.resource == "nodemodelstores":
                 findings += _names_a_tenant(write.after.get(part), tenant_names)
-                findings += pins_stand.check(write)
+                findings += pins.check(write)
             for rule, fault in findings:
                 found.setdefault(rule, [f"{_version(write)} {fault}"])
     return found
@@ -152,7 +152,7 @@ def _names_a_tenant(part: Json | None, names: set[str]) -> Findings:
             yield "NS-RES-13", f"names the tenant's {name}: …{excerpt}"
 
 
-class _PinsStand:
+class _PinCheck:
     """Checks that a worker removes no pin until some write has given it a reason to."""
 
     def __init__(self) -> None:

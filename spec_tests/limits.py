@@ -11,7 +11,7 @@ import pytest
 
 from emulator.clock import ManualClock
 
-_RESTLESS_WAITS: Final = 12
+_MOST_IDLE_TIMEOUTS: Final = 12
 """How often in a row the clock may give up waiting for idleness, after ten seconds each."""
 _STOP_SECONDS: Final = 0.1
 """The real time that a test gains when the clock stops, at most once per simulated second."""
@@ -46,7 +46,7 @@ def allow(seconds: float) -> None:
 class ImpatientClock(ManualClock):
     """A manual clock that fails the test if the programs never become idle."""
 
-    _restless = 0
+    _idle_timeouts = 0
     _last_stop: float | None = None
 
     def wait_idle(self) -> bool:
@@ -55,11 +55,11 @@ class ImpatientClock(ManualClock):
             allow(_STOP_SECONDS)
         idle = super().wait_idle()
         if idle:
-            self._restless = 0
+            self._idle_timeouts = 0
         else:
-            self._restless += 1
-        if self._restless >= _RESTLESS_WAITS:
-            seconds = _RESTLESS_WAITS * self._idle_timeout_seconds
+            self._idle_timeouts += 1
+        if self._idle_timeouts >= _MOST_IDLE_TIMEOUTS:
+            seconds = _MOST_IDLE_TIMEOUTS * self._idle_timeout_seconds
             pytest.fail(
                 f"never idle: a program has worked for {seconds:g} s of real time without a pause, "
                 "so the clock cannot move; its log may show a loop"

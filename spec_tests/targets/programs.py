@@ -43,6 +43,15 @@ def find_executable(word: str, environment: Mapping[str, str]) -> Path:
     return Path(shutil.which(word, path=environment.get("PATH", search_path())) or word)
 
 
+def _variables(environment: Mapping[str, str]) -> dict[str, str]:
+    """Return a program's whole environment, which inherits only the suite's search paths."""
+    variables = {"PATH": search_path(), "PYTHONUNBUFFERED": "1"}
+    if "LD_LIBRARY_PATH" in os.environ:  # `{python}` may not start without it
+        variables["LD_LIBRARY_PATH"] = os.environ["LD_LIBRARY_PATH"]
+    variables.update(environment)
+    return variables
+
+
 class Program:
     """One running child process."""
 
@@ -73,10 +82,7 @@ class Program:
         self.log = log
         self._cpu_seconds = 0.0
         log.touch()
-        variables = {"PATH": search_path(), "PYTHONUNBUFFERED": "1"}
-        if "LD_LIBRARY_PATH" in os.environ:  # `{python}` may not start without it
-            variables["LD_LIBRARY_PATH"] = os.environ["LD_LIBRARY_PATH"]
-        variables.update(environment)
+        variables = _variables(environment)
         self._process: subprocess.Popen[bytes] | Forked
         if server is not None and can_fork(command):
             self._process = server.start(command, variables, folder, log, files, network=network)

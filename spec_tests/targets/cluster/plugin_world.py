@@ -190,7 +190,8 @@ class PluginBackend:
         made = self._client.create(relay)["metadata"]["name"]
 
         def address() -> str:
-            found = self._client.get("v1", "Pod", made, namespace=_SPACE)["status"].get("podIP", "")
+            pod = self._client.get("v1", "Pod", made, namespace=_SPACE)
+            found: str = pod["status"].get("podIP", "")
             if found and site.access.reaches((found, self.peer_port)):
                 return found
             return ""
