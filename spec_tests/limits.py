@@ -11,10 +11,10 @@ import pytest
 
 from emulator.clock import ManualClock
 
-_RESTLESS_WAITS: Final = 12
+_MOST_IDLE_TIMEOUTS: Final = 12
 """How often in a row the clock may give up waiting for idleness, after ten seconds each."""
 _STOP_SECONDS: Final = 0.1
-"""The real time for a stop of the clock, once a second: a day has many for a program that polls."""
+"""The real time that a test gains when the clock stops, at most once per simulated second."""
 
 
 @contextmanager
@@ -37,16 +37,16 @@ def limited(seconds: float) -> Iterator[None]:
 
 
 def allow(seconds: float) -> None:
-    """Move the running limit, for a wait that the test has asked for."""
+    """Extend the current time limit, for a wait that the test has asked for."""
     left, interval = signal.getitimer(signal.ITIMER_REAL)
     if left:
         signal.setitimer(signal.ITIMER_REAL, left + seconds, interval)
 
 
 class ImpatientClock(ManualClock):
-    """A manual clock that fails the test when programs never come to rest."""
+    """A manual clock that fails the test if the programs never become idle."""
 
-    _restless = 0
+    _idle_timeouts = 0
     _last_stop: float | None = None
 
     def wait_idle(self) -> bool:
@@ -54,9 +54,12 @@ class ImpatientClock(ManualClock):
             self._last_stop = self.monotonic()
             allow(_STOP_SECONDS)
         idle = super().wait_idle()
-        self._restless = 0 if idle else self._restless + 1
-        if self._restless >= _RESTLESS_WAITS:
-            seconds = _RESTLESS_WAITS * self._idle_timeout_seconds
+        if idle:
+            self._idle_timeouts = 0
+        else:
+            self._idle_timeouts += 1
+        if self._idle_timeouts >= _MOST_IDLE_TIMEOUTS:
+            seconds = _MOST_IDLE_TIMEOUTS * self._idle_timeout_seconds
             pytest.fail(
                 f"never idle: a program has worked for {seconds:g} s of real time without a pause, "
                 "so the clock cannot move; its log may show a loop"

@@ -88,7 +88,8 @@ def test_different_commits_from_api_and_git_are_an_outage(scope: ModelScopeWorld
     """The API names another commit than git does for a branch and for a tag. Both artifacts must be
     SourceUnavailable, and resolve once the two agree.
     """
-    world, repository = scope.world, scope.repository()
+    world = scope.world
+    repository = scope.repository()
     other = repository.hub.commit({"config.json": b"dev"}, branch="dev")
     repository.hub.tag("v1", repository.commit)
     rule = scope.hub.faults.add(wrong_commit(other), at="info")
@@ -139,11 +140,11 @@ def test_git_gets_the_token_of_a_private_repository(scope: ModelScopeWorld) -> N
         )
 
 
-def wide_tree(directories: int, files: int, within: str = "") -> ExpectedTree:
-    """Return a tree of so many directories of so many files each, and one file at the root."""
+def wide_tree(folders: int, files: int, within: str = "") -> ExpectedTree:
+    """Return a tree with one file at the root, and folders that hold `files` files each."""
     below = (
-        ExpectedFile(f"{within}d{directory}/{number}.txt", b"%d" % number, lfs=False)
-        for directory in range(directories)
+        ExpectedFile(f"{within}d{folder}/{number}.txt", b"%d" % number, lfs=False)
+        for folder in range(folders)
         for number in range(files)
     )
     return ExpectedTree((ExpectedFile("config.json", b"{}", lfs=False), *below))
@@ -168,7 +169,7 @@ def test_a_listing_of_3000_entries_counts_as_truncated(
     """A listing has 2,999 or 3,000 entries, directories included. Both must resolve with every
     file, and that of 3,000 must be repeated per directory.
     """
-    tree = wide_tree(1, entries - 2)  # the root's file and the directory are entries too
+    tree = wide_tree(1, entries - 2)  # the root's file and the folder are entries too
     artifact = scope.unresolved("a", scope.repository(tree=tree))
     resolves(scope.world, artifact)
     assert scope.world.resolved(artifact)["fileCount"] == entries - 1, (
@@ -194,12 +195,11 @@ def test_too_many_direct_children_are_an_outage(scope: ModelScopeWorld, director
 
 
 def with_field(field: str, value: object) -> Callable[[Any], Any]:
-    """Return a change of a listing: one file has another value in a field."""
+    """Return a function that changes one field of config.json in a listing."""
 
     def change(answer: Any) -> Any:
-        files = answer["Data"]["Files"]
-        odd = next(file for file in files if file["Path"] == "config.json")
-        odd[field] = value
+        files = {file["Path"]: file for file in answer["Data"]["Files"]}
+        files["config.json"][field] = value
         return answer
 
     return change
@@ -330,9 +330,8 @@ def test_a_node_delivers_from_model_scope(worlds: Worlds, *, private: bool) -> N
     )
     pod = world.pod(artifact)
     pod.wait_until_running()
-    assert {path: world.node.read_pod(pod, path) for path in TINY.contents()} == TINY.contents(), (
-        "the files that the Pod reads"
-    )
+    files = {path: world.node.read_pod(pod, path) for path in TINY.contents()}
+    assert files == TINY.contents(), "the files that the Pod reads"
     assert len(world.hub_requests("*acme/tiny*")) == 0, "requests to Hugging Face"
     with_token = [entry.path for entry in scope.requests(host="cdn") if entry.authorized]
     with judging("NS-DL-23"):

@@ -74,7 +74,8 @@ def test_discovery_lists_scope_short_name_and_category(world: World) -> None:
         (each for each in listed if each["name"] == "modelartifacts"),
         "resource modelartifacts in discovery",
     )
-    assert (found["kind"], found["namespaced"]) == ("ModelArtifact", True), "kind and namespaced"
+    assert found["kind"] == "ModelArtifact", "the kind in discovery"
+    assert found["namespaced"] is True, "namespaced in discovery"
     for field, name in (("shortNames", "mart"), ("categories", "gpustack")):
         assert name in found[field], f"{field} must have {name}, but are {found[field]}"
 
@@ -148,7 +149,8 @@ def test_an_unchanged_spec_skips_validation(world: World) -> None:
     """An invalid artifact is stored while the webhooks are absent. With the webhooks back, it must
     still accept labels and finalizers, and be deletable.
     """
-    version, kind = "admissionregistration.k8s.io/v1", "ValidatingWebhookConfiguration"
+    version = "admissionregistration.k8s.io/v1"
+    kind = "ValidatingWebhookConfiguration"
     guards = world.api.list(version, kind)
     for guard in guards:
         world.api.delete(version, kind, guard["metadata"]["name"])

@@ -39,7 +39,7 @@ def unavailable(world: World) -> Any:
 
 
 def slow(world: World, seconds: int) -> Artifact:
-    """Create an artifact whose download takes so long under the node's bandwidth limit."""
+    """Create an artifact, and limit the node's bandwidth so that its download takes `seconds`."""
     # A resume may keep whole files only, so a small one comes first.
     small = ExpectedFile("first.bin", pseudo_random(50_000, seed=6), lfs=True)
     tree = ExpectedTree((small, ExpectedFile(MODEL, large(10, seed=6), lfs=True)))
@@ -51,7 +51,8 @@ def slow(world: World, seconds: int) -> Artifact:
 
 def expect_backoff(world: World, entry: Json, began: float, minutes: int, what: str) -> None:
     """Check the retryTime of a failure that happened between `began` and now."""
-    least, most = retry_at(entry) - world.now(), retry_at(entry) - began
+    least = retry_at(entry) - world.now()
+    most = retry_at(entry) - began
     if not least - TOLERANCE_SECONDS <= minutes * 60 <= most + TOLERANCE_SECONDS:
         raise AssertionError(
             f"retryTime after {what}: expected {minutes * 60} s later, found {most:.0f} s"
@@ -75,7 +76,8 @@ def test_backoff_doubles_from_a_minute_to_an_hour(world: World) -> None:
     """
     artifact = world.artifact()
     for number, minutes in enumerate((1, 2, 4, 8, 16, 32, 60, 60), 1):
-        world.hub.faults.add(Status(503 if number % 2 else 403), at="tree")
+        status = 503 if number % 2 else 403
+        world.hub.faults.add(Status(status), at="tree")
         entry = fail_once(world, artifact, minutes, f"failure number {number}")
         if number == 3:
             fail_once(world, model(world, "unlucky"), 1, "the first failure of another digest")
@@ -92,7 +94,8 @@ def test_a_failed_entry_describes_the_latest_failure(world: World) -> None:
     message and retryTime of the latest failure, is Downloading during the third attempt, and keeps
     nothing of the failures once it is Ready.
     """
-    artifact, messages = world.artifact(), [""]
+    artifact = world.artifact()
+    messages = [""]
     for status, reason in ((503, "SourceUnavailable"), (403, "AccessDenied")):
         world.hub.faults.add(Status(status), at="tree")
         entry = expect_failure(world, artifact, reason, f"a listing that gets HTTP {status}")
@@ -158,8 +161,10 @@ def test_a_mount_in_backoff_fails_without_a_hub_request(
     digest. Until retryTime every mount gets Unavailable, causes no hub request and leaves retryTime
     as it is. The next mount starts an attempt.
     """
-    world = worlds(disk_bytes=DISK if reason == "InsufficientCapacity" else 0)
-    artifact, theirs = world.artifact(), world.artifact(namespace="team-b")
+    disk_bytes = DISK if reason == "InsufficientCapacity" else 0
+    world = worlds(disk_bytes=disk_bytes)
+    artifact = world.artifact()
+    theirs = world.artifact(namespace="team-b")
     if reason == "SourceUnavailable":
         unavailable(world)
     elif reason == "IntegrityMismatch":
@@ -268,7 +273,8 @@ def test_mount_retries_keep_an_attempt_alive(world: World) -> None:
     has repeated none of its slow ranges.
     """
     repository = world.repository("acme/slow", one_file(MODEL, large(10, seed=6)))
-    first, second = (world.artifact(repository=repository, namespace=f"team-{x}") for x in "ab")
+    first = world.artifact(repository=repository, namespace="team-a")
+    second = world.artifact(repository=repository, namespace="team-b")
     world.reconfigure(lambda spec: spec["download"].update(bytesPerSecond=9000))
     ask(world, first)
     ask(world, second)
@@ -381,6 +387,7 @@ def test_a_download_resumes_mid_file(world: World, after: str) -> None:
 
 
 @pytest.mark.rule("NS-DL-30")
+@pytest.mark.kubelet
 def test_a_pod_starts_at_kubelets_next_retry(world: World) -> None:
     """A Pod waits for a download for almost three minutes. After the publication it starts within
     kubelet's longest pause of about two minutes.

@@ -50,7 +50,8 @@ def test_a_setting_reaches_the_node_within_a_minute(world: World, target: Any) -
     """Every Setting that concerns nodes is changed, and later removed or blanked. Within a minute
     the node's spec has the new values, and then the defaults again.
     """
-    before, defaults = world.node.store()["metadata"]["generation"], spec(world)
+    before = world.node.store()["metadata"]["generation"]
+    defaults = spec(world)
     wanted = {
         "model-store-high-watermark": "90",
         "model-store-low-watermark": "60",
@@ -87,10 +88,14 @@ def test_a_setting_reaches_the_node_within_a_minute(world: World, target: Any) -
     )
     assert world.node.store()["metadata"]["generation"] > before, "the generation after the change"
     for name in wanted:
-        world.set_setting(name, "" if name == "model-artifact-https-proxy" else None)
+        if name == "model-artifact-https-proxy":
+            world.set_setting(name, "")
+        else:
+            world.set_setting(name, None)
     world.advance(60)
     for section in ("watermarks", "download", "hub"):
-        now, then = ({k: v for k, v in of[section].items() if v} for of in (spec(world), defaults))
+        now = without_empty(spec(world)[section])
+        then = without_empty(defaults[section])
         assert now == then, f"{section} after the Settings were removed, and the proxy blanked"
 
 
@@ -220,7 +225,7 @@ def test_the_spec_has_kubelets_thresholds(world: World) -> None:
         stores = world.api.list(contract.API, "NodeModelStore")
         return {each["metadata"]["name"]: each["spec"].get("kubelet", {}) for each in stores}
 
-    shown = {node: found for node in stored() if (found := thresholds_in_configz(world, node))}
+    shown = without_empty({node: thresholds_in_configz(world, node) for node in stored()})
     if not shown:
         raise Unsupported("no registered node has a kubelet whose configz endpoint answers")
     world.expect(
@@ -233,7 +238,9 @@ def test_the_spec_has_kubelets_thresholds(world: World) -> None:
 def thresholds_in_configz(world: World, node: str) -> dict[str, Any]:
     """Return a kubelet's thresholds under the spec's names, and none if it does not answer."""
     code, answer = world.admin.request("GET", f"/api/v1/nodes/{node}/proxy/configz")
-    kubelet = answer["kubeletconfig"] if code == 200 else {}
+    if code != 200:
+        return {}
+    kubelet = answer["kubeletconfig"]
     hard = kubelet.get("evictionHard", {})
     return without_empty(
         {
@@ -244,12 +251,13 @@ def thresholds_in_configz(world: World, node: str) -> dict[str, Any]:
     )
 
 
-def without_empty(thresholds: dict[str, Any]) -> dict[str, Any]:
-    """Return the thresholds that are set."""
-    return {key: each for key, each in thresholds.items() if each}
+def without_empty(fields: dict[str, Any]) -> dict[str, Any]:
+    """Return the fields that have a value."""
+    return {key: value for key, value in fields.items() if value}
 
 
 @pytest.mark.rule("NS-OWN-06", "OP-CAP-02", "NS-OWN-04")
+@pytest.mark.emulator_only
 def test_kubelets_thresholds_are_read_every_half_hour(world: World) -> None:
     """Nothing changes for half an hour, and then kubelet's thresholds change twice, half an hour
     apart. The NodeModelStore is not written at first. Then it follows each change, and drops a
@@ -273,6 +281,7 @@ def test_kubelets_thresholds_are_read_every_half_hour(world: World) -> None:
 
 
 @pytest.mark.rule("NS-OWN-06")
+@pytest.mark.emulator_only
 def test_kubelets_thresholds_are_read_when_the_object_is_written(world: World) -> None:
     """kubelet's thresholds change, and then a Setting makes the worker write the spec. The spec
     gets the new thresholds too, without a wait of half an hour.
@@ -288,6 +297,7 @@ def test_kubelets_thresholds_are_read_when_the_object_is_written(world: World) -
 
 
 @pytest.mark.rule("NS-OWN-07")
+@pytest.mark.emulator_only
 def test_a_failed_configz_read_keeps_the_last_thresholds(world: World) -> None:
     """kubelet does not answer for over half an hour, and a Setting changes. The spec gets the
     Setting, and keeps the last thresholds.
@@ -304,6 +314,7 @@ def test_a_failed_configz_read_keeps_the_last_thresholds(world: World) -> None:
 
 
 @pytest.mark.rule("NS-OWN-07")
+@pytest.mark.emulator_only
 def test_a_new_worker_keeps_the_last_thresholds(world: World) -> None:
     """A new worker starts while kubelet does not answer. It updates the spec, and leaves the
     earlier thresholds in it.
@@ -324,6 +335,7 @@ def test_a_new_worker_keeps_the_last_thresholds(world: World) -> None:
 
 
 @pytest.mark.rule("NS-OWN-07")
+@pytest.mark.emulator_only
 def test_thresholds_are_absent_until_configz_is_read(worlds: Worlds) -> None:
     """A node's kubelet does not answer when its driver registers, and comes back later. The
     NodeModelStore is created without spec.kubelet, and gets it within half an hour.

@@ -79,15 +79,18 @@ def test_the_first_mount_starts_an_attempt_and_reports_progress(world: World) ->
 
 
 def _sent_around_a_stall(world: World, artifact: Artifact, offset: int) -> int:
-    """Return the bytes that the hub has sent of a model's only file, whose one byte is held up.
+    """Return how many bytes of a model's only file the hub has sent while it stalls at `offset`.
 
     The hub's log has no count for a response that is still open, so the ranges are added up.
     """
     (file,) = artifact.tree.files
-    return sum(
-        offset - first if first <= offset <= last else last + 1 - first
-        for first, last in _ranges(world, len(file.content), f"*{file.path}*")
-    )
+    sent = 0
+    for first, last in _ranges(world, len(file.content), f"*{file.path}*"):
+        if first <= offset <= last:
+            sent += offset - first
+        else:
+            sent += last + 1 - first
+    return sent
 
 
 @pytest.mark.rule("NS-DL-02")
@@ -97,7 +100,8 @@ def test_the_first_call_after_publication_mounts(world: World, *, addition: bool
     after a restart each mount it with one call, and nothing is downloaded again. With our addition,
     the hub gets no request at all.
     """
-    artifact, theirs = world.artifact(), world.artifact(namespace="team-b")
+    artifact = world.artifact()
+    theirs = world.artifact(namespace="team-b")
     expect_answer(ask(world, artifact, "waiting"), "ABORTED", "the first mount on a cold node")
     ready(world, artifact)
     world.advance(0)  # The hub counts the bytes of a response only after it has sent them.
@@ -127,7 +131,8 @@ def test_the_listing_uses_the_resolved_commit_and_the_mounts_token(
     old = world.repository("acme/private", private=True)
     first = world.artifact("old", repository=old)
     tuned = ExpectedFile(MODEL, pseudo_random(300_000, seed=77), lfs=True)
-    served, tree = world.served(ExpectedTree((tuned, *(f for f in TINY.files if f.path != MODEL))))
+    unchanged = [file for file in TINY.files if file.path != MODEL]
+    served, tree = world.served(ExpectedTree((tuned, *unchanged)))
     old.hub.commit(served.contents())
     new = replace(old, commit=old.hub.resolve("main").id, tree=tree)
     for artifact, repository in ((first, old), (world.artifact("new", repository=new), new)):
@@ -168,7 +173,8 @@ def test_a_model_scope_artifact_comes_from_its_own_hub(world: World) -> None:
     resolved commit, and the token reaches no other host.
     """
     use_once(world, world.artifact("earlier"))
-    before, token = len(world.hub_requests()), "ms-private-token"
+    before = len(world.hub_requests())
+    token = "ms-private-token"
     content_host = urlsplit(world.hub.content_url).hostname
     with ModelScopeHub(
         clock=world.backend.clock, host=world.address, content_host=content_host
@@ -240,7 +246,8 @@ def test_every_path_is_escaped_once(world: World) -> None:
     ended(world, artifact)
     base = f"/acme/odd-names/resolve/{repository.commit}/"
     asked = {entry.path.removeprefix(base) for entry in world.hub_requests(base + "*", host="hub")}
-    if unknown := asked - set(NAMES):
+    unknown = asked - set(NAMES)
+    if unknown:
         wrong = min(unknown)
         cut_off = [name for name in NAMES if name.startswith(wrong)]  # at a # or a ?
         meant = (cut_off or get_close_matches(wrong, NAMES, cutoff=0))[0]
@@ -260,9 +267,8 @@ def test_redirects_are_followed(world: World) -> None:
     assert world.hub_requests(f"*/resolve/*/{MODEL}", host="hub"), (
         f"the hub got no request for REPOSITORY/resolve/COMMIT/{MODEL}"
     )
-    assert sum(entry.sent_bytes for entry in world.hub_requests(host="cdn")) >= 300_000, (
-        "bytes sent by the content host, against the size of the weights"
-    )
+    sent = sum(entry.sent_bytes for entry in world.hub_requests(host="cdn"))
+    assert sent >= 300_000, "bytes sent by the content host, against the size of the weights"
 
 
 @pytest.mark.rule("NS-DL-14", "NS-DL-12")
@@ -299,9 +305,13 @@ def test_a_large_file_is_downloaded_in_parallel_ranges(world: World, *, addition
 
 def _ranges(world: World, size: int, path: str = "*") -> list[tuple[int, int]]:
     """Return the first and last byte of each request; no range means the whole file."""
-    requests = (entry for entry in world.hub_requests(path, host="cdn") if entry.method == "GET")
-    spans = (entry.range.removeprefix("bytes=").partition("-") for entry in requests)
-    return [(int(first or 0), min(int(last or size), size - 1)) for first, _, last in spans]
+    ranges = []
+    for entry in world.hub_requests(path, host="cdn"):
+        if entry.method == "GET":
+            first, _, last = entry.range.removeprefix("bytes=").partition("-")
+            last_byte = min(int(last or size), size - 1)
+            ranges.append((int(first or 0), last_byte))
+    return ranges
 
 
 def assert_sent_once(world: World) -> None:

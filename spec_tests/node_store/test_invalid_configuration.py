@@ -54,7 +54,8 @@ def test_an_invalid_spec_stops_downloads(world: World) -> None:
     Before and after the restart Ready is False, no download starts, and a published tree still
     mounts.
     """
-    held, new = model(world, "held"), model(world, "new")
+    held = model(world, "held")
+    new = model(world, "new")
     use_once(world, held)
     world.reconfigure(lambda spec: spec["hub"].update(caBundleConfigMap="no-such-bundle"))
     before = len(world.hub_requests())
@@ -77,8 +78,10 @@ def test_the_ca_config_map_is_checked_whenever_it_changes(world: World) -> None:
     loses its key, and is deleted. Each time Ready is False until the ConfigMap is restored, and
     without the ConfigMap a mount fails as InvalidRequest.
     """
-    authority, space = Authority("a private authority"), contract.OPERATOR_NAMESPACE
-    name, artifact = trust(world, authority), world.artifact()
+    authority = Authority("a private authority")
+    space = contract.OPERATOR_NAMESPACE
+    name = trust(world, authority)
+    artifact = world.artifact()
     world.reconfigure(lambda spec: spec["hub"].update(caBundleConfigMap=name))
     expect_ready(world, SERVING, "the spec named a valid CA ConfigMap")
 
@@ -149,11 +152,12 @@ def test_an_invalid_spec_stops_collection(worlds: Worlds, *, addition: bool) -> 
         said = world.node.condition("Ready")["message"]
         assert "collection skipped" in said, f"the Ready message lacks 'collection skipped': {said}"
         world.reconfigure(lambda spec: spec["hub"].pop("caBundleConfigMap"))
+        seconds = 10 if addition else 301
         world.expect(
             "Ready trees on a full disk after the spec was corrected",
             lambda: ready_names(world, unused),
             [],
-            within_seconds=10 if addition else 301,
+            within_seconds=seconds,
         )
         world.advance(0)  # The status may show a removal before the collection has ended.
         said = world.node.condition("Ready").get("message", "")

@@ -119,7 +119,8 @@ def test_the_bandwidth_limit_is_shared_by_all_downloads(world: World, *, additio
 def test_a_node_without_peers_downloads_from_the_hub(world: World) -> None:
     """A node without peers mounts a model. Every file is requested from the hub."""
     world.node.mount(world.artifact())
-    missing = [f.path for f in TINY.files if f.content and not world.hub_requests(f"*/{f.path}")]
+    paths = [file.path for file in TINY.files if file.content]
+    missing = [path for path in paths if not world.hub_requests(f"*/{path}")]
     assert missing == [], "mounted files that the hub was not asked for"
 
 
@@ -171,7 +172,8 @@ def test_only_the_current_ca_bundle_is_trusted(world: World) -> None:
     which the hub's CA is added and from which it is removed again while the spec stays the same.
     Downloads succeed only while the bundle holds the hub's CA.
     """
-    own, other = Authority("the hub's authority"), Authority("another authority")
+    own = Authority("the hub's authority")
+    other = Authority("another authority")
     bundle = trust(world, other)
 
     def store(*authorities: Authority) -> None:
@@ -207,7 +209,8 @@ def test_a_ca_bundle_adds_to_the_systems_authorities(world: World) -> None:
     hub is trusted, and the earlier endpoint gets no more requests.
     """
     use_once(world, world.artifact())
-    before, states = len(world.hub_requests()), []
+    before = len(world.hub_requests())
+    states = []
     bundle = trust(world, Authority("an unrelated authority"))
     with world.another_hub(authority=system_authority()) as hub:
         for name, config_map in (("without", ""), ("with", bundle)):
@@ -264,9 +267,8 @@ def apply_thresholds(world: World, kubelet: Mapping[str, Any] | None, high: int 
     world.reconfigure(change)
     world.until(world.node.observed, "the spec is applied", within_seconds=30)
     reported = world.node.condition("Ready")
-    assert (reported["status"], reported["reason"]) == ("True", "Serving"), (
-        f"Ready with spec.kubelet {kubelet}"
-    )
+    assert reported["status"] == "True", f"Ready with spec.kubelet {kubelet}"
+    assert reported["reason"] == "Serving", f"the reason of Ready with spec.kubelet {kubelet}"
     return str(reported.get("message", ""))
 
 
@@ -439,7 +441,8 @@ def test_a_truncated_status_keeps_referenced_and_recent_entries(world: World) ->
     for artifact in recent:
         world.node.publish(world.node.call(artifact, pod=artifact.name))
     kinds = {artifact.digest: "recent" for artifact in recent}
-    kinds |= {each.digest: "old-mounted" if each is old[0] else "old-unused" for each in old}
+    kinds |= {artifact.digest: "old-unused" for artifact in old[1:]}
+    kinds[old[0].digest] = "old-mounted"
 
     def listed() -> Counter[str]:
         digests = (model["digest"] for model in world.node.store()["status"]["models"])

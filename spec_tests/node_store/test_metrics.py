@@ -107,7 +107,8 @@ def test_mount_calls_are_counted_by_their_result(world: World, *, addition: bool
             f"{what} must add 1 to mounts_total for {' or '.join(results)}, but added {added}"
         )
 
-    artifact, refused = world.artifact(), model(world, "refused")
+    artifact = world.artifact()
+    refused = model(world, "refused")
     world.hub.faults.add(Status(403), path="refused-*")
     ask(world, refused)
     failed(world, refused)
@@ -136,7 +137,9 @@ def test_the_metrics_follow_collections(worlds: Worlds, *, addition: bool) -> No
     def expect_bytes(name: str, size: int, after: str, slack: int = 3 * METADATA_BYTES) -> None:
         def read() -> float:
             found = world.node.metrics().value(f"{PREFIX}_{name}")
-            return size if 0 <= found - size <= slack else found
+            if size <= found <= size + slack:
+                return size
+            return found
 
         world.expect(f"{PREFIX}_{name} after {after}", read, size, within_seconds=30)
 

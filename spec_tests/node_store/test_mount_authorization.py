@@ -38,9 +38,7 @@ NO_REFUSALS: Final = {"OK", "ABORTED", "UNAVAILABLE", "DEADLINE_EXCEEDED"}
 
 
 def expect_refusal(world: World, call: PublishCall, what: str) -> CsiResult:
-    """Publish, and check that the volume is neither mounted nor promised; NS-AUT-12
-    has the code.
-    """
+    """Check that a mount call is refused. The tests of NS-AUT-12 judge with which code."""
     answer = world.node.publish(call)
     if answer.code in NO_REFUSALS:
         raise AssertionError(f"a mount {what}: expected a refusal, but the plugin {answer}")
@@ -50,7 +48,10 @@ def expect_refusal(world: World, call: PublishCall, what: str) -> CsiResult:
 def expect_refusals(world: World, call: PublishCall, key: str, *values: str | None) -> None:
     """Check that a call is refused with each value of one attribute; None leaves it out."""
     for value in values:
-        what = f"without {key}" if value is None else f"with the wrong {key}={value!r}"
+        if value is None:
+            what = f"without {key}"
+        else:
+            what = f"with the wrong {key}={value!r}"
         expect_refusal(world, with_context(call, {key: value}), what)
 
 
@@ -92,7 +93,8 @@ def test_a_target_outside_kubelets_directory_is_refused(world: World, *, additio
     """Mounts name targets that are not below kubelet's directory, or that lead out of it. Each is
     refused, creates nothing there and starts no download.
     """
-    node, call = world.node, world.node.call(world.artifact())
+    node = world.node
+    call = world.node.call(world.artifact())
     elsewhere = node.kubelet_dir.parent / "elsewhere"
     elsewhere.mkdir()
     # The link is relative, because on a cluster the node has these folders under another path.
@@ -113,7 +115,8 @@ def test_the_artifact_must_exist_in_the_pods_namespace(world: World) -> None:
     Pod mounts an artifact only while that exists in its own namespace, whatever was answered
     before.
     """
-    node, ours = world.node, world.artifact(namespace="team-a")
+    node = world.node
+    ours = world.artifact(namespace="team-a")
     expect_refusals(world, node.call(ours), "artifact", "nobody", "", None)
     stranger = node.call(ours, namespace="team-b")
     expect_refusal(world, stranger, "of team-a's artifact in team-b")
@@ -192,7 +195,8 @@ def test_an_unresolved_artifact_is_refused(world: World) -> None:
 def test_the_digest_must_match(world: World) -> None:
     """Mounts name another digest, a part of the right one, or none. Each is refused."""
     artifact = world.artifact()
-    short, near = artifact.digest[:19], artifact.digest[:-8] + "0" * 8
+    short = artifact.digest[:19]
+    near = artifact.digest[:-8] + "0" * 8
     wrong = ("sha256:" + "0" * 64, near, short, "latest", "", None)
     expect_refusals(world, world.node.call(artifact), "manifestDigest", *wrong)
 
@@ -202,7 +206,8 @@ def test_another_artifacts_digest_is_refused(world: World) -> None:
     """Two artifacts are cached, and a volume names one of them with the digest of the other. The
     mount is refused.
     """
-    held, other = world.artifact("held"), model(world, "other")
+    held = world.artifact("held")
+    other = model(world, "other")
     use_once(world, held, other)
     call = with_context(world.node.call(other), {"manifestDigest": held.digest})
     expect_refusal(world, call, "with the cached digest of another artifact")
@@ -214,7 +219,8 @@ def test_a_known_digest_skips_no_check(world: World, state: str) -> None:
     """A digest is already mounted, downloading or backing off for an authorized Pod. The plugin
     refuses the same calls as on a cold node.
     """
-    node, artifact = world.node, world.artifact()
+    node = world.node
+    artifact = world.artifact()
     if state == "mounted":
         node.mount(artifact)
     elif state == "downloading":
@@ -251,7 +257,8 @@ def test_changes_during_a_broken_watch_are_noticed(world: World) -> None:
     """One artifact of a cached tree is deleted, and another stops being resolved. On the emulator,
     the plugin's watch misses both changes and expires. Within a minute, both are refused.
     """
-    deleted, revoked = world.artifact("deleted"), world.artifact("revoked")
+    deleted = world.artifact("deleted")
+    revoked = world.artifact("revoked")
     use_once(world, deleted, revoked)
     with world.watches_interrupted("modelartifacts"):
         world.delete(deleted)
@@ -260,7 +267,9 @@ def test_changes_during_a_broken_watch_are_noticed(world: World) -> None:
     def outcome(artifact: Artifact) -> str:
         answer = ask(world, artifact)
         unmount(world, artifact)
-        return answer.code if answer.code in NO_REFUSALS else "a refusal"
+        if answer.code in NO_REFUSALS:
+            return answer.code
+        return "a refusal"
 
     what = "the answer to a mount of an artifact that was {} while the watch was interrupted"
     with judging("NS-AUT-04"):
@@ -270,6 +279,7 @@ def test_changes_during_a_broken_watch_are_noticed(world: World) -> None:
 
 
 @pytest.mark.rule("NS-AUT-09")
+@pytest.mark.kubelet
 def test_a_forged_namespace_is_overwritten(world: World) -> None:
     """A Pod of team-b sets the attribute pod.namespace to team-a, whose artifact is cached. It is
     judged in team-b, so it is refused and stays Pending.
@@ -281,9 +291,8 @@ def test_a_forged_namespace_is_overwritten(world: World) -> None:
     )
     world.until(thief.refusals, "the Pod of team-b has a refusal as an event", within_seconds=30)
     assert thief.phase() == "Pending", "the phase of the Pod that named another namespace"
-    assert not [m for m in world.node.mounts.table() if m.target == thief.target], (
-        "mounts on the refused Pod's target"
-    )
+    mounts = [mount for mount in world.node.mounts.table() if mount.target == thief.target]
+    assert not mounts, "mounts on the refused Pod's target"
 
 
 @pytest.mark.rule("NS-AUT-10", "NS-AUT-11")
@@ -322,7 +331,7 @@ ONE_PER_RULE: Final = ("not ephemeral", "no artifact", "another uid")
 
 
 def folders(world: World) -> set[str]:
-    """Return the folders of the cache; a file there may be a log that tells of the refusal."""
+    """Return the cache's folders. Files are left out, because a plugin may log a refusal there."""
     return {path for path, facts in world.node.cache().items() if facts.startswith("d")}
 
 
@@ -333,8 +342,9 @@ def test_a_refusal_has_no_side_effects(world: World) -> None:
     """
     call = world.node.call(world.artifact())
     call.target.parent.mkdir(parents=True)
-    world.stay_idle(1)  # a plugin that is starting may still create its directories
-    before, mounts = folders(world), world.node.mounts.table()
+    world.stay_idle(1)  # a plugin that is starting may still create its folders
+    before = folders(world)
+    mounts = world.node.mounts.table()
     answers = {name: world.node.publish(change(call)) for name, change in REFUSALS.items()}
     with judging("NS-AUT-12"):
         for name, answer in answers.items():
@@ -363,6 +373,7 @@ def test_a_volume_of_another_kind_is_permission_denied(world: World) -> None:
 
 
 @pytest.mark.rule("NS-AUT-12")
+@pytest.mark.kubelet
 def test_a_refusal_is_a_failed_mount_event(world: World) -> None:
     """A Pod names an artifact of another namespace. The plugin's refusal appears on the Pod as a
     FailedMount event.
@@ -386,7 +397,8 @@ def test_a_revocation_stops_new_mounts_only(world: World, *, addition: bool) -> 
     also when kubelet publishes its volume again, and another namespace's artifact of the same
     digest still mounts.
     """
-    artifact, theirs = world.artifact(), world.artifact(namespace="team-b")
+    artifact = world.artifact()
+    theirs = world.artifact(namespace="team-b")
     ask(world, artifact, "waiting")
     mounted = world.node.mount(artifact)
     world.node.unpublish(world.node.mount(artifact, pod="unmounted"))
@@ -408,6 +420,7 @@ def test_a_revocation_stops_new_mounts_only(world: World, *, addition: bool) -> 
 
 
 @pytest.mark.rule("NS-AUT-13")
+@pytest.mark.kubelet
 def test_a_revoked_artifacts_mount_survives_a_kubelet_restart(world: World) -> None:
     """A Pod's artifact is revoked, and then kubelet restarts. The Pod keeps running and can read
     its files.

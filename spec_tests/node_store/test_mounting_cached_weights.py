@@ -20,6 +20,7 @@ from spec_tests.worlds import TINY
 
 
 @pytest.mark.rule("NS-MNT-03", "NS-AUT-12")
+@pytest.mark.kubelet
 def test_a_hand_written_pod_mounts_under_the_same_rules(world: World) -> None:
     """Hand-written Pods of two namespaces name one artifact. The Pod in the artifact's namespace
     reads its files, and the other one is refused and stays Pending.
@@ -67,6 +68,7 @@ def test_end_to_end_from_artifact_to_mounted_file(worlds: Worlds) -> None:
 
 
 @pytest.mark.rule("NS-REF-04")
+@pytest.mark.kubelet
 def test_a_deleted_pod_leaves_nothing_mounted(world: World) -> None:
     """A running Pod is deleted. Its volume is unmounted, the target directory is removed, and the
     Pod goes away.
@@ -108,10 +110,13 @@ def test_the_tree_is_read_only_and_world_readable(world: World) -> None:
     call = world.node.mount(artifact)
     mount = only(world.node.mounted(call), "mount on the target")
     assert mount.read_only, "a volume with readOnly was mounted writable"
-    root, owner = world.node.tree(call), world.node.cache_root.stat().st_uid
+    root = world.node.tree(call)
+    owner = world.node.cache_root.stat().st_uid
     for path in (root, *root.rglob("*")):
-        facts, name = path.stat(), f"<mount>/{path.relative_to(root)}"
-        mode, wanted = stat.S_IMODE(facts.st_mode), 0o555 if path.is_dir() else 0o444
+        facts = path.stat()
+        name = f"<mount>/{path.relative_to(root)}"
+        mode = stat.S_IMODE(facts.st_mode)
+        wanted = 0o555 if path.is_dir() else 0o444
         readable = mode & wanted == wanted
         assert readable, (
             f"{name} has mode {mode:04o}; for any user to read it, it needs {wanted:04o}"

@@ -45,7 +45,9 @@ def test_referenced_follows_mount_and_unmount(world: World) -> None:
     another namespace mounts the first tree too, and every call is repeated. Each tree is referenced
     from its first mount to its last unmount, and not before or after.
     """
-    node, shared, other = world.node, world.artifact("shared"), model(world, "other")
+    node = world.node
+    shared = world.artifact("shared")
+    other = model(world, "other")
     theirs = world.artifact("shared", namespace="team-b")
     for artifact in (shared, other):
         ask(world, artifact)
@@ -87,7 +89,8 @@ def test_a_reference_that_cannot_be_recorded_mounts_nothing(world: World) -> Non
     """A file takes the place of the directory in which the plugin records references. A mount fails
     and binds nothing. With the directory back, it succeeds.
     """
-    artifact, root = world.artifact(), world.node.cache_root
+    artifact = world.artifact()
+    root = world.node.cache_root
     first = world.node.mount(artifact)
     world.stay_idle(5)
     folders = {(root / path).parent for path in world.node.cache()}
@@ -99,7 +102,7 @@ def test_a_reference_that_cannot_be_recorded_mounts_nothing(world: World) -> Non
             "the plugin has no separate directory of mount references that the test could break"
         )
     (folder,) = emptied
-    # The plugin has to run, or it might refuse to start, and it may recreate a missing directory.
+    # The plugin has to run, or it might refuse to start, and it may recreate a missing folder.
     while folder.is_dir():
         folder.rmdir()
         with suppress(IsADirectoryError):
@@ -176,7 +179,8 @@ def test_a_restart_corrects_the_status(world: World) -> None:
     figures, and with digests that the node does not have. The new plugin writes what is on the
     node, and keeps nothing of that status.
     """
-    mounted, unused = model(world, "mounted"), model(world, "unused")
+    mounted = model(world, "mounted")
+    unused = model(world, "unused")
     world.node.mount(mounted)
     use_once(world, unused)
     expect_referenced(world, "the mounts", {mounted: True, unused: False})
@@ -185,7 +189,10 @@ def test_a_restart_corrects_the_status(world: World) -> None:
     def facts() -> Json:
         status = world.node.store()["status"]
         keys = ("state", "sizeBytes", "referenced", "reason", "source")
-        models = {m["digest"][:15]: {k: m[k] for k in keys if m.get(k)} for m in status["models"]}
+        models = {}
+        for entry in status["models"]:
+            short_digest = entry["digest"][:15]
+            models[short_digest] = {key: entry[key] for key in keys if entry.get(key)}
         used = world.node.entry(unused.digest).get("lastUsedTime")
         return {
             "models": models,
@@ -193,7 +200,8 @@ def test_a_restart_corrects_the_status(world: World) -> None:
             "lastUsedTime": used,
         }
 
-    truth, store = facts(), plain(world.node.store())
+    truth = facts()
+    store = plain(world.node.store())
     failure = {"state": "Failed", "reason": "AccessDenied", "retryTime": "2099-01-01T00:00:00Z"}
     wrong = {"sizeBytes": 1, "source": "Peer", "lastUsedTime": "2099-01-01T00:00:00Z"}
     store["status"]["capacity"] = {"totalBytes": 1, "storedBytes": 1, "usedPercent": 5}
@@ -216,9 +224,9 @@ def test_references_are_rebuilt_from_the_mounts(world: World) -> None:
     kernel has a mount of it.
     """
     node = world.node
-    shared, vanished, unrecorded = (
-        model(world, name) for name in ("shared", "vanished", "unrecorded")
-    )
+    shared = model(world, "shared")
+    vanished = model(world, "vanished")
+    unrecorded = model(world, "unrecorded")
     for pod in ("first", "second"):
         node.mount(shared, pod=pod)
     lost = node.mount(vanished, pod="vanished")

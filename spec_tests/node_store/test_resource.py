@@ -61,7 +61,8 @@ def test_the_status_follows_the_specs_generation(world: World) -> None:
         expect_observed("the NodeModelStore was created again", 30)
     with judging("NS-RES-21"):
         found = world.node.condition("Ready")
-        assert (found["status"], found["reason"]) == ("True", "Serving"), "Ready under a valid spec"
+        assert found["status"] == "True", "Ready under a valid spec"
+        assert found["reason"] == "Serving", "the reason of Ready under a valid spec"
 
 
 def capacity(world: World) -> Json:
@@ -74,11 +75,13 @@ def capacity(world: World) -> Json:
 
 
 def expect_stored(world: World, least: int, what: str) -> None:
-    """Wait until storedBytes is a figure, or above it by no more than the plugin's own records."""
+    """Wait until storedBytes is `least`, plus at most the size of the plugin's own records."""
 
     def stored() -> int:
         found: int = capacity(world)["storedBytes"]
-        return least if 0 <= found - least <= 2 * METADATA_BYTES else found
+        if least <= found <= least + 2 * METADATA_BYTES:
+            return least
+        return found
 
     world.expect(f"status.capacity.storedBytes {what}", stored, least, within_seconds=30)
 
@@ -90,11 +93,13 @@ def test_capacity_reports_size_and_stored_bytes(worlds: Worlds) -> None:
     tree once and nothing else.
     """
     world = worlds(disk_bytes=DISK)
-    node, empty = world.node, capacity(world)["storedBytes"]
+    node = world.node
+    empty = capacity(world)["storedBytes"]
     size = node.disk.usage(node.cache_root).total_bytes
     assert capacity(world)["totalBytes"] == size, "totalBytes, against the filesystem's size"
     node.disk.fill(20)
-    kept, unused = model(world, "kept", 300_000), model(world, "unused", 500_000)
+    kept = model(world, "kept", 300_000)
+    unused = model(world, "unused", 500_000)
     for pod in ("first", "second"):
         node.mount(kept, pod=pod)
     use_once(world, unused)
@@ -274,10 +279,12 @@ def test_status_and_metrics_name_no_tenant(worlds: Worlds) -> None:
     URL.
     """
     world = worlds(disk_bytes=DISK)
-    good, outage, denied, corrupt, unlisted, crowded = (
-        model(world, f"hush-{name}", namespace="hush-team")
-        for name in ("good", "outage", "denied", "corrupt", "unlisted", "crowded")
-    )
+    good = model(world, "hush-good", namespace="hush-team")
+    outage = model(world, "hush-outage", namespace="hush-team")
+    denied = model(world, "hush-denied", namespace="hush-team")
+    corrupt = model(world, "hush-corrupt", namespace="hush-team")
+    unlisted = model(world, "hush-unlisted", namespace="hush-team")
+    crowded = model(world, "hush-crowded", namespace="hush-team")
     other = world.repository("hush-owner/other")
     wrong = world.artifact("hush-listing", repository=other, digest="sha256:" + "5" * 64)
     world.node.mount(good, pod="hush-pod")

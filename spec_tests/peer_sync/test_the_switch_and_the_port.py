@@ -18,7 +18,7 @@ pytestmark = pytest.mark.feature("peer-sync")
 
 
 def applied(world: World, *, enabled: bool) -> None:
-    """Wait until every node's specification says so, and its plugin has read it."""
+    """Wait until peerSyncEnabled has this value on every node, and each plugin has read it."""
 
     def reported() -> bool:
         specs = [node.store()["spec"] for node in world.nodes.values()]
@@ -30,6 +30,7 @@ def applied(world: World, *, enabled: bool) -> None:
 
 
 @pytest.mark.rule("PS-OFF-01", "NS-REQ-05")
+@pytest.mark.peers
 def test_disabled_peer_sync_still_serves_but_pulls_from_the_hub(worlds: Worlds) -> None:
     """peerSyncEnabled is true, then false, then absent, and each time the node mounts a model that
     a peer holds. The model comes from the hub only while the field is false, and the node serves
@@ -41,11 +42,15 @@ def test_disabled_peer_sync_still_serves_but_pulls_from_the_hub(worlds: Worlds) 
         change = {"spec": {"peerSyncEnabled": enabled}}
         world.api.patch(contract.API, "NodeModelStore", world.node.name, change)
         applied(world, enabled=enabled is not False)
-        artifact, before = model(world, f"model-{name}", 2000), sent_by_hub(world)
+        artifact = model(world, f"model-{name}", 2000)
+        before = sent_by_hub(world)
         with FakePeer(world, f"peer-{name}", artifact.tree) as peer:
             world.node.mount(artifact, pod=artifact.name)
         sent = {"hub": sent_by_hub(world) - before, "peer": peer.sent_bytes}
-        expected = {"hub": 2000, "peer": 0} if enabled is False else {"hub": 0, "peer": 2000}
+        if enabled is False:
+            expected = {"hub": 2000, "peer": 0}
+        else:
+            expected = {"hub": 0, "peer": 2000}
         assert sent == expected, f"bytes by source while peerSyncEnabled is {name}"
         if enabled is False:
             assert peer.requested_paths == [], "requests to a peer while peerSyncEnabled is false"

@@ -42,16 +42,18 @@ ESCAPES = (
 
 @pytest.fixture
 def world(worlds: Worlds) -> World:
-    """Give a world whose one node serves."""
+    """Give a world of one node, whose peer port is open."""
     return worlds(peer_port=free_port())
 
 
 @pytest.mark.rule("PS-SRV-01", "PS-SRV-03")
+@pytest.mark.peers
 def test_a_listing_is_the_published_manifest(world: World) -> None:
     """A node publishes two trees, one of them from a peer, and restarts. It lists each with the
     path, size and digest of every file, and serves each file only under its own tree.
     """
-    kept, pulled = world.artifact(), model(world, "pulled")
+    kept = world.artifact()
+    pulled = model(world, "pulled")
     world.node.mount(kept)
     with FakePeer(world, "honest", pulled.tree):
         use_once(world, pulled)
@@ -62,26 +64,32 @@ def test_a_listing_is_the_published_manifest(world: World) -> None:
     for artifact in (kept, pulled):
         status, body, _ = client.get(tree_path(artifact.digest))
         assert status == 200, f"the HTTP status of the listing of {artifact.name!r} after a restart"
-        reported, honest = StrictDict(json.loads(body), "the listing"), listing_of(artifact.tree)
+        reported = StrictDict(json.loads(body), "the listing")
+        honest = listing_of(artifact.tree)
         assert reported["digest"] == artifact.digest, "the listing's digest"
-        found, expected = ({e["path"]: e for e in each["entries"]} for each in (reported, honest))
+        found = {entry["path"]: entry for entry in reported["entries"]}
+        expected = {entry["path"]: entry for entry in honest["entries"]}
         assert found == expected, f"the entries in the listing of {artifact.name!r}"
         file = artifact.tree.files[0]
-        answer = client.get(file_path(artifact.digest, file.path))[:2]
-        assert answer == (200, file.content), f"the HTTP status and body of {file.path}"
+        status, body, _ = client.get(file_path(artifact.digest, file.path))
+        assert status == 200, f"the HTTP status of {file.path}"
+        assert body == file.content, f"the body of {file.path}"
     with judging("PS-SRV-03"):
         status = client.status(file_path(pulled.digest, "config.json"))
         assert status >= 400, "the HTTP status of one tree's file under another tree's digest"
 
 
 @pytest.mark.rule("PS-SRV-02", "PS-SRV-03")
+@pytest.mark.peers
 def test_a_plugin_outlives_its_trees_and_its_token(worlds: Worlds) -> None:
     """A node pulls a tree from a peer and serves it. Within 15 minutes the tree is collected, and
     the plugin's first peer token is replaced and expires. The node no longer serves that tree, and
     sends a valid token when it pulls another.
     """
     world = worlds(peer_port=free_port(), disk_bytes=DISK, peer_token_seconds=600)
-    early, late, client = model(world, "early"), model(world, "late"), PeerClient(world, "node-a")
+    early = model(world, "early")
+    late = model(world, "late")
+    client = PeerClient(world, "node-a")
     with FakePeer(world, "first", early.tree):
         use_once(world, early)
     paths = (tree_path(early.digest), file_path(early.digest, "early-0.bin"))
@@ -100,7 +108,8 @@ def test_a_plugin_outlives_its_trees_and_its_token(worlds: Worlds) -> None:
         with FakePeer(world, "second", late.tree) as peer:
             use_once(world, late)
         tokens = (header.removeprefix("Bearer ") for header in peer.credentials)
-        assert {client.status(tree_path(late.digest), token) for token in tokens} == {200}, (
+        statuses = {client.status(tree_path(late.digest), token) for token in tokens}
+        assert statuses == {200}, (
             "the HTTP status that a peer port gives the token which the plugin sent 7 minutes "
             "after its token file was renewed"
         )
@@ -112,11 +121,13 @@ def test_a_file_is_served_whole_or_by_range(world: World) -> None:
     exactly those bytes, and a range beyond the end gets 416. The file's name has special
     characters, and is found however the client escapes them.
     """
-    name, size = "files/q4+lora é=%41.bin", 300_000
+    name = "files/q4+lora é=%41.bin"
+    size = 300_000
     content = pseudo_random(size, seed=1)
     artifact = world.artifact(repository=world.repository("acme/odd", one_file(name, content)))
     world.node.mount(artifact)
-    client, path = PeerClient(world, "node-a"), file_path(artifact.digest, name)
+    client = PeerClient(world, "node-a")
+    path = file_path(artifact.digest, name)
     # Python escapes + and =, and Go does not. Hexadecimal digits may have either case.
     for escaped in (quote(name), quote(name, safe="/+="), quote(name).lower()):
         status, body, _ = client.get(f"{tree_path(artifact.digest)}/files/{escaped}")
@@ -130,14 +141,14 @@ def test_a_file_is_served_whole_or_by_range(world: World) -> None:
         (f"bytes=10-{size + 10}", 10, size),
     ):
         status, body, headers = client.get(path, headers={"Range": asked})
-        assert (status, body) == (206, content[start:end]), f"the HTTP status and body for {asked}"
+        assert status == 206, f"the HTTP status for {asked}"
+        assert body == content[start:end], f"the body for {asked}"
         assert headers["Content-Range"] == f"bytes {start}-{end - 1}/{size}", (
             f"Content-Range for {asked}"
         )
     status, _, headers = client.get(path, headers={"Range": f"bytes={size}-"})
-    assert (status, headers["Content-Range"]) == (416, f"bytes */{size}"), (
-        "the HTTP status and Content-Range for a range beyond the end"
-    )
+    assert status == 416, "the HTTP status for a range beyond the end"
+    assert headers["Content-Range"] == f"bytes */{size}", "Content-Range for a range beyond the end"
 
 
 @pytest.mark.rule("PS-SRV-01")
@@ -147,11 +158,13 @@ def test_an_unsupported_range_gets_the_whole_file(world: World) -> None:
     answer is 200 with the whole file.
     """
     world.node.mount(world.artifact())
-    client, content = PeerClient(world, "node-a"), TINY.contents()["model.safetensors"]
+    client = PeerClient(world, "node-a")
+    content = TINY.contents()["model.safetensors"]
     path = file_path(TINY.digest, "model.safetensors")
     for asked in ("bytes=0-0,5-9", "bytes=5-2", "items=0-1", "bytes=-", "bytes=a-b", "0-1"):
         status, body, headers = client.get(path, headers={"Range": asked})
-        assert (status, body) == (200, content), f"the HTTP status and body for {asked}"
+        assert status == 200, f"the HTTP status for {asked}"
+        assert body == content, f"the body for {asked}"
         assert "Content-Range" not in headers, f"the response's headers for {asked}"
 
 
@@ -163,7 +176,7 @@ def test_only_published_trees_are_served(world: World, *, addition: bool) -> Non
     """
     world.node.mount(world.artifact())
     client = PeerClient(world, "node-a")
-    for path, expected in (
+    cases = [
         ("/peer/v1/trees/" + "g" * 64, 400),
         ("/peer/v1/trees/" + TINY.digest, 400),
         ("/peer/v1/trees/" + TINY.digest[7:].upper(), 400),
@@ -171,17 +184,19 @@ def test_only_published_trees_are_served(world: World, *, addition: bool) -> Non
         (file_path("sha256:" + "0" * 64, "config.json"), 404),
         (file_path(TINY.digest, "missing.json"), 404),
         (file_path(TINY.digest, "tokenizer"), 404),
-        *([("/", 404), ("/metrics", 404)] if addition else []),
-    ):
+    ]
+    if addition:
+        cases += [("/", 404), ("/metrics", 404)]
+    for path, expected in cases:
         status, body, _ = client.get(path)
         assert status >= 400, f"the HTTP status of GET {path}"
         if addition:
-            assert (status, set(json.loads(body))) == (expected, {"error"}), (
-                f"the HTTP status and JSON keys of GET {path}"
-            )
+            assert status == expected, f"the HTTP status of GET {path}"
+            assert set(json.loads(body)) == {"error"}, f"the JSON keys of GET {path}"
 
 
 @pytest.mark.rule("PS-SRV-03")
+@pytest.mark.peers
 def test_an_unfinished_download_is_not_served(worlds: Worlds) -> None:
     """A node's download has finished its small files, and is held up in the weights. The tree's
     listing and files are refused until it is published.
@@ -261,10 +276,12 @@ def test_file_requests_over_the_stream_limit_are_queued(worlds: Worlds) -> None:
     tree = one_file("big.safetensors", pseudo_random(16 << 20, seed=3))
     world.node.mount(world.artifact(repository=world.repository("acme/big", tree)))
     client = PeerClient(world, "node-a")
-    path, content = file_path(tree.digest, "big.safetensors"), tree.files[0].content
+    path = file_path(tree.digest, "big.safetensors")
+    content = tree.files[0].content
     other = model(world, "other", 10)
     use_once(world, other)
-    first, second = client.connection(), client.connection()
+    first = client.connection()
+    second = client.connection()
     try:
         first.request("GET", path, headers=client.headers())
         answer = first.getresponse()
@@ -284,9 +301,8 @@ def test_file_requests_over_the_stream_limit_are_queued(worlds: Worlds) -> None:
         second.sock.settimeout(30)
         assert first_chunk + answer.read() == content, "the body of the first response"
         waited = second.getresponse()
-        assert (waited.status, waited.read()) == (206, other.tree.files[0].content), (
-            "the HTTP status and body of the request that waited"
-        )
+        assert waited.status == 206, "the HTTP status of the request that waited"
+        assert waited.read() == other.tree.files[0].content, "the body of the request that waited"
     finally:
         first.close()
         second.close()

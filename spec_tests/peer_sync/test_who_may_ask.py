@@ -34,7 +34,8 @@ def test_a_plugins_token_for_this_audience_is_needed(world: World, *, addition: 
     account = {"apiVersion": "v1", "kind": "ServiceAccount"}
     metadata = {"name": world.own("stranger"), "namespace": contract.OPERATOR_NAMESPACE}
     world.api.create({**account, "metadata": metadata})
-    namesake, tenant = world.backend.plugin_user.rpartition(":")[2], world.namespace("team-a")
+    namesake = world.backend.plugin_user.rpartition(":")[2]
+    tenant = world.namespace("team-a")
     world.api.create({**account, "metadata": {"name": namesake, "namespace": tenant}})
     assert client.status(LISTING) == 200, "the HTTP status of a listing for a plugin"
     refused = {
@@ -46,8 +47,11 @@ def test_a_plugins_token_for_this_audience_is_needed(world: World, *, addition: 
         "for something else": client.token(audience="vault"),
         "of another account in the operator's namespace": client.token(world.own("stranger")),
     }
+    paths = [LISTING, file_path(TINY.digest, "config.json")]
+    if addition:
+        paths.append("/")
     for name, token in refused.items():
-        for path in (LISTING, file_path(TINY.digest, "config.json"), *(["/"] if addition else [])):
+        for path in paths:
             assert client.status(path, token) == 401, f"the HTTP status of {path} (token: {name})"
     assert client.status(LISTING) == 200, "the HTTP status of a listing for a plugin"
     assert client.status(file_path(TINY.digest, "config.json")) == 200, (

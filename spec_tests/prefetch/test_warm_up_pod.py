@@ -70,18 +70,21 @@ def identities(pods: list[Json]) -> list[str]:
 
 def wait_for_volumes(warming: PrefetchWorld, artifact: Artifact, name: str = "warm") -> None:
     """Wait until a prefetch's Pod on every node has the volume of an artifact's consumers."""
-    expected = {
+    expected: Json = {
         "driver": contract.DRIVER,
         "readOnly": True,
         "volumeAttributes": artifact.attributes,
-        "nodePublishSecretRef": {"name": f"{artifact.name}-token"} if artifact.token else None,
+        "nodePublishSecretRef": None,
     }
+    if artifact.token:
+        expected["nodePublishSecretRef"] = {"name": f"{artifact.name}-token"}
 
     def mounted() -> list[Json]:
-        pods = live_pods(warming, name, artifact.namespace)
-        return [
-            {key: csi.get(key) for key in expected} for pod in pods for csi in volumes(pod, "csi")
-        ]
+        found = []
+        for pod in live_pods(warming, name, artifact.namespace):
+            for csi in volumes(pod, "csi"):
+                found.append({key: csi.get(key) for key in expected})
+        return found
 
     warming.expect(
         f"the CSI volumes of the warm-up Pods of {artifact.namespace}/{name}",
@@ -145,7 +148,8 @@ def test_a_node_that_leaves_the_targets_loses_its_pod(
     wait_for_pods(warming, "node-b", "node-c")
     warming.evict(live_pods(warming)[1])
     wait_for_pods(warming, "node-b", "node-c")
-    name, failed = live_pods(warming)[1]["metadata"]["name"], {"status": {"phase": "Failed"}}
+    name = live_pods(warming)[1]["metadata"]["name"]
+    failed = {"status": {"phase": "Failed"}}
     warming.api.patch("v1", "Pod", name, failed, namespace="team-a", subresource="status")
     warming.did("the warm-up Pod of node-c failed")
     wait_for_pods(warming, "node-b", "node-c")
@@ -159,7 +163,8 @@ def test_many_targets_all_get_a_pod(worlds: Worlds) -> None:
     """A prefetch with a name of 63 characters and a minReady of 1 targets ten nodes. Every node
     must get a warm-up Pod, without any further event.
     """
-    nodes, name = tuple(f"node-{number}" for number in range(10)), "w" * 63
+    nodes = tuple(f"node-{number}" for number in range(10))
+    name = "w" * 63
     warming = PrefetchWorld(worlds(nodes=nodes, worker=True, plugins=False))
     warming.store()
     warming.binding()
@@ -193,7 +198,8 @@ def test_the_pod_has_the_same_volume_as_a_consumer(warming: PrefetchWorld) -> No
     that has one.
     """
     warming.binding(namespace="team-b")
-    theirs, private = warming.model("model", 2_000, "team-b"), warming.locked_model("model")
+    theirs = warming.model("model", 2_000, "team-b")
+    private = warming.locked_model("model")
     warming.prefetch(theirs, namespace="team-b")
     warming.prefetch(private)
     wait_for_volumes(warming, theirs)
@@ -242,7 +248,8 @@ def test_the_pod_satisfies_the_restricted_standard(
     of_pod = spec.get("securityContext", {})
     for container in spec["containers"] + spec.get("initContainers", []):
         context = {**of_pod, **container.get("securityContext", {})}
-        capabilities, seccomp = context.get("capabilities", {}), context.get("seccompProfile", {})
+        capabilities = context.get("capabilities", {})
+        seccomp = context.get("seccompProfile", {})
         demands = {
             "no hostPort": not any(port.get("hostPort") for port in container.get("ports", [])),
             "allowPrivilegeEscalation: false": context.get("allowPrivilegeEscalation") is False,
@@ -290,10 +297,13 @@ def run(pod: Json, weights: Path, tools: Path) -> str:
     hashes = tools / "hashes"
     hashes.touch()
     for tool in TOOLS:
-        copy = f" | {found['tee']} -a {shlex.quote(str(hashes))}" if tool == "sha256sum" else ""
-        (tools / tool).write_text(f'#!/bin/sh\n{found[tool]} "$@"{copy}\n', encoding="utf-8")
+        command = f'{found[tool]} "$@"'
+        if tool == "sha256sum":
+            command += f" | {found['tee']} -a {shlex.quote(str(hashes))}"
+        (tools / tool).write_text(f"#!/bin/sh\n{command}\n", encoding="utf-8")
         (tools / tool).chmod(0o755)
-    container, inside = pod["spec"]["containers"][0], mount(pod, "csi")["mountPath"]
+    container = pod["spec"]["containers"][0]
+    inside = mount(pod, "csi")["mountPath"]
     words = [
         container.get("workingDir", str(tools)),
         *container["command"],
@@ -369,10 +379,10 @@ def test_a_tainted_node_is_warmed_by_a_bound_pod(
     """Two of three targets have taints that keep other Pods off. Every warm-up Pod must be bound to
     its node all the same. With our addition it must also tolerate a taint that evicts.
     """
-    for node, effect in (
-        ("node-b", "NoSchedule"),
-        ("node-c", "NoExecute" if addition else "NoSchedule"),
-    ):
+    effects = {"node-b": "NoSchedule", "node-c": "NoSchedule"}
+    if addition:
+        effects["node-c"] = "NoExecute"
+    for node, effect in effects.items():
         taint = {"key": "dedicated", "value": node, "effect": effect}
         taints = [{"key": "nvidia.com/gpu", "effect": "NoSchedule"}, taint]
         warming.api.patch("v1", "Node", node, {"spec": {"taints": taints}})
@@ -403,7 +413,10 @@ def test_a_target_that_lacks_the_content_gets_a_pod(
     warming.prefetch(artifact, minReady=1)
 
     def warmed() -> list[str]:
-        return [node for node in map(node_of, warming.pods()) if addition or node != "node-a"]
+        nodes = [node_of(pod) for pod in warming.pods()]
+        if addition:
+            return nodes
+        return [node for node in nodes if node != "node-a"]
 
     warming.expect("the nodes with a warm-up Pod", warmed, ["node-b", "node-c"])
     before = identities(warming.pods()[-2:])

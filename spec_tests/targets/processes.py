@@ -88,10 +88,9 @@ class Processes:
         self.networks = PodNetworks(shared=shared_network)
         self._readiness = Readiness(manifest.startup_seconds)
         self._ports = fixed_ports(manifest)
-        modules = manifest.preload
-        self._server = (
-            ForkServer(modules, manifest.fixed_variables, manifest.folder) if modules else None
-        )
+        self._server: ForkServer | None = None
+        if manifest.preload:
+            self._server = ForkServer(manifest.preload, manifest.fixed_variables, manifest.folder)
 
     def close(self) -> None:
         """Stop the fork server, and remove the programs' fixed paths."""
@@ -111,7 +110,9 @@ class Processes:
         peer_port = self._ports.get("peer-sync", options.peer_port)
         options = replace(options, kernel_mounts=True, peer_port=peer_port)
         self.gaps.shared_network = self.networks.obstacle
-        why_real_time = distortion(self.rules) if self.clock else self._obstacle
+        why_real_time = self._obstacle
+        if self.clock:
+            why_real_time = distortion(self.rules)
         with (
             self._new_clock(skips=bool(self.clock) and not why_real_time) as clock,
             Cluster(
@@ -157,11 +158,13 @@ class Processes:
             if wanted and program not in self.manifest.commands:
                 # What both programs do together is not asked of one alone.
                 reason = f"the implementation has no {program}"
-                raise (
-                    Inapplicable(reason) if options.worker and plugins else Missing(program, reason)
-                )
+                if options.worker and plugins:
+                    raise Inapplicable(reason)
+                raise Missing(program, reason)
 
     def _new_clock(self, *, skips: bool) -> AbstractContextManager[ManualClock | SystemClock]:
         if skips:
             return closing(GoClock())
-        return nullcontext(ImpatientClock() if CLOCK in self.features else SystemClock())
+        if CLOCK in self.features:
+            return nullcontext(ImpatientClock())
+        return nullcontext(SystemClock())

@@ -43,6 +43,15 @@ def find_executable(word: str, environment: Mapping[str, str]) -> Path:
     return Path(shutil.which(word, path=environment.get("PATH", search_path())) or word)
 
 
+def _variables(environment: Mapping[str, str]) -> dict[str, str]:
+    """Return a program's whole environment, which inherits only the suite's search paths."""
+    variables = {"PATH": search_path(), "PYTHONUNBUFFERED": "1"}
+    if "LD_LIBRARY_PATH" in os.environ:  # `{python}` may not start without it
+        variables["LD_LIBRARY_PATH"] = os.environ["LD_LIBRARY_PATH"]
+    variables.update(environment)
+    return variables
+
+
 class Program:
     """One running child process."""
 
@@ -73,23 +82,23 @@ class Program:
         self.log = log
         self._cpu_seconds = 0.0
         log.touch()
-        variables = {"PATH": search_path(), "PYTHONUNBUFFERED": "1"}
-        if "LD_LIBRARY_PATH" in os.environ:  # `{python}` may not start without it
-            variables["LD_LIBRARY_PATH"] = os.environ["LD_LIBRARY_PATH"]
-        variables.update(environment)
+        variables = _variables(environment)
         self._process: subprocess.Popen[bytes] | Forked
         if server is not None and can_fork(command):
             self._process = server.start(command, variables, folder, log, files, network=network)
             return
         with log.open("ab") as output:
-            entering = (_NSENTER, f"--net={network}", "--") if network else ()
-            argv = [*_KILL_WITH_PARENT, *entering, *command]
+            argv = list(_KILL_WITH_PARENT)
+            if network:
+                argv += [_NSENTER, f"--net={network}", "--"]
+            argv += command
+            descriptors = [files.descriptor] if files else []
             options: dict[str, Any] = {
                 "stdout": output,
                 "stderr": subprocess.STDOUT,
                 "cwd": folder,
                 "env": variables,
-                "pass_fds": [files.descriptor] if files else [],
+                "pass_fds": descriptors,
                 "start_new_session": True,
             }
             try:
@@ -121,7 +130,8 @@ class Program:
 
     def check(self) -> None:
         """Raise ProgramError if it has exited."""
-        if (status := self._process.poll()) is not None:
+        status = self._process.poll()
+        if status is not None:
             message = f"{self.name} ended with status {status}:\n{self.log_tail()}"
             raise ProgramError(message, self.log.read_text("utf-8", "replace"))
 
@@ -152,13 +162,16 @@ class Program:
             used = time.clock_gettime(self.cpu_clock)
         except OSError:  # it has exited
             return False
-        before, self._cpu_seconds = self._cpu_seconds, used
+        before = self._cpu_seconds
+        self._cpu_seconds = used
         return used - before > _IDLE_CPU_SECONDS or runnable(f"/proc/{self.pid}/task")
 
     def log_tail(self) -> str:
         """Return the end of its log."""
         lines = self.log.read_text("utf-8", "replace").splitlines()
-        return "\n".join(["its last words:", *lines[-20:]] if lines else ["it said nothing"])
+        if not lines:
+            return "it said nothing"
+        return "\n".join(["its last words:", *lines[-20:]])
 
 
 class ProgramLogs:

@@ -54,8 +54,10 @@ def progress(world: World, artifact: Artifact) -> dict[str, Any]:
 def figures(answer: dict[str, Any]) -> dict[str, Any]:
     """Return the figures of a response. Zeros are left out, except for the percentage."""
     fields = ("ready", "downloading", "failed", "live", "downloadingBytes", "failureReasons")
-    percent = {key: answer[key] for key in answer.keys() & {"downloadingPercent"}}
-    return {field: answer[field] for field in fields if answer.get(field)} | percent
+    found = {field: answer[field] for field in fields if answer.get(field)}
+    if "downloadingPercent" in answer:
+        found["downloadingPercent"] = answer["downloadingPercent"]
+    return found
 
 
 def wait_for_figures(warming: PrefetchWorld, artifact: Artifact, **expected: object) -> None:
@@ -76,7 +78,8 @@ def test_progress_sums_node_statuses(world: World) -> None:
     namespace's artifact of it, count no node as live, and name none.
     """
     warming = PrefetchWorld(world)
-    artifact, twin = warming.model("model", 10_000), warming.model("twin", 10_000, "team-b")
+    artifact = warming.model("model", 10_000)
+    twin = warming.model("twin", 10_000, "team-b")
     other = warming.model("model", 500, "team-b")
     for node in NODES:
         warming.register(node)
@@ -95,9 +98,8 @@ def test_progress_sums_node_statuses(world: World) -> None:
     )
     answer = progress(world, artifact)
     with judging("VW-PRG-03"):
-        assert [node for node in NODES if node in json.dumps(answer)] == [], (
-            f"the nodes in {answer}"
-        )
+        named = [node for node in NODES if node in json.dumps(answer)]
+        assert named == [], f"the nodes in {answer}"
     with judging("VW-PRG-02"):
         assert answer.get("live", 0) == 0, "live, while no node runs a plugin"
     reasons = [{"reason": "SourceUnavailable", "count": 1}]
@@ -120,9 +122,8 @@ def test_progress_sums_node_statuses(world: World) -> None:
     reasons = [{"reason": "AccessDenied", "count": 1}, {"reason": "SourceUnavailable", "count": 2}]
     wait_for_figures(warming, artifact, ready=1, failed=3, failureReasons=reasons)
     world.advance(2)
-    first, second = (
-        datetime.fromisoformat(each["timestamp"]) for each in (answer, progress(world, artifact))
-    )
+    first = datetime.fromisoformat(answer["timestamp"])
+    second = datetime.fromisoformat(progress(world, artifact)["timestamp"])
     assert second > first, "the timestamps of two answers that are seconds apart"
 
 
@@ -167,7 +168,8 @@ def test_unresolved_and_claim_artifacts_report_zeros_and_a_reason(world: World) 
     claimed = world.unresolved("claimed", world.default_repository(), spec=source)
     healthy(world, claimed)
     for artifact in (locked, claimed):
-        answer, what = progress(world, artifact), f"the progress of the artifact {artifact.name}"
+        answer = progress(world, artifact)
+        what = f"the progress of the artifact {artifact.name}"
         assert figures(answer) == {}, what
         assert answer.get("sizeBytes", 0) == 0, f"sizeBytes in {what}"
         assert answer.get("reason"), f"{what} must have a reason, but is {answer}"
@@ -182,13 +184,15 @@ def test_progress_requires_its_own_permission(world: World) -> None:
     """One user may get artifacts, and another may get their progress in team-a. Each must be able
     to read just that, and the second must be refused the progress in team-b.
     """
-    artifact, theirs = world.artifact(), world.artifact(namespace="team-b")
+    artifact = world.artifact()
+    theirs = world.artifact(namespace="team-b")
     own = path_of(artifact).removesuffix("/progress")
     for name, resource, allowed, forbidden in (
         ("watcher", "modelartifacts/progress", path_of(artifact), (own, path_of(theirs))),
         ("reader", "modelartifacts", own, (path_of(artifact),)),
     ):
-        user, grant = world.as_user(name, {}), f"only get on {resource} in team-a"
+        user = world.as_user(name, {})
+        grant = f"only get on {resource} in team-a"
         world.allow(name, resource, "get", "team-a")
         permitted(world, user, allowed, grant)
         for path in forbidden:
@@ -206,7 +210,8 @@ def test_live_bytes_come_from_the_plugin_itself(worlds: Worlds, *, addition: boo
     """
     world = served(worlds(worker=True), ROOT)
     warming = PrefetchWorld(world)
-    artifact, other = world.artifact(), warming.model("other", 700_000)
+    artifact = world.artifact()
+    other = warming.model("other", 700_000)
     stalls = ((artifact, MODEL, 200_000), (other, "model.bin", 600_000))
     for each, path, offset in stalls:
         world.hub.faults.add(Stall(offset=offset), path=path)
@@ -215,7 +220,8 @@ def test_live_bytes_come_from_the_plugin_itself(worlds: Worlds, *, addition: boo
     stalled(world)
     for each, _, offset in stalls:
         # Without our addition, some of the bytes may wait in a read buffer.
-        wait_for_live_bytes(world, each, offset if addition else offset - 100_000)
+        buffered = 0 if addition else 100_000
+        wait_for_live_bytes(world, each, offset - buffered)
     world.node.stop_plugin()
     size = artifact.tree.size_bytes
     warming.report(
@@ -247,7 +253,10 @@ def wait_for_live_bytes(world: World, artifact: Artifact, least_bytes: int) -> N
 
 @contextmanager
 def ports(count: int, silent: int) -> Iterator[tuple[list[int], set[int]]]:
-    """Give loopback ports, and those that were called; the first never answer, the rest hang up."""
+    """Give listening loopback ports, and a set with the indexes of those that got a connection.
+
+    The first `silent` ports never answer, and the others close each connection at once.
+    """
     called: set[int] = set()
     done = threading.Event()
     with ExitStack() as stack:
@@ -277,7 +286,8 @@ def add_downloading_nodes(
     world: World, artifact: Artifact, stored_bytes: int, host: str, https_ports: list[int]
 ) -> None:
     """Add Nodes that report some bytes, each with a copy of the plugin's Pod on one port."""
-    space, names = contract.OPERATOR_NAMESPACE, {f"at-{port}": port for port in https_ports}
+    space = contract.OPERATOR_NAMESPACE
+    names = {f"at-{port}": port for port in https_ports}
     pod = only(world.api.list("v1", "Pod", namespace=space, fields="spec.nodeName=node-a"), "Pod")
     store = world.until(world.node.store, "the node has a NodeModelStore", within_seconds=60)
     entry = {"digest": artifact.digest, "state": "Downloading", "downloadedBytes": stored_bytes}

@@ -31,7 +31,8 @@ class OverlappingWorld(ClusterWorld):
     """The real plugins of other lanes would take a Pod with an address for their peer."""
 
     def __init__(self, backend: Any, options: WorldOptions, lane: str, folder: Path) -> None:
-        self._lane, self._folder = lane, folder
+        self._lane = lane
+        self._folder = folder
         register(folder, contract.HUB_ENDPOINT_SETTING, lane, backend.hub.url)
         super().__init__(backend, options)
 
@@ -82,7 +83,7 @@ class _LentDisk(ForeignDisk):
         return EmulatedUsage(*self._access().call("usage", self._root))
 
     def allocate(self, size_bytes: int) -> None:
-        """Replace the ballast."""
+        """Resize the file that fills the tmpfs."""
         self._access().call("allocate", f"{self._root}/ballast", size_bytes)
 
     def place(self, root: Path, device: str, total_bytes: int = SIZE_BYTES) -> None:

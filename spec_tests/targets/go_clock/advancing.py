@@ -44,7 +44,7 @@ class GoClock(SkippingClock):
         self.shared.close()
 
     def follow(self, program: Program) -> None:
-        """Take account of a program that was started with `shared`."""
+        """Watch the timers of a program that was started with this clock's `shared` offset."""
         self._runtimes.append(GoRuntime(program))
 
     def advance(self, seconds: float, *, exact: bool = False) -> None:
@@ -61,15 +61,21 @@ class GoClock(SkippingClock):
         offset_before = self.offset
         try:
             while (left := target - self.monotonic()) > 0:
-                if (timer := self._next_timer(min(left, 1), exact=exact)) is None:
+                timer = self._next_timer(min(left, 1), exact=exact)
+                if timer is None:
                     pause(_POLL_SECONDS)
                 else:
                     now = self.monotonic()
-                    shortest = _SHORTEST_FAR_STEP if left > _FAR_SECONDS else _SHORTEST_STEP
-                    stop = timer if exact else max(timer, now + shortest)
+                    if exact:
+                        stop = timer
+                    elif left > _FAR_SECONDS:
+                        stop = max(timer, now + _SHORTEST_FAR_STEP)
+                    else:
+                        stop = max(timer, now + _SHORTEST_STEP)
                     self._step_to(min(stop, now + _LONGEST_STEP, target))
                     stepped_at = time.monotonic()
-                before, counted_until = counted_until, time.monotonic()
+                before = counted_until
+                counted_until = time.monotonic()
                 self._count(counted_until - before, busy_seconds=counted_until - stepped_at)
         finally:
             if self.offset != offset_before:
@@ -98,13 +104,18 @@ class GoClock(SkippingClock):
         deadline = self.next_deadline()
         # The programs' sleeps began at some time since the last step. If that was long ago, assume
         # an early one: a step that is too short costs only another step.
-        latest = self._woken_at if exact else self._woken_at + _SHORTEST_STEP
+        latest = self._woken_at
+        if not exact:
+            latest += _SHORTEST_STEP
         began = min(self.monotonic() + _MARGIN_SECONDS, latest)
         for runtime in self._runtimes:
-            if (timeout := runtime.timeout()) is None:
+            timeout = runtime.timeout()
+            if timeout is None:
                 return None
             deadline = min(deadline, began + timeout)
-        return None if self._any_active() else deadline
+        if self._any_active():
+            return None
+        return deadline
 
     def _step_to(self, stop: float) -> None:
         seconds = max(stop - self.monotonic(), 0)
