@@ -49,7 +49,7 @@ _YEAR_SECONDS: Final = 365 * 24 * 3600
 
 
 def host_fault(error: OSError) -> HostFault:
-    """Return what our ports raise for an OSError, for the emulated mounts and disks to raise."""
+    """Convert an OSError of an emulated mount or disk to the product's exception."""
     return HostFault(os.strerror(error.errno or 0), detail=str(error))
 
 
@@ -163,7 +163,7 @@ class Embedded:
         self._cluster.apply([namespace, *self._objects])
 
     def start_worker(self) -> None:
-        """Start the worker and put it behind its Service; its webhooks are up on return."""
+        """Start the worker and route its Service to it. Its webhooks are ready on return."""
         kubeconfig = self._cluster.kubeconfig(self._account(WORKER_ACCOUNT))
         served = self._served(PUBLIC_API)
         flags = dict(arg.partition("=")[::2] for arg in self._worker_container()["args"])
@@ -198,7 +198,7 @@ class Embedded:
             self.route_public_api()
 
     def route_public_api(self) -> None:
-        """Put the public API behind its Service, at the port where the worker serves it now."""
+        """Route the public API's Service to the worker's current port."""
         port = self._worker.public_api_port if self._worker else 0
         self._cluster.webhooks.routes[self.namespace, PUBLIC_API] = ("127.0.0.1", port)
 
@@ -269,7 +269,7 @@ class Embedded:
         return f"system:serviceaccount:{self.namespace}:{name}"
 
     def _wait_for_address(self, name: str) -> str:
-        """Return a Pod's address. That the cluster looks idle does not prove that it has one."""
+        """Wait for a Pod's IP address, which even an idle cluster may not have assigned yet."""
         deadline = time.monotonic() + _POD_START_SECONDS
         while True:
             self._cluster.settle()
@@ -311,7 +311,7 @@ class Embedded:
         return file
 
     def _plugin_pod(self, node: Node) -> Json:
-        """Create the Pod that the DaemonSet's controller would, in place of an earlier one."""
+        """Create or replace a node's plugin Pod, as the DaemonSet controller would."""
         name = f"{PLUGIN_ACCOUNT}-{node.name}"
         client = self._cluster.client
         options = DeleteOptions(grace_period_seconds=0)

@@ -176,7 +176,7 @@ class Api:
         return self._state.kind(resource).schema
 
     def register(self, resource: Resource, subresource: str, virtual: Virtual) -> None:
-        """Handle creates of a resource ("" as subresource) or subresource with a function."""
+        """Register a handler for creates on a resource, or on one of its subresources."""
         key = (resource.group, resource.plural, subresource)
         self._state.virtuals[key] = virtual
 
@@ -215,7 +215,7 @@ class Api:
     def create(
         self, caller: Caller, target: Target, body: Json, options: WriteOptions = _PLAIN_WRITE
     ) -> Outcome:
-        """Create an object (code 201); `body` is taken over and changed in place."""
+        """Create an object (code 201). The caller must not reuse `body`, which is modified."""
         resource = target.resource
         virtual = self._state.virtuals.get((*resource.collection, target.subresource))
         if virtual is not None:
@@ -233,7 +233,7 @@ class Api:
     def update(
         self, caller: Caller, target: Target, body: Json, options: WriteOptions = _PLAIN_WRITE
     ) -> Outcome:
-        """Replace an object, its status or its scale; `body` is taken over, changed in place."""
+        """Replace an object, its status or its scale. `body` is modified in place."""
         self.check_verb(target, "update")
         if self._scales.serves(target):
             return self._scales.update(caller, target, body, options)

@@ -239,7 +239,7 @@ class _ResponseEncoder:
 
 
 class _Tables:
-    """Tables of a watch: only the first has a heading."""
+    """Converts a watch's objects to Tables. Only the first has column definitions."""
 
     def __init__(self, tabulator: tables.TableBuilder) -> None:
         self._tabulator = tabulator

@@ -25,7 +25,7 @@ from emulator.idle import runnable
 
 
 class _JsonConnection:
-    """JSON values over a socket, one a line."""
+    """Sends and receives JSON values over a socket, one per line."""
 
     def __init__(self, sock: socket.socket) -> None:
         self._socket = sock
@@ -40,7 +40,7 @@ class _JsonConnection:
         return json.loads(line) if line else None
 
     def peer(self) -> int:
-        """Return the process at the other end, 0 where the kernel does not tell."""
+        """Return the pid of the other end, or 0 if the kernel does not report it."""
         if not hasattr(socket, "SO_PEERCRED"):
             return 0
         size = struct.calcsize("3i")

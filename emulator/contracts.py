@@ -35,7 +35,7 @@ def new_condition(kind: str, status: str, reason: str, message: str, since: str)
 
 
 def condition_of(object_: Json, kind: str) -> Json:
-    """Return a condition of an object's status; an empty one, of status "", when it has none."""
+    """Return a condition from an object's status. A missing one has the status ""."""
     conditions = (object_.get("status") or {}).get("conditions") or ()
     return next((one for one in conditions if one["type"] == kind), {"status": ""})
 
@@ -47,7 +47,7 @@ class Clock(Protocol):
         """Return seconds since the epoch, UTC."""
 
     def monotonic(self) -> float:
-        """Return seconds that never go back."""
+        """Return the seconds of a monotonic clock."""
 
     def wait(self, condition: threading.Condition, seconds: float | None) -> None:
         """Wait on a held condition until it is notified or `seconds` passed; may return early."""
@@ -170,7 +170,7 @@ class Decision:
 
 
 class Authorizer(Protocol):
-    """Decides who may do what."""
+    """Decides whether a caller may make a request."""
 
     def decide(self, access: Access) -> Decision:
         """Authorize one request; never raises."""
@@ -273,7 +273,7 @@ class Admission(Protocol):
         """
 
     def validate(self, attributes: Attributes, warn: Callable[[str], None]) -> None:
-        """Refuse by raising; runs after validation and the version check."""
+        """Raise ApiError to deny the write. This runs after validation and the version check."""
 
 
 @dataclass(frozen=True, slots=True)

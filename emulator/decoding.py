@@ -112,7 +112,7 @@ def _unrecognized(resource: Resource, body: bytes, reason: str) -> str:
 
 
 def _go_error(body: bytes) -> str:
-    """Return what Go's decoder says of a body that is no JSON."""
+    """Return the error message of Go's decoder for invalid JSON."""
     try:
         json.loads(body)
     except json.JSONDecodeError as error:
@@ -125,7 +125,7 @@ def _go_error(body: bytes) -> str:
 
 
 class _Repeats:
-    """Notices objects that name a field twice while a body is decoded."""
+    """Detects duplicate keys while a JSON body is decoded."""
 
     def __init__(self) -> None:
         self.found = False
@@ -150,7 +150,7 @@ def _json(body: bytes, resource: Resource) -> tuple[Any, tuple[str, ...]]:
 
 
 class _Pairs(list[tuple[str, Any]]):
-    """An object as the pairs it was written in."""
+    """A JSON object as a list of key-value pairs, which preserves duplicate keys."""
 
 
 def _repeated(value: Any, path: str) -> Iterator[str]:
@@ -168,7 +168,7 @@ def _repeated(value: Any, path: str) -> Iterator[str]:
 
 
 def write_options(route: Route, kind: str, field_errors: tuple[str, ...] = ()) -> WriteOptions:
-    """Return write parameters; `kind` names them in a refusal. Raises ApiError 422."""
+    """Parse a write's query parameters. Errors name them as `kind`. Raises ApiError 422."""
     errors = [*_dry_run_errors(route.query.get("dryRun", ()))]
     validation = route.parameter("fieldValidation")
     if validation not in ("", "Ignore", "Strict", "Warn"):

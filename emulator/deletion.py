@@ -27,7 +27,7 @@ ORPHAN = "orphan"
 
 
 class Deletion:
-    """The deleting verbs."""
+    """Implements the delete and deletecollection verbs."""
 
     def __init__(self, state: State, reads: Reads) -> None:
         self._state = state
@@ -100,7 +100,7 @@ class Deletion:
     def _step(
         self, kind: Kind, options: DeleteOptions, stored: Json, review: Review
     ) -> Json | None:
-        """Mark or remove a stored object; None when another write came first."""
+        """Mark a stored object as terminating, or remove it. Return None after a conflict."""
         store, key = self._state.store, collection_of(kind.resource)
         marked = copied(stored)
         self._mark(kind, options, marked)
@@ -135,7 +135,7 @@ class Deletion:
         return None if gone is None else _response_body(kind, gone)
 
     def _mark(self, kind: Kind, options: DeleteOptions, object_: Json) -> None:
-        """Mark a private copy as being deleted; a second delete can only shorten the grace."""
+        """Mark a copy as terminating. A repeated delete can only shorten the grace period."""
         metadata = object_["metadata"]
         _set_finalizers(metadata, options.propagation_policy)
         grace = kind.grace_seconds(object_, options.grace_period_seconds)

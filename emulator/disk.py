@@ -44,7 +44,7 @@ class _Failure:
 
 @dataclass(frozen=True, slots=True)
 class Sync:
-    """One call of `sync_file` or `sync_directory`; `file` is the inode and its size then."""
+    """One call of `sync_file` or `sync_directory`. `file` holds the file's inode and size."""
 
     operation: str
     path: Path
@@ -126,7 +126,7 @@ class EmulatedDisk:
             filesystem.other_bytes = other_bytes
 
     def resize(self, total_bytes: int, path: Path | None = None) -> None:
-        """Give a filesystem another size; other data keeps its bytes."""
+        """Resize a filesystem. The bytes that are used outside the cache stay the same."""
         with self._lock:
             self._filesystem_of(path or self._cache_root).total_bytes = total_bytes
 

@@ -98,7 +98,7 @@ class Recorder:
                 self._written.pop(key, None)
 
     def _combined(self, alike: Key, message: str, now: float) -> tuple[Key, str]:
-        """Return the key that an event counts under, and the message it shows."""
+        """Return an event's deduplication key and message, after combining similar events."""
         record = self._similar.get(alike)
         if record is None or now - record.latest > _SIMILAR_SECONDS:
             record = self._similar[alike] = _Similar()

@@ -8,7 +8,7 @@ from pathlib import Path
 
 
 def remove_folder(folder: Path) -> None:
-    """Remove a folder of the caller's with everything in it, read-only folders too."""
+    """Remove a folder that the caller owns, including its read-only subfolders."""
     folder.chmod(0o700)
     for parent, names, _ in os.walk(folder):
         for name in names:

@@ -72,7 +72,7 @@ class Server:
         return self
 
     def stop(self, drain_seconds: float = 5.0) -> None:
-        """End idle connections and live bodies now, and the others after `drain_seconds`."""
+        """Close idle connections and endless streams now, and the rest after `drain_seconds`."""
         if self._acceptor is None:
             return
         self._stopping = True
@@ -97,7 +97,7 @@ class Server:
         self.stop()
 
     def _accept(self) -> None:
-        """Give each new connection a thread, and close live bodies whose client hung up."""
+        """Start a thread for each new connection, and close streams whose client has gone."""
         listener = self._listener.fileno()
         while not self._stopping:
             ready = {descriptor for descriptor, _ in self._poll.poll()}

@@ -33,7 +33,7 @@ ALLOCATABLE = {"cpu": "64", "memory": "256Gi", "ephemeral-storage": "900Gi", "po
 
 @dataclass(frozen=True, slots=True)
 class NodeOptions:
-    """How a new node differs from the usual one.
+    """The optional settings of a new node.
 
     Args:
         allocatable: resources in addition to cpu, memory and Pods.

@@ -200,7 +200,7 @@ class NodeLifecycle(InformerController):
         return None
 
     def _collect(self, pod: Json, nodes: dict[str, Json]) -> float | None:
-        """Force-delete a Pod whose node has been missing long enough, or return when to."""
+        """Force-delete a Pod whose node has been missing long enough, or return when that is due."""
         uid, name = pod["metadata"]["uid"], pod["spec"].get("nodeName")
         if not name or name in nodes:
             self._missing.pop(uid, None)
@@ -269,7 +269,7 @@ def _ready(node: Json) -> str:
 
 
 def _taints(node: Json, *, evicting: bool) -> list[tuple[str, str]]:
-    """Return which of our taints a node should have."""
+    """Return the not-ready and unreachable taints that a node should have."""
     key = {"True": "", "False": _NOT_READY}.get(_ready(node), _UNREACHABLE)
     if not key:
         return []

@@ -22,7 +22,7 @@ HISTORY = 4096
 
 
 class Event:
-    """One event of a watch; one instance serves every watch that sees the same."""
+    """A watch event. Watches share one instance, so that it is encoded only once."""
 
     __slots__ = ("_line", "object", "type")
 
@@ -90,7 +90,7 @@ def encoded_event(type_: str, object_: Json) -> bytes:
 
 
 def versioned(object_: Json, version: int) -> Json:
-    """Return a shallow copy at another version."""
+    """Return a shallow copy of an object with another resourceVersion."""
     return {**object_, "metadata": {**object_["metadata"], "resourceVersion": str(version)}}
 
 
@@ -163,7 +163,10 @@ class ObjectCollection:
 
 
 class ObjectStore:
-    """Collections under one version counter. Thread-safe; listeners must not block."""
+    """Holds all collections and their shared resourceVersion.
+
+    It is thread-safe, and its listeners must not block.
+    """
 
     def __init__(self) -> None:
         self.lock = threading.RLock()
@@ -227,7 +230,7 @@ class ObjectStore:
             return object_
 
     def remove(self, key: CollectionKey, expected: Json) -> Json | None:
-        """Delete an object; return its last state at the new version, None as in `put`."""
+        """Delete an object and return its last state, or None if another write came first."""
         metadata = expected["metadata"]
         object_key = f"{metadata.get('namespace', '')}/{metadata['name']}"
         with self.lock:

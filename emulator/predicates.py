@@ -17,7 +17,7 @@ UNSCHEDULABLE_TAINT = {"key": "node.kubernetes.io/unschedulable", "effect": "NoS
 
 
 def unfit_reasons(pod: Json, node: Json) -> list[str]:
-    """Return why a Pod does not fit a node, in the scheduler's own words; nothing when it fits."""
+    """Return the scheduler's reasons why a Pod does not fit a node, or none if it fits."""
     if not selected(pod, node):
         return [AFFINITY]
     if (taint := untolerated(pod, node, {"NoSchedule", "NoExecute"})) is not None:
@@ -85,7 +85,7 @@ def unavailable(reasons: Mapping[str, Sequence[str]]) -> str:
 
 
 def finished(pod: Json) -> bool:
-    """Return whether a Pod has ended and holds nothing of its node any more."""
+    """Return whether a Pod has succeeded or failed."""
     return pod.get("status", {}).get("phase") in {"Succeeded", "Failed"}
 
 

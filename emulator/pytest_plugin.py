@@ -42,7 +42,7 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, Any]:
 
 @pytest.fixture
 def cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
-    """Give a test a started cluster, with nodes named node-1 and so on; it goes with the test."""
+    """Start a cluster for one test, with nodes named node-1, node-2 and so on."""
     options: dict[str, Any] = {}
     for mark in request.node.iter_markers(_MARK):
         options = {**mark.kwargs, **options}

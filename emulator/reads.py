@@ -1,4 +1,4 @@
-"""get and list: versions, pages, continue tokens."""
+"""Implements get and list, with resource versions and pagination."""
 
 from __future__ import annotations
 
@@ -129,7 +129,7 @@ def _contents(
 def _take(
     keys: Sequence[str], objects: dict[str, Json], chosen: Selection, limit: int
 ) -> tuple[list[Json], int]:
-    """Return the selected objects up to the limit (0: all), and how many keys were used up."""
+    """Return up to `limit` matching objects (0 for all), and the number of keys scanned."""
     if not chosen:
         taken = keys[:limit] if limit else keys
         return [objects[key] for key in taken], len(taken)

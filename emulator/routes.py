@@ -112,7 +112,7 @@ def _request_verb(
 
 
 def _selected_name(verb: str, parameters: Mapping[str, tuple[str, ...]]) -> str:
-    """Return the one name that a list's field selector allows: access is decided by it."""
+    """Return the name that a list's field selector requires, which is used for authorization."""
     selector = parameters.get("fieldSelector", ("",))[0]
     if verb != "get" or "," in selector or not selector.startswith("metadata.name="):
         return ""

@@ -99,7 +99,7 @@ class Scheduler(InformerController):
 
 
 def _is_pending(pod: Json) -> bool:
-    """Return whether a Pod is ours to place, and not placed yet."""
+    """Return whether a Pod uses this scheduler and has no node yet."""
     spec = pod["spec"]
     return (
         not spec.get("nodeName")

@@ -69,7 +69,7 @@ class Routes(MutableMapping[tuple[str, str], tuple[str, int]]):
 
 @dataclass(frozen=True, slots=True)
 class Address:
-    """Where a program is reached, and under which name its certificate must be valid."""
+    """A server's address, and the name that its certificate must be valid for."""
 
     host: str
     port: int
@@ -125,7 +125,7 @@ FAILURES = (OSError, http.client.HTTPException)
 
 
 def reason(error: Exception, address: Address) -> str:
-    """Return a failed call as a Go client words it."""
+    """Return the message that a Go client gives for a connection error."""
     if isinstance(error, http.client.HTTPException):
         return "EOF"
     if isinstance(error, TimeoutError):

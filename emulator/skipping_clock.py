@@ -59,7 +59,7 @@ class SkippingClock(SystemClock):
         self._wake(self.monotonic())
 
     def wake_all(self) -> None:
-        """Make every thread compute its timeout again, which the jumps have made too long."""
+        """Wake all waiting threads, so that they shorten their timeouts after a skip."""
         self._wake(math.inf)
 
     def _wake(self, up_to: float) -> None:

@@ -66,19 +66,19 @@ class State:
             raise access_denied(access, decision.reason)
 
     def now(self) -> str:
-        """Return the time as objects carry it."""
+        """Return the current time as an API timestamp."""
         return self.time_after(0)
 
     def time_after(self, seconds: float) -> str:
-        """Return the time in some seconds as objects carry it."""
+        """Return the API timestamp of a time that is some seconds from now."""
         return time(self.clock.now() + seconds)
 
     def uid(self, of: str = "") -> str:
-        """Return a new uid; with a seed, the n-th one of the same `of` is always the same."""
+        """Return a new uid. With a seed, the sequence of uids for each `of` is reproducible."""
         return str(uuid.UUID(int=self._random_for(f"uid {of}").getrandbits(128), version=4))
 
     def suffix(self, of: str) -> str:
-        """Return what a generated name ends in; with a seed as for uids."""
+        """Return a random suffix for generateName. With a seed, it is reproducible."""
         return "".join(self._random_for(f"suffix {of}").choices(_ALPHABET, k=5))
 
     def _random_for(self, what: str) -> random.Random:
@@ -112,7 +112,7 @@ class State:
                 raise version_ahead(version, self.store.version)
 
     def retrying(self, attempt: Callable[[], Json | None]) -> Json:
-        """Repeat an optimistic attempt until it wins."""
+        """Repeat an optimistic write until no concurrent write conflicts with it."""
         while (result := attempt()) is None:
             pass
         return result

@@ -102,7 +102,7 @@ class Scales:
 
 
 def scale_paths(kind: Kind) -> Mapping[str, tuple[str, ...]]:
-    """Return where a kind keeps its replicas; empty when it has no scale."""
+    """Return the paths of a kind's replica fields, or none if it has no scale subresource."""
     if isinstance(kind, Custom):
         return kind.scale_paths
     return _BUILTIN_SCALE if kind.resource.plural in _SCALED else {}

@@ -24,7 +24,7 @@ class ResponseFormat:
 
 
 def accepted(header: str | None) -> ResponseFormat:
-    """Return the first form of an Accept header that is served. Raises ApiError 406."""
+    """Return the first supported format in an Accept header. Raises ApiError 406."""
     if not header:
         return ResponseFormat()
     for clause in header.split(","):
@@ -102,7 +102,7 @@ class TableBuilder:
         self._include = include or "Metadata"
 
     def table(self, metadata: Json, objects: Sequence[Json], *, heading: bool = True) -> Json:
-        """Return a Table; watches send the heading once only."""
+        """Return a Table. A watch includes the column definitions only in its first event."""
         definitions = [column.to_wire() for column in self._columns] if heading else None
         return {
             "kind": "Table",

@@ -1,4 +1,4 @@
-"""Times as the API writes them."""
+"""Formats and parses the timestamps of the Kubernetes API."""
 
 from __future__ import annotations
 
@@ -16,5 +16,5 @@ def micro_time(seconds: float) -> str:
 
 
 def seconds_of(text: str) -> float:
-    """Return the seconds since the epoch that a written time stands for."""
+    """Parse a timestamp into seconds since the epoch."""
     return datetime.fromisoformat(text).timestamp()

@@ -193,7 +193,7 @@ def _selected(chosen: Selection, kind: Kind, change: Change) -> tuple[bool, bool
 
 
 class WatchBody:
-    """Iterates on the connection's thread; `close` may come from any other, and more than once."""
+    """The HTTP body of a watch. `close` is thread-safe and idempotent."""
 
     def __init__(
         self,
@@ -201,7 +201,7 @@ class WatchBody:
         shape: Callable[[Json], Json] | None,
         encode: Callable[[str, Json], bytes] = encoded_event,
     ) -> None:
-        """Send events as they are, sharing their bytes, or each object through `shape`."""
+        """`shape` converts each object. Without it, watches share the encoded events."""
         self._stream = stream
         self._events = iter(stream)
         self._shape = shape

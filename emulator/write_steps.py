@@ -62,7 +62,7 @@ class WriteSteps:
         )
 
     def track_and_mutate(self, write: Write, old: Json | None, object_: Json) -> Json:
-        """Record the fields' owners, then let the server's own plugins and webhooks change it."""
+        """Update an object's managed fields, and then run mutating admission on it."""
         admission = self._state.admission
         if not write.silent and not write.applied:
             self._state.patcher.track(write.target, old, object_, self.field_write(write))

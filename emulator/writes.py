@@ -1,4 +1,4 @@
-"""create, update and patch, in the steps that `api` lists."""
+"""Implements create, update and patch. The `api` module lists the steps of a write."""
 
 from __future__ import annotations
 
@@ -105,7 +105,7 @@ class Writes:
         silent: bool = False,
         shown: Callable[[Json], Json] | None = None,
     ) -> Json:
-        """Change a stored object by a function, as the server's own parts do. Raises ApiError."""
+        """Update a stored object with a function, for internal callers. Raises ApiError."""
         kind = self._state.kind(target.resource)
         write = Write(caller, target, kind, options, [], "UPDATE", silent=silent, shown=shown)
 
@@ -265,7 +265,7 @@ def _check_identity(target: Target, object_: Json) -> None:
 
 
 def _check_uid(target: Target, given: Json, old: Json) -> None:
-    """Refuse to replace another object of the same name. Raises ApiError 409."""
+    """Reject an update whose uid differs from the stored object's. Raises ApiError 409."""
     resource = target.resource
     if given.get("uid") and given["uid"] != old["uid"]:
         place = "/".join(
@@ -280,7 +280,7 @@ def _check_uid(target: Target, given: Json, old: Json) -> None:
 
 
 def _check_version(kind: Kind, target: Target, given: Json, old: Json) -> None:
-    """Compare the version that a write was made for with the stored one. Raises ApiError."""
+    """Check a write's resourceVersion against the stored one. Raises ApiError."""
     resource = target.resource
     version = parsed_version(given.get("resourceVersion", ""))
     if not version and not kind.unconditional_update:

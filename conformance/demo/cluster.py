@@ -59,7 +59,7 @@ class DemoCluster:
         self._exits = ExitStack()
 
     def __enter__(self) -> Self:
-        """Start the cluster; `install` brings the implementation."""
+        """Start the cluster. The worker and the plugins are started later, by `install`."""
         self._exits.callback(self._kubectl.close)
         self._exits.callback(self._scraper.close)
         try:
@@ -75,7 +75,7 @@ class DemoCluster:
         return self
 
     def __exit__(self, *_: object) -> None:
-        """Stop everything; a second Ctrl-C meanwhile would leave the model on the disk."""
+        """Stop everything, and ignore Ctrl-C meanwhile so that the model is removed from disk."""
         numbers = (signal.SIGINT, signal.SIGTERM)
         handlers = {number: signal.signal(number, signal.SIG_IGN) for number in numbers}
         try:
@@ -104,7 +104,7 @@ class DemoCluster:
         return values[settings.HUGGING_FACE_ENDPOINT.name]
 
     def _use_hub(self, hub: RemoteHub, namespace: str) -> dict[str, str]:
-        """Return the Settings for the user's hub, whose authorities go into a ConfigMap."""
+        """Return the Settings for the user's hub, and store its CA certificates in a ConfigMap."""
         values = {settings.HUGGING_FACE_ENDPOINT.name: hub.endpoint}
         if hub.ca_pem:
             bundle = new_object("v1", "ConfigMap", _AUTHORITIES, namespace)

@@ -20,7 +20,7 @@ _MEMORY_FILESYSTEMS: Final = frozenset({"tmpfs", "ramfs", "devtmpfs"})
 
 
 def choose_folder(size_bytes: int) -> Path:
-    """Return TMPDIR, or without it the first of /tmp and /var/tmp, if it can hold so much.
+    """Return TMPDIR, or if it is unset /tmp or /var/tmp, provided that it has enough space.
 
     Raises:
         HostFault: none can.

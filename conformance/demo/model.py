@@ -87,7 +87,7 @@ class RemoteHub:
 
     @classmethod
     def of_environment(cls, environment: Mapping[str, str]) -> Self:
-        """Read the variables of the hub's own client.
+        """Read the environment variables that `huggingface_hub` uses.
 
         Raises:
             ConfigurationFault: one of them cannot be used.
@@ -98,7 +98,7 @@ class RemoteHub:
 
 @dataclass(frozen=True, slots=True)
 class Model:
-    """What to deliver, and where from: a hub, or the folder that an emulated hub serves.
+    """The model to deliver, and its source: a real hub, or a folder on an emulated hub.
 
     `note` names patterns that match no file.
     """

@@ -1,4 +1,4 @@
-"""What the demo measured: as a summary for the screen, and as the object of `--json`."""
+"""The demo's measurements, as a summary for the terminal and as the output of `--json`."""
 
 from __future__ import annotations
 

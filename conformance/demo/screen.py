@@ -34,7 +34,7 @@ class Screen:
         self._console.print(Text(f"{self._headings}. {title}", style="bold"))
 
     def say(self, text: str) -> None:
-        """Print one sentence, exactly as it is."""
+        """Print one line of text without interpreting markup."""
         self._console.print(Text(f"   {text}".rstrip()), soft_wrap=True)
 
     def paragraph(self, text: str) -> None:
@@ -86,7 +86,7 @@ class Screen:
         )
 
     def rows(self, titles: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
-        """Draw a plain table; nothing is cut, as kubectl cuts nothing."""
+        """Draw a plain table without truncating cells, like kubectl."""
         lines = [titles, *rows] if titles else rows
         widths = [max(map(cell_len, column)) for column in zip(*lines, strict=True)]
         for line in lines:
@@ -96,7 +96,7 @@ class Screen:
 
 
 class _AverageSpeed(ProgressColumn):
-    """Bytes over the whole time since the bar appeared, in the bar's own unit."""
+    """A progress column that shows the average speed since the bar appeared."""
 
     def render(self, task: Task) -> Text:
         seconds = task.finished_time or task.elapsed

@@ -179,7 +179,7 @@ class _Steps:
         return self._client.create(pod)
 
     def _download_for(self, name: str, node: str) -> Json:
-        """Run a Pod, and show its node's live figures meanwhile."""
+        """Run a Pod, and show its node's download progress until it starts."""
         size_bytes = self._outcome.model_bytes
         with self._screen.progress_bar(node) as bar:
             bar(0, size_bytes)
@@ -264,7 +264,7 @@ class _Steps:
         ]
 
     def _entry(self, node: str) -> Json:
-        """Return what a node reports of the model, or {}."""
+        """Return the model's entry in a node's status, or {} if it has none."""
         for store in self._client.list(API, "NodeModelStore"):
             entries: list[Json] = (store.get("status") or {}).get("models") or []
             for entry in entries:

@@ -38,7 +38,7 @@ class Credentials:
     """Maps static tokens and service account tokens to users."""
 
     def __init__(self, accounts: ServiceAccounts, audiences: Sequence[str]) -> None:
-        """`audiences` are the API server's own."""
+        """`audiences` are the token audiences that the API server itself accepts."""
         self._accounts = accounts
         self.audiences = tuple(audiences)
         self._lock = threading.Lock()

@@ -119,7 +119,7 @@ class NodeAuthorizer:
 
 
 def node_name(caller: Caller) -> str:
-    """Return the node that a caller is the kubelet of, or ""."""
+    """Return the name of the caller's node if the caller is a kubelet, and "" otherwise."""
     if NODES_GROUP in caller.groups and caller.name.startswith(PREFIX):
         return caller.name.removeprefix(PREFIX)
     return ""

@@ -44,7 +44,7 @@ class KeptConnection:
         connect: Callable[[], HTTPConnection],
         exchange: Callable[[HTTPConnection], Result],
     ) -> Result:
-        """Run an exchange on the kept connection if it has that destination, or on a new one."""
+        """Send a request, reusing the open connection if it has the same destination."""
         now = self._clock.monotonic()
         with self._lock:
             kept, self._idle = self._idle, None

@@ -107,7 +107,7 @@ class Aggregation:
     def _outgoing(
         self, caller: Caller, request: Request, address: Address, audit_id: str
     ) -> BackendRequest:
-        """Return the request as the other server gets it."""
+        """Build the request that is forwarded to the extension server."""
         host = f"{address.host}:{address.port}"
         before = request.headers.get_all("X-Forwarded-For")
         kept = [

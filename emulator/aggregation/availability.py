@@ -122,7 +122,7 @@ class AvailabilityController:
         return found is not None and bool(found["spec"].get("service"))
 
     def _next(self) -> str | None:
-        """Wait for the next name that is due; None when stopped."""
+        """Wait until an APIService is due for a check and return its name, or None when stopped."""
         with self._wake:
             while not self._stopped:
                 now = self._clock.monotonic()
@@ -194,7 +194,10 @@ class AvailabilityController:
         return "MissingEndpoints", text
 
     def _write(self, found: Json, condition: Json) -> None:
-        """Set the condition; the time stays when the status does. Raises ApiError."""
+        """Set the Available condition.
+
+        Its transition time changes only with its status. Raises ApiError.
+        """
         before = condition_of(found, "Available")
         if before["status"] == condition["status"]:
             condition["lastTransitionTime"] = before["lastTransitionTime"]

@@ -49,7 +49,7 @@ class FrontProxy:
                 yield _canonical(f"X-Remote-Extra-{quote(key, safe=_KEPT_IN_NAMES)}"), value
 
     def objects(self) -> Iterator[Json]:
-        """Yield the ConfigMap that publishes all this, and the Role that may read it."""
+        """Yield the ConfigMap with the CAs and header names, and the Role that may read it."""
         meta = {"namespace": "kube-system"}
         yield {
             "apiVersion": "v1",

@@ -20,7 +20,7 @@ class LocalServices:
         self._store: ObjectStore = client.api.store
 
     def install(self) -> None:
-        """Create those of the built-in groups."""
+        """Create the APIServices of the built-in groups."""
         served = {(one.group, one.version) for one in self._client.api.resources()}
         for group, version in sorted(served):
             priority = GROUP_PRIORITIES.get(group)
@@ -44,7 +44,7 @@ class LocalServices:
             self._client.delete("apiregistration.k8s.io/v1", "APIService", name)
 
     def _declared(self, group: str, version: str) -> bool:
-        """Return whether a definition that is established serves this version."""
+        """Return whether an established CRD serves this version."""
         return any(
             one["spec"]["group"] == group
             and condition_of(one, "Established")["status"] == "True"

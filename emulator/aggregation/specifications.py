@@ -34,7 +34,7 @@ class OpenApiAggregator:
         self._fetching = threading.Lock()
 
     def index(self) -> dict[str, Json]:
-        """Return the entries of the other servers in the index of version 3."""
+        """Return the extension servers' entries for the OpenAPI v3 index."""
         found = {}
         with self._fetching:
             for spec, document in self._documents("/openapi/v3"):
@@ -54,7 +54,7 @@ class OpenApiAggregator:
         merge(swagger, self._swaggers())
 
     def _swaggers(self) -> Iterator[Json]:
-        """Yield each server's document of version 2, with nothing but its group version's paths."""
+        """Yield each server's OpenAPI v2 document, reduced to the paths of its group version."""
         for spec, document in self._documents("/openapi/v2"):
             prefix = f"/apis/{spec['group']}/{spec['version']}/"
             paths = {
@@ -87,7 +87,7 @@ class OpenApiAggregator:
 
 
 def merge(document: Json, others: Iterable[Mapping[str, Any]]) -> None:
-    """Add other documents of version 2 to one; a definition that differs gets a name of its own."""
+    """Merge other OpenAPI v2 documents into one, renaming definitions that conflict."""
     definitions: Json = document["definitions"]
     for other in others:
         names = {}

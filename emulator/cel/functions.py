@@ -32,7 +32,7 @@ def field_of(value: Any, name: str) -> Any:
 
 
 def indexed(operand: Eval, index: Eval) -> Eval:
-    """Return the evaluation of operand[index]."""
+    """Return a function that evaluates `operand[index]`."""
 
     def evaluate(scope: Scope) -> Any:
         value, key = operand(scope), index(scope)
@@ -61,7 +61,7 @@ def _short_circuit(left: Eval, right: Eval, decides: bool) -> Eval:  # noqa: FBT
 
 
 def combine(operator: str, left: Eval, right: Eval) -> Eval:
-    """Return the evaluation of a binary operator."""
+    """Return a function that evaluates a binary operator."""
     if operator in ("||", "&&"):
         return _short_circuit(left, right, operator == "||")
     function = _OPERATORS[operator]
@@ -115,7 +115,7 @@ _OPERATORS: Mapping[str, Callable[[Any, Any], Any]] = {
 
 
 def call(name: str, function: Callable[..., Any], arguments: list[Eval]) -> Eval:
-    """Return the evaluation of a function call."""
+    """Return a function that evaluates a CEL function call."""
 
     def evaluate(scope: Scope) -> Any:
         try:

@@ -71,7 +71,7 @@ class CompileError(ValueError):
 
 @dataclass(frozen=True, slots=True)
 class CompiledNode:
-    """A compiled part: how to evaluate it, and the schema of the result, where it is known."""
+    """A compiled subexpression: its evaluator and, if known, the schema of its result."""
 
     eval: Eval
     schema: Json | None = None
@@ -100,7 +100,7 @@ def _constant(value: Any) -> CompiledNode:
 
 
 class _CelParser:
-    """Recursive descent; one token of lookahead."""
+    """A recursive descent parser with one token of lookahead."""
 
     def __init__(self, source: str, schemas: dict[str, Json | None]) -> None:
         self.source, self.schemas, self.used = source, schemas, set[str]()
@@ -109,7 +109,7 @@ class _CelParser:
         self.advance()
 
     def fail(self, message: str, at: int | None = None, *, certain: bool = True) -> NoReturn:
-        """Raise a CompileError that points at a column; `certain` if a real server would too."""
+        """Raise a CompileError at a column. `certain` means that a real server fails too."""
         if not certain or _OTHER_SYNTAX.search(self.source):
             message = f"{message}; {MISTAKE_OR_GAP}"
         column = self.start if at is None else at
@@ -152,7 +152,7 @@ class _CelParser:
             self.fail(f"Syntax error: mismatched input '{self.text}' expecting '{text}'")
 
     def ternary(self) -> CompiledNode:
-        """condition ? yes : no"""
+        """Parse `condition ? yes : no`."""
         condition = self.binary(0)
         if not self.take("?"):
             return condition
@@ -163,7 +163,7 @@ class _CelParser:
         return CompiledNode(lambda scope: then(scope) if as_bool(test(scope)) else otherwise(scope))
 
     def binary(self, level: int) -> CompiledNode:
-        """One level of binary operators."""
+        """Parse the binary operators of one precedence level."""
         if level == len(_LEVELS):
             return self.unary()
         left = self.binary(level + 1)
@@ -175,7 +175,7 @@ class _CelParser:
         return left
 
     def unary(self) -> CompiledNode:
-        """! and -"""
+        """Parse the unary operators `!` and `-`."""
         if self.take("!"):
             inner = self.unary().eval
             return CompiledNode(lambda scope: not as_bool(inner(scope)))
@@ -185,7 +185,7 @@ class _CelParser:
         return self.member()
 
     def member(self) -> CompiledNode:
-        """A primary and what follows it: .field, [index], .method(...)"""
+        """Parse a primary expression followed by `.field`, `[index]` or `.method(...)`."""
         node = self.primary()
         while True:
             at = self.start
@@ -207,7 +207,7 @@ class _CelParser:
                 return node
 
     def select(self, operand: CompiledNode, name: str, at: int) -> CompiledNode:
-        """operand.name, checked against the schema."""
+        """Compile `operand.name`, and check the name against the schema."""
         field = re.sub(r"__(dot|dash|slash|underscores)__", lambda one: _UNESCAPED[one[0]], name)
         if field == name:
             field = _ESCAPED_KEYWORD.sub(r"\1", name)
@@ -227,7 +227,7 @@ class _CelParser:
         return CompiledNode(lambda scope: field_of(evaluate(scope), field), below, (operand, field))
 
     def arguments(self) -> list[CompiledNode]:
-        """The rest of an argument list."""
+        """Parse the rest of an argument list."""
         found: list[CompiledNode] = []
         while not self.take(")"):
             found.append(self.ternary())
@@ -237,7 +237,7 @@ class _CelParser:
         return found
 
     def method(self, operand: CompiledNode, name: str) -> CompiledNode:
-        """operand.name(...): a macro or a function on a receiver."""
+        """Parse `operand.name(...)`, which is a macro or a method call."""
         if self.kind == "end":
             self.fail(f"Syntax error: mismatched input '<EOF>' expecting {_STARTS_OR_END}")
         if name in MACROS:
@@ -251,7 +251,7 @@ class _CelParser:
         return CompiledNode(call(name, function, [receiver, *arguments]))
 
     def macro(self, operand: CompiledNode, name: str) -> CompiledNode:
-        """operand.exists(x, predicate) and its relatives."""
+        """Parse a macro such as `operand.exists(x, predicate)`."""
         variable = self.text
         self.advance()
         self.expect(",")
@@ -271,7 +271,7 @@ class _CelParser:
         return CompiledNode(MACROS[name](operand.eval, variable, body))
 
     def primary(self) -> CompiledNode:
-        """A literal, a name, a call, or an expression in parentheses."""
+        """Parse a literal, a name, a call, or an expression in parentheses."""
         kind, text = self.kind, self.text
         if self.take("("):
             node = self.ternary()
@@ -289,7 +289,7 @@ class _CelParser:
         return _constant(_READS[kind](text))
 
     def name(self, name: str) -> CompiledNode:
-        """A literal word, a function call or a variable."""
+        """Parse a keyword literal, a function call or a variable."""
         if name in _WORDS:
             return _constant(_WORDS[name])
         at = self.start
@@ -307,7 +307,7 @@ class _CelParser:
         return CompiledNode(lambda scope: scope[name], self.schemas[name])
 
     def has(self) -> CompiledNode:
-        """has(operand.field)"""
+        """Parse `has(operand.field)`."""
         argument = self.ternary()
         self.expect(")")
         if argument.path is None:
@@ -322,7 +322,7 @@ class _CelParser:
         return CompiledNode(present)
 
     def list_literal(self) -> CompiledNode:
-        """[a, b]"""
+        """Parse a list such as `[a, b]`."""
         parts: list[Eval] = []
         while not self.take("]"):
             parts.append(self.ternary().eval)
@@ -332,7 +332,7 @@ class _CelParser:
         return CompiledNode(lambda scope: [part(scope) for part in parts])
 
     def map_literal(self) -> CompiledNode:
-        """{a: b}"""
+        """Parse a map such as `{a: b}`."""
         parts: list[tuple[Eval, Eval]] = []
         while not self.take("}"):
             key = self.ternary().eval

@@ -21,7 +21,7 @@ from emulator.chart.syntax import (
 
 @dataclass(slots=True)
 class _Scope:
-    """The dot and the variables of one block; `$` is the dot of the whole template."""
+    """The value of `.` and the variables of one block. `$` is the template's root value."""
 
     dot: Value
     variables: dict[str, Value] = field(default_factory=dict)
@@ -119,7 +119,7 @@ class Renderer:
         return self._call(expression, scope)
 
     def _referred(self, reference: FieldReference, scope: _Scope) -> Value:
-        """Follow fields; a missing one is nil, and nil has no fields."""
+        """Resolve a field path. A missing field is nil, and a field of nil is an error."""
         if not isinstance(reference.start, str):
             value = self._value(reference.start, scope)
         elif not reference.start:
@@ -153,7 +153,7 @@ class Renderer:
         return function(*arguments)
 
     def _short_circuit(self, call: Call, scope: _Scope) -> Value:
-        """Return the first operand that decides, without looking at those after it."""
+        """Evaluate `and` or `or`, stopping at the first operand that determines the result."""
         value: Value = None
         for argument in call.arguments:
             value = self._value(argument, scope)

@@ -27,7 +27,7 @@ class Literal:
 
 @dataclass(frozen=True, slots=True)
 class FieldReference:
-    """A path of fields, from the dot (no variable), a variable or an expression in parentheses."""
+    """A field path that starts at `.`, at a variable or at an expression in parentheses."""
 
     start: Expression | str
     path: Path = ()
@@ -35,7 +35,7 @@ class FieldReference:
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """A function, or a method that a reference leads to, with its arguments."""
+    """A function or method call with its arguments."""
 
     function: str | FieldReference
     arguments: tuple[Expression, ...]
@@ -131,7 +131,7 @@ class _TemplateParser:
         self._open: list[Block | None] = []  # one for each `end` to come; None for a define
 
     def run(self) -> tuple[list[Node], dict[str, list[Node]]]:
-        """Read the pieces in order."""
+        """Parse the template's text and actions in order."""
         for text, action in _pieces(self._source):
             if "{{" in text:
                 raise self._error(
@@ -250,7 +250,7 @@ class _TemplateParser:
         raise self._error("only a function takes arguments")
 
     def _arguments(self, tokens: Sequence[_Token]) -> tuple[Expression, ...]:
-        """Read operands side by side; a bare word is a function call without arguments as yet."""
+        """Parse space-separated operands. A bare word becomes a call without arguments."""
         operands: list[Expression] = []
         rest = list(tokens)
         while rest:
@@ -279,7 +279,7 @@ class _TemplateParser:
         return tuple(operands)
 
     def _until_closed(self, rest: list[_Token]) -> list[_Token]:
-        """Take the tokens up to the parenthesis that closes the one just taken."""
+        """Consume the tokens up to the matching closing parenthesis."""
         depth = 1
         for index, token in enumerate(rest):
             depth += {"(": 1, ")": -1}.get(token.text, 0) if token.kind == "symbol" else 0
@@ -294,7 +294,10 @@ class _TemplateParser:
 
 
 def _pieces(source: str) -> Iterator[tuple[str, re.Match[str] | None]]:
-    """Yield the text before each action, trimmed by its dashes, with the action; the rest last."""
+    """Yield each action with the text before it, trimmed as `{{-` and `-}}` ask.
+
+    The text after the last action comes last.
+    """
     position, trim = 0, False
     for action in _ACTION.finditer(source):
         text = source[position : action.start()]
@@ -327,7 +330,7 @@ def _split(tokens: Sequence[_Token], separator: str) -> Iterator[Sequence[_Token
 
 
 def _adjacent_fields(rest: list[_Token]) -> Path:
-    """Take the fields that follow without a blank."""
+    """Consume the `.field` tokens that follow without whitespace."""
     path: list[str] = []
     while rest and rest[0].kind == "field" and rest[0].adjacent and rest[0].text != ".":
         path.append(rest.pop(0).text[1:])

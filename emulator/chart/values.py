@@ -76,7 +76,7 @@ def check(chart: Path, values: Mapping[str, Value]) -> None:
 
 
 def _setting(text: str) -> Json:
-    """Read KEY=VALUE, its key a path with dots."""
+    """Parse KEY=VALUE, where KEY is a dotted path."""
     key, equals, value = text.partition("=")
     words = key.split(".")
     if not equals or not all(words):

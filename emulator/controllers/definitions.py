@@ -33,7 +33,7 @@ class DefinitionController:
         self.work = WorkQueue("definitions")
 
     def establish(self, name: str) -> None:
-        """Accept or refuse a definition's names, say so in its status, and serve it."""
+        """Check a CRD's names for conflicts, update its status, and serve it if they are free."""
         definition = self._state.store.get(_COLLECTION, "", name)
         if definition is None:
             return
@@ -84,7 +84,7 @@ class DefinitionController:
                 self._state.store.rewrite(key, kind.reread)
 
     def _conflict(self, definition: Json) -> tuple[str, str] | None:
-        """Return reason and message when another definition of the group has one of the names."""
+        """Return a reason and message if another CRD of the group uses one of the names."""
         spec = definition["spec"]
         for other in self._state.store.all(_COLLECTION):
             same = other["metadata"]["name"] == definition["metadata"]["name"]

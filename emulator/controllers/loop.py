@@ -18,7 +18,7 @@ _MAX_PENDING = 1024  # irrelevant changes that may queue up before the thread is
 
 
 class Controller(Protocol):
-    """Reacts to changes."""
+    """The interface of a controller that the loop runs."""
 
     @property
     def work(self) -> WorkQueue:
@@ -32,7 +32,7 @@ class Controller(Protocol):
 
 
 class Loop:
-    """The thread. `start` it once; `close` it to end it."""
+    """The thread that runs the controllers, from `start` to `close`."""
 
     def __init__(self, state: State, controllers: Sequence[Controller]) -> None:
         self._state = state

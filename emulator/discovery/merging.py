@@ -18,7 +18,7 @@ _CUSTOM = (1000, 100)
 
 @dataclass(frozen=True, slots=True)
 class RemoteVersion:
-    """One version of a group that another server serves; `resources` as it lists them itself."""
+    """A group version of an extension server, with the resources that the server lists."""
 
     group: str
     version: str

@@ -131,7 +131,7 @@ class _Silent:
         raise StopIteration
 
     def close(self) -> None:
-        """End it, from any thread."""
+        """End the body. This is safe to call from any thread."""
         self._closed.set()
         self._gate.wake()
 

@@ -1,4 +1,4 @@
-"""Faults within a body: bytes wrong, missing, late or too many, and connections that break.
+"""Faults that corrupt, truncate, delay or overrun a response body.
 
 Offsets are positions in the file, not in the response: `Reset(offset=1000)` breaks the response
 with byte 1000, just before that byte. For other responses they are positions in the body.
@@ -29,11 +29,11 @@ class FaultAtOffset:
         return contains and request.method == "GET" and reply.status in {200, 206}
 
     def before(self, reply: HubReply) -> Iterator[bytes]:
-        """Yield the part of the body in front of the byte."""
+        """Yield the part of the body before the fault's offset."""
         return reply.content.pieces(reply.start, self.offset - reply.start)
 
     def after(self, reply: HubReply) -> Iterator[bytes]:
-        """Yield the rest of the body, the byte itself included."""
+        """Yield the body from the fault's offset on."""
         end = reply.start + reply.length
         return reply.content.pieces(self.offset, end - self.offset)
 

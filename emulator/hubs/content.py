@@ -24,11 +24,11 @@ class Content(ABC):
 
     @abstractmethod
     def part(self, start: int, length: int) -> bytes | Iterator[bytes] | FileSlice:
-        """Return a part, in the form that is sent fastest."""
+        """Return a byte range as a response body, in the form that is fastest to send."""
 
     @abstractmethod
     def pieces(self, start: int, length: int) -> Iterator[bytes]:
-        """Yield a part in pieces of at most a megabyte."""
+        """Yield a byte range in chunks of at most a megabyte."""
 
     @cached_property
     def sha256(self) -> str:
@@ -78,11 +78,11 @@ class DiskFile(Content):
             raise HubError(f"cannot read {str(path)!r}: {error.strerror}") from error
 
     def part(self, start: int, length: int) -> FileSlice:
-        """Return a part, to be sent from the page cache."""
+        """Return a byte range as a file slice, which is sent from the page cache."""
         return FileSlice(self._path.open("rb"), start, length)
 
     def pieces(self, start: int, length: int) -> Iterator[bytes]:
-        """Yield a part in pieces; fewer bytes when the file has shrunk."""
+        """Yield a byte range in chunks, and stop early if the file has shrunk."""
         with self._path.open("rb") as file:
             file.seek(start)
             while length > 0 and (piece := file.read(min(length, _PIECE_BYTES))):

@@ -1,4 +1,4 @@
-"""Any local folder as the files of a repository.
+"""Reads a local folder as the files of a repository.
 
 Everything below the folder is served under its own name, links to files followed, so the snapshot
 folders of `huggingface_hub` work as they are. Nothing is left out silently: what cannot be served

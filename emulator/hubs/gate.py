@@ -103,7 +103,7 @@ class FaultRules(Generic[Rule]):
                 self.gate = Gate(self._clock)
 
     def set_blocking(self, *, blocking: bool) -> None:
-        """Say whether faults may block requests, which they must not while the server stops."""
+        """Set whether faults may block requests. Blocking is turned off while the server stops."""
         self._blocking = blocking
         self.release()
 

@@ -18,7 +18,7 @@ _FLUSH = b"0000"
 
 
 def packet(line: str) -> bytes:
-    """Return a line as a packet: its length in four hex digits, itself included, in front."""
+    """Encode a line in git's pkt-line format, with a length prefix of four hex digits."""
     data = line.encode()
     return b"%04x" % (len(data) + 4) + data
 

@@ -35,7 +35,7 @@ _EXPANDED_PAGE_ENTRIES = 50
 
 @dataclass(frozen=True, slots=True)
 class HuggingFaceQuirks:
-    """Behaviour of the real hub that changes under which path, or how many, bytes are logged.
+    """Optional quirks of the real hub. They change the paths and byte counts in the request log.
 
     Args:
         resolve_cache: a git blob is behind a relative redirect to /api/resolve-cache/.
@@ -270,7 +270,7 @@ def _entry(commit: Commit, path: str, *, masked: bool, expand: bool) -> dict[str
 
 
 def _blob(commit: Commit, path: str, *, masked: bool) -> dict[str, Any]:
-    """Return what `blobs=true` adds to a file's name."""
+    """Return the extra fields that a file's entry has with `blobs=true`."""
     entry = _entry(commit, path, masked=masked, expand=False)
     blob = {"blobId": entry["oid"], "size": entry["size"]}
     if "lfs" in entry:

@@ -34,7 +34,7 @@ class Problem(Exception):
 
 @dataclass(frozen=True, slots=True)
 class HubPath:
-    """A parsed path; the verb is `info`, `tree` or `resolve`; `cached` under resolve-cache."""
+    """A parsed path. The verb is `info`, `tree` or `resolve`, and `cached` marks resolve-cache."""
 
     repository: str
     verb: str

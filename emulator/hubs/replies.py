@@ -33,7 +33,7 @@ class HubReply:
         return next((value for key, value in self.headers if key.lower() == name.lower()), "")
 
     def set_header(self, name: str, value: str) -> None:
-        """Replace a header, or add it; an empty value takes it away."""
+        """Set a header. An empty value removes it."""
         self.headers = [pair for pair in self.headers if pair[0].lower() != name.lower()]
         if value:
             self.headers.append((name, value))

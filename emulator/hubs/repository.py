@@ -61,12 +61,12 @@ class CommittedFile:
 
     @cached_property
     def pointer(self) -> bytes:
-        """The LFS pointer that git holds instead."""
+        """The LFS pointer that git stores in place of the content."""
         return git_objects.pointer(self.content.sha256, self.size_bytes)
 
     @cached_property
     def oid(self) -> str:
-        """Git's blob id: the content's, or an LFS file's pointer's."""
+        """The git blob id of the content or, for an LFS file, of its pointer."""
         return git_objects.object_id("blob", self.pointer) if self.lfs else self.content.git_sha1
 
     @property
@@ -167,7 +167,7 @@ class Repository:
         self._point(f"refs/tags/{name}", Ref(commit, tag_object))
 
     def resolve(self, revision: str) -> Commit | None:
-        """Return what a branch, tag, full ref or full commit id names now."""
+        """Return the commit that a branch, tag, full ref or full commit id resolves to."""
         with self._lock:
             for ref in (f"refs/heads/{revision}", f"refs/tags/{revision}", revision):
                 if ref in self._refs:

@@ -126,7 +126,7 @@ class RequestLog:
         return sum(entry.sent_bytes for entry in self.entries(path, host=host))
 
     def peak(self, path: str = "*", *, host: str = "*") -> int:
-        """Return the most requests that were in flight when a matching one came."""
+        """Return the highest number of concurrent requests at the arrival of a matching one."""
         return max((entry.in_flight for entry in self.entries(path, host=host)), default=0)
 
     def clear(self) -> None:

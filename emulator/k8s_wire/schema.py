@@ -47,7 +47,7 @@ class Field(NamedTuple):
 
     @property
     def attribute(self) -> str:
-        """Return its name in a protobuf message, where a name such as `$ref` is not allowed."""
+        """Return the field's attribute name in protobuf, which forbids names such as `$ref`."""
         return f"field{self.number}"
 
 

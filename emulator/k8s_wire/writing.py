@@ -42,7 +42,7 @@ def openapi_v2_document(title: str, version: str) -> bytes:
 
 
 def _delimited(number: int, content: bytes) -> bytes:
-    """Return a field of bytes: a BytesValue with another field number in its first byte."""
+    """Encode a length-delimited field by replacing the field number of a BytesValue."""
     return bytes([number << 3 | 2]) + BytesValue(value=content).SerializeToString()[1:]
 
 

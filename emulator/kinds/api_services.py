@@ -14,7 +14,7 @@ class ApiServices(Builtin):
     """A local APIService is available from its creation."""
 
     def prepare_for_create(self, object_: Json) -> None:
-        """Reset status; what this server serves itself needs no check."""
+        """Reset the status. A local APIService needs no availability check."""
         super().prepare_for_create(object_)
         if object_.get("spec", {}).get("service"):
             return

@@ -47,7 +47,7 @@ class Builtin(Kind):
         return self.profile.name_validator
 
     def decode(self, body: Json) -> tuple[Json, list[str]]:
-        """Return a cleaned copy of a body. Raises ApiError 400 in the decoder's words."""
+        """Return a cleaned copy of a body. Raises ApiError 400 with the message of Go's decoder."""
         kind, version = self.resource.kind, self.resource.version
         given = (body.get("apiVersion") or self.resource.api_version, body.get("kind") or kind)
         if given != (self.resource.api_version, kind):

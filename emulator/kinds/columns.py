@@ -36,7 +36,7 @@ def age(since: str | None, now: float) -> str:
 
 
 def _short(seconds: int) -> str:
-    """Return a duration in one unit, or in two where one alone would say too little."""
+    """Format a duration in one unit, or in two if one would be too imprecise."""
     minutes, hours, days = seconds // 60, seconds // 3600, seconds // 86400
     years = days // 365
     steps = (

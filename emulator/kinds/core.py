@@ -45,7 +45,7 @@ class Namespaces(Builtin):
         object_["spec"] = old["spec"]
 
     def prepare_for_delete(self, object_: Json, now: str) -> bool:
-        """Terminate: the namespace stays until its controller has emptied it. Raises ApiError."""
+        """Mark the namespace as Terminating until it has been emptied. Raises ApiError."""
         name = object_["metadata"]["name"]
         if name in _UNDELETABLE:
             raise forbidden(self.resource, name, "this namespace may not be deleted")
@@ -53,12 +53,12 @@ class Namespaces(Builtin):
         return bool(object_["spec"].get("finalizers"))
 
     def can_be_removed(self, object_: Json) -> bool:
-        """Return whether neither kind of finalizer is left."""
+        """Return whether both metadata.finalizers and spec.finalizers are empty."""
         return super().can_be_removed(object_) and not object_["spec"].get("finalizers")
 
 
 class ResourceQuotas(Builtin):
-    """Nothing is counted here, so only a quota without limits behaves as on a real cluster."""
+    """Usage is not tracked, so only ResourceQuotas without limits are supported."""
 
     def validate_fields(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
         """Refuse limits. Raises ApiError 501."""
@@ -68,7 +68,7 @@ class ResourceQuotas(Builtin):
 
 
 class Nodes(Builtin):
-    """Nodes: status may come with the create, as kubelet does it."""
+    """A Node may be created with a status, as kubelet does."""
 
     def prepare_for_create(self, object_: Json) -> None:
         """Leave the status as given."""
@@ -118,7 +118,7 @@ class Secrets(Builtin):
 
 
 class Services(Builtin):
-    """Services: each gets a cluster address that follows from its name."""
+    """Each Service gets a cluster IP that is derived from its name."""
 
     def prepare_for_create(self, object_: Json) -> None:
         super().prepare_for_create(object_)

@@ -128,7 +128,7 @@ class Custom(Kind):
             raise forbidden(self.resource, object_["metadata"].get("name", ""), text)
 
     def prepare_for_status_update(self, object_: Json, old: Json) -> None:
-        """Keep all of the stored object but status; metadata only serves the version check."""
+        """Take only the status and the resourceVersion from the update."""
         status = object_.get("status")
         given = object_["metadata"]
         kept = {**old["metadata"], "resourceVersion": given.get("resourceVersion", "")}
@@ -141,7 +141,7 @@ class Custom(Kind):
             object_["status"] = status
 
     def bumps_generation(self, object_: Json, old: Json) -> bool:
-        """Count every change outside metadata, and outside status where that is a subresource."""
+        """Return whether anything changed outside metadata and the status subresource."""
         ignored = {"metadata", "status"} if self.has_status else {"metadata"}
         return {name: part for name, part in object_.items() if name not in ignored} != {
             name: part for name, part in old.items() if name not in ignored
@@ -190,7 +190,7 @@ class Custom(Kind):
         return self._columns
 
     def convert(self, object_: Json) -> Json:
-        """Return a stored object under this apiVersion; strategy None does no more."""
+        """Convert a stored object to this version, which changes only its apiVersion."""
         if object_["apiVersion"] == self.resource.api_version:
             return object_
         return {**object_, "apiVersion": self.resource.api_version}

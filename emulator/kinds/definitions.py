@@ -36,7 +36,7 @@ class Definitions(Builtin):
         names.setdefault("listKind", f"{kind}List")
 
     def prepare_for_create(self, object_: Json) -> None:
-        """Start with nothing accepted and the storage version stored."""
+        """Initialize the status with no accepted names and with the storage version."""
         super().prepare_for_create(object_)
         versions = object_.get("spec", {}).get("versions", [])
         stored = [one["name"] for one in versions if one.get("storage")]

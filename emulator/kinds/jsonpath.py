@@ -39,7 +39,7 @@ class JsonPath:
             position = found.end()
 
     def first(self, value: Any) -> Any:
-        """Return the first thing the path finds, None when it finds nothing."""
+        """Return the first value that the path matches, or None."""
         found = [value]
         for step in self._steps:
             found = [below for one in found for below in step(one)]

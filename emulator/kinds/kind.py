@@ -95,7 +95,7 @@ class Kind(abc.ABC):
             _keep(object_, old, "status")
 
     def prepare_for_status_update(self, object_: Json, old: Json) -> None:
-        """Reset on a status update all but status, labels and annotations."""
+        """Discard the changes of a status update outside status, labels and annotations."""
         for part in dict.fromkeys((*object_, *old)):
             if part not in ("status", "metadata", "apiVersion", "kind"):
                 _keep(object_, old, part)
@@ -154,7 +154,7 @@ class Kind(abc.ABC):
         """Return the printer columns."""
 
     def convert(self, object_: Json) -> Json:
-        """Return a stored object in this resource's version; the object itself when it is in it."""
+        """Convert a stored object to this resource's version. It is copied only if that differs."""
         return object_
 
     def store_form(self, object_: Json) -> Json:

@@ -31,7 +31,7 @@ _IMMUTABLE = (
 
 class Pods(Builtin):
     def set_defaults(self, object_: Json) -> None:
-        """Apply the defaults that a Pod has and a template has not."""
+        """Apply the defaults that are specific to Pods, and do not apply to Pod templates."""
         super().set_defaults(object_)
         spec = object_.setdefault("spec", {})
         spec.setdefault("enableServiceLinks", True)
@@ -44,7 +44,7 @@ class Pods(Builtin):
                 resources.setdefault("requests", {}).setdefault(name, amount)
 
     def admit(self, object_: Json, given: AdmissionContext) -> None:
-        """Give the Pod account, token, priority and tolerations. Raises ApiError 403."""
+        """Add the Pod's service account, token, priority and tolerations. Raises ApiError 403."""
         spec = object_["spec"]
         _account(self.resource, object_, given)
         _add_default_tolerations(spec)
@@ -64,16 +64,16 @@ class Pods(Builtin):
         object_["status"] = {"phase": "Pending", "qosClass": _qos_class(object_["spec"])}
 
     def prepare_for_update(self, object_: Json, old: Json, subresource: str) -> None:
-        """Let a binding write node and condition; keep the node in every other update."""
+        """Allow only a binding to set the Pod's node and its PodScheduled condition."""
         if subresource != "binding":
             super().prepare_for_update(object_, old, subresource)
 
     def bumps_generation(self, object_: Json, old: Json) -> bool:
-        """Count changes of the spec; binding to a node does not count."""
+        """Return whether the spec has changed, other than by binding the Pod to a node."""
         return {**object_["spec"], "nodeName": ""} != {**old["spec"], "nodeName": ""}
 
     def prepare_for_status_update(self, object_: Json, old: Json) -> None:
-        """Keep the spec, and the quality class that the server computed."""
+        """Keep the stored spec and QoS class."""
         super().prepare_for_status_update(object_, old)
         qos_class = old.get("status", {}).get("qosClass")
         if qos_class:

@@ -37,7 +37,7 @@ class _Rule:
 
 @dataclass(frozen=True, slots=True)
 class _Level:
-    """The rules on one schema node, and the nodes below that have some."""
+    """The CEL rules of one schema node, and its children that have rules."""
 
     rules: tuple[_Rule, ...]
     properties: dict[str, _Level]
@@ -47,7 +47,7 @@ class _Level:
 
 
 class CelRules:
-    """All rules of a schema; false when there are none. Raises CompileError."""
+    """The compiled rules of a schema. It is falsy if there are none. Raises CompileError."""
 
     def __init__(self, schema: Json) -> None:
         self._root = _level(as_rules_see(schema))
@@ -157,7 +157,7 @@ def _evaluate(level: _Level, value: Any, old: Any, field: str) -> Iterator[Cause
 
 
 def _correlated(level: _Level, element: Any, old: Any) -> Any:
-    """Return the old element with the same map keys; other lists have no history."""
+    """Return the old list item with the same keys. Only lists of type `map` have one."""
     if not level.map_keys or not isinstance(old, list):
         return None
     key = [element.get(name) for name in level.map_keys]

@@ -15,7 +15,7 @@ class CsiDrivers(Builtin):
     """CSIDrivers, whose attachRequired and volumeLifecycleModes are immutable."""
 
     def bumps_generation(self, object_: Json, old: Json) -> bool:
-        """Count the changes that kubelets must notice; there is no generation before the first."""
+        """Return whether kubelets must notice the change. The first such change sets generation."""
         return bool(object_["spec"] != old["spec"])
 
     def validate_fields(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
@@ -61,12 +61,12 @@ class CsiNodes(Builtin):
         spec["drivers"] = spec.get("drivers") or []
 
     def prepare_for_create(self, object_: Json) -> None:
-        """Write no drivers as null, as the server does."""
+        """Store an empty list of drivers as null, like the real server."""
         super().prepare_for_create(object_)
         object_["spec"]["drivers"] = object_["spec"]["drivers"] or None
 
     def prepare_for_update(self, object_: Json, old: Json, subresource: str) -> None:
-        """Write no drivers as null, as the server does."""
+        """Store an empty list of drivers as null, like the real server."""
         super().prepare_for_update(object_, old, subresource)
         object_["spec"]["drivers"] = object_["spec"]["drivers"] or None
 

@@ -10,7 +10,7 @@ _TYPE_META = ("apiVersion", "kind", "metadata")
 
 
 def prune(schema: Json, object_: Json) -> list[str]:
-    """Drop what a schema does not declare, root metadata apart; return the paths."""
+    """Remove undeclared fields outside the root's metadata, and return their paths."""
     dropped: list[str] = []
     _prune_object(schema, object_, "", dropped, keep=_TYPE_META)
     return sorted(dropped)

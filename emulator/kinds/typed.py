@@ -42,7 +42,7 @@ _LAYOUT = "2006-01-02T15:04:05"
 
 
 class UndecodableError(Exception):
-    """A body has a value of a type that its field cannot take; the text is the decoder's."""
+    """A field has a value of the wrong type. The message is that of Go's decoder."""
 
 
 @cache
@@ -55,13 +55,13 @@ def _table() -> Mapping[str, Any]:
 
 @cache
 def fields(class_name: str) -> Mapping[str, str]:
-    """Return the fields of a class and their types, without the mark of required ones."""
+    """Return the fields of a class and their types, without the `!` that marks required fields."""
     return {name: type_.rstrip("!") for name, type_ in _table()["types"][class_name].items()}
 
 
 @cache
 def required(class_name: str) -> frozenset[str]:
-    """Return the fields that every value of a class has."""
+    """Return the required fields of a class."""
     return frozenset(
         name for name, type_ in _table()["types"][class_name].items() if type_.endswith("!")
     )

@@ -159,7 +159,7 @@ class Kubelet:
         return PodVolumes(self._publisher, self._clock, self._machine.kubelet_dir, uid)
 
     def _allocate_address(self, uid: str) -> None:
-        """Give a Pod the lowest address that none of the node's others has."""
+        """Give a Pod the lowest free IP address of the node."""
         taken = set(self._machine.runtime.addresses.values())
         network = self._machine.pod_network
         free = (f"{network}.{number}" for number in range(2, 255))

@@ -32,7 +32,7 @@ class CallError(Exception):
     """A failed call, with kubelet's error text."""
 
     def __init__(self, code: str, description: str) -> None:
-        """`code` is Go's name for it, such as PermissionDenied."""
+        """`code` is Go's name for the gRPC status code, such as PermissionDenied."""
         super().__init__(f"rpc error: code = {code} desc = {description}")
         self.code = code
 
@@ -54,12 +54,12 @@ class Deadlines:
         self._shortened: dict[str, tuple[float, int]] = {}  # method to seconds and times
 
     def shorten(self, method: str, seconds: float, times: int) -> None:
-        """Give the next `times` calls of a method so many seconds."""
+        """Set the timeout of the next `times` calls of a method."""
         with self._lock:
             self._shortened[method] = (seconds, times)
 
     def of(self, method: str, usual_seconds: float) -> float:
-        """Return how long a call that begins now may take."""
+        """Return the timeout for the next call of a method."""
         with self._lock:
             seconds, times = self._shortened.get(method, (usual_seconds, 0))
             if times:
@@ -160,7 +160,7 @@ class RegistrationClient:
 
 
 def _await_listener(path: Path) -> None:
-    """Wait out the gap between a plugin's bind and listen; a stale socket keeps refusing."""
+    """Wait briefly for a socket to accept connections, since a plugin binds before it listens."""
     for _ in range(_LISTEN_ATTEMPTS):
         with socket.socket(socket.AF_UNIX) as probe:
             try:

@@ -15,7 +15,10 @@ EVICTION_HARD: Mapping[str, str] = {
 
 
 def configuration(changes: Mapping[str, Any]) -> dict[str, Any]:
-    """Return configz: kubelet's defaults with some fields changed; None takes a field away."""
+    """Return kubelet's default configuration with overrides.
+
+    An override of None removes a field.
+    """
     fields: dict[str, Any] = {
         "kind": "KubeletConfiguration",
         "apiVersion": "kubelet.config.k8s.io/v1beta1",

@@ -14,7 +14,7 @@ _EVENTS = _IN_MOVED_FROM | _IN_MOVED_TO | _IN_CREATE | _IN_DELETE
 
 
 class FolderWatch:
-    """Calls back after every change of a folder's entries, until closed. Linux's inotify."""
+    """Uses inotify to call a function whenever a folder's entries change, until it is closed."""
 
     def __init__(self, folder: Path, changed: Callable[[], None], *, name: str) -> None:
         """Watch a folder from now on; `changed` runs on the watch's own thread.

@@ -62,7 +62,7 @@ class NodeObjects:
         return self._description.name
 
     def register(self) -> str:
-        """Make the Node and CSINode if they are not there, report ready; return the Node's uid."""
+        """Create the Node and CSINode if needed, report the node as ready, and return its uid."""
         try:
             node = self._client.create(self._new_node())
         except ApiError as error:
@@ -122,7 +122,7 @@ class NodeObjects:
     def add_driver(
         self, driver: str, node_id: str, segments: Mapping[str, str], limit: int
     ) -> None:
-        """Enter a registered driver on the Node, with its topology, and in the CSINode."""
+        """Add a registered driver to the CSINode, and its id and topology labels to the Node."""
         entry: Json = {"name": driver, "nodeID": node_id, "topologyKeys": sorted(segments) or None}
         if limit > 0:
             entry["allocatable"] = {"count": limit}
@@ -230,7 +230,7 @@ def _owned_by(node: Json) -> Json:
 
 
 def _set_node_id(metadata: Json, driver: str, node_id: str) -> None:
-    """Write a driver's entry of the annotation that maps drivers to node ids, or take it out."""
+    """Set or remove a driver's entry in the annotation that maps drivers to node ids."""
     annotations = dict(metadata.get("annotations") or {})
     ids = json.loads(annotations.pop(_NODE_IDS, "{}"))
     ids.pop(driver, None)

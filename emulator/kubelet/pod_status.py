@@ -62,7 +62,7 @@ def _phase(times: ContainerTimes) -> str:
 
 
 def _observed(pod: Json, context: StatusContext) -> Json:
-    """Return the generation that a status is about, from Kubernetes 1.34 on."""
+    """Return the observedGeneration field, which exists from Kubernetes 1.34 on."""
     generation = pod["metadata"].get("generation")
     return {"observedGeneration": generation} if context.minor >= 34 and generation else {}
 

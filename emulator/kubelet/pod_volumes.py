@@ -19,7 +19,7 @@ _ALWAYS_READY = {"configMap", "downwardAPI", "emptyDir", "hostPath", "projected"
 
 
 class PodVolumes:
-    """The volumes of one Pod; `changed` is called when one of them has come or gone."""
+    """The volumes of one Pod. `changed` is called when one is set up or torn down."""
 
     def __init__(
         self,
@@ -74,7 +74,7 @@ class PodVolumes:
             volume.stop()
 
     def remove_folder(self) -> None:
-        """Remove the Pod's folder; there is no volume in it any more."""
+        """Remove the Pod's folder. Its volumes must have been torn down."""
         shutil.rmtree(self._kubelet_dir / "pods" / self._uid, ignore_errors=True)
 
     def _notify(self) -> None:

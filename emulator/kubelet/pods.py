@@ -27,7 +27,7 @@ _RETRY_SECONDS = 1.0
 
 
 class _Stopped(Exception):
-    """kubelet ends; the Pod stays as it is."""
+    """Raised in a Pod's thread when kubelet stops, to leave the Pod unchanged."""
 
 
 @dataclass(slots=True)
@@ -39,7 +39,7 @@ class Runtime:
 
 
 class PodWorker:
-    """A Pod and its thread. `ended` gets the uid when nothing of the Pod is left on the node."""
+    """Runs one Pod on a thread, and calls `ended` with its uid once it is cleaned up."""
 
     def __init__(
         self,
@@ -75,7 +75,7 @@ class PodWorker:
 
     @property
     def finished(self) -> bool:
-        """Return whether the object is gone and nothing of the Pod is left here."""
+        """Return whether the Pod is deleted from the API and cleaned up on the node."""
         with self._condition:
             return self._gone and self._done
 
@@ -222,7 +222,7 @@ class PodWorker:
                 raise
 
     def _delete_object(self) -> None:
-        """Delete the object for good, now that nothing of the Pod is left."""
+        """Remove the Pod from the API, after it has been cleaned up on the node."""
         metadata = self._first["metadata"]
         if self._gone:
             return

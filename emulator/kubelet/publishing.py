@@ -287,7 +287,7 @@ class Publisher:
 
 
 def volumes_on_disk(kubelet_dir: Path) -> list[VolumePath]:
-    """Return every CSI volume that a node's folder still knows of."""
+    """Return every CSI volume that is recorded in a node's kubelet folder."""
     found = kubelet_dir.glob("pods/*/volumes/kubernetes.io~csi/*/vol_data.json")
     return [VolumePath(kubelet_dir, path.parts[-5], path.parts[-2]) for path in sorted(found)]
 

@@ -35,7 +35,7 @@ class _RefusedError(Exception):
 
 @dataclass(slots=True)
 class _Socket:
-    """One socket in the folder, and how far its registration is."""
+    """A plugin's socket and the state of its registration."""
 
     identity: tuple[int, int]  # inode and modification time: these detect a recreated socket
     backoff: Backoff
@@ -198,7 +198,7 @@ class Plugins:
 
 
 def _sockets_in(folder: Path) -> list[tuple[Path, tuple[int, int]]]:
-    """Return the sockets below a folder, hidden ones apart, each with its identity."""
+    """Return the sockets below a folder with their file identities, skipping hidden ones."""
     found = []
     for path in sorted(folder.rglob("*")):
         try:

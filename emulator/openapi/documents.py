@@ -26,14 +26,14 @@ _SCALE = Resource("autoscaling", "v1", "scales", "Scale")
 
 @dataclass(frozen=True, slots=True)
 class Document:
-    """One document, encoded, and the hash of what it was made of."""
+    """An encoded OpenAPI document, and the hash of the resources that it describes."""
 
     content: bytes
     hash: str
 
 
 class Documents:
-    """Makes and keeps the documents of one API server. Thread-safe."""
+    """Builds and caches the OpenAPI documents of one API server. Thread-safe."""
 
     def __init__(self, api: Api, version: str) -> None:
         """`version` is the server's gitVersion, for the info of the documents."""

@@ -1,4 +1,4 @@
-"""Paths: which operations a resource has, with the parameters that clients look for.
+"""Generates the OpenAPI paths of a resource, with the parameters that clients look for.
 
 kubectl decides from these whether it may leave field validation and dry runs to the server.
 """

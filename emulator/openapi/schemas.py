@@ -1,4 +1,4 @@
-"""Schemas: built-in kinds from the table of their fields, custom resources from their CRD.
+"""Generates OpenAPI schemas from the type table of built-in kinds and from CRDs.
 
 Field descriptions of built-in kinds are not part of the table, so `kubectl explain pod` shows
 structure and types without prose; a CRD's own descriptions are all there. Merge keys come from the
@@ -53,7 +53,7 @@ _SIMPLE: dict[str, Json] = {
 
 
 def schema_name(resource: Resource) -> str:
-    """Return the name under which an object's schema stands, as clients know it."""
+    """Return the name of a kind's schema in the OpenAPI document."""
     if resource.custom:
         return ".".join([*reversed(resource.group.split(".")), resource.version, resource.kind])
     group = (resource.group or "core").partition(".")[0]
@@ -105,7 +105,7 @@ def _custom(crd_schema: Json) -> Json:
 
 
 def _published(schema: Any) -> Any:
-    """Return a copy in which a value that may be a number or a string says so in plain OpenAPI."""
+    """Return a copy of a schema that expresses int-or-string fields in standard OpenAPI."""
     if isinstance(schema, list):
         return [_published(item) for item in schema]
     if not isinstance(schema, dict):

@@ -20,7 +20,7 @@ Path = tuple[str, ...]
 
 @dataclass(slots=True)
 class FieldSet:
-    """A set of paths below one point."""
+    """A set of field paths, stored as a tree."""
 
     members: set[str] = field(default_factory=set)
     children: dict[str, FieldSet] = field(default_factory=dict)
@@ -52,7 +52,7 @@ class FieldSet:
         return wire
 
     def insert(self, path: Path) -> None:
-        """Add one path, not empty."""
+        """Add a path, which must not be empty."""
         node = self
         for element in path[:-1]:
             node = node.children.setdefault(element, FieldSet())
@@ -63,11 +63,11 @@ class FieldSet:
         return element in self.members or element in self.children
 
     def below(self, element: str) -> FieldSet:
-        """Return the set of what follows an element; empty when nothing does."""
+        """Return the subtree below a path element, which may be empty."""
         return self.children.get(element) or FieldSet()
 
     def paths(self, prefix: Path = ()) -> Iterator[Path]:
-        """Yield every path: the members of a node before what is below it."""
+        """Yield every path, with a node's direct members before their descendants."""
         for element in sorted(self.members):
             yield (*prefix, element)
         for element in sorted(self.children):
@@ -110,7 +110,7 @@ class FieldSet:
         return result
 
     def only(self, element: str) -> FieldSet:
-        """Return what is at or below one element."""
+        """Return the subset of paths that start with this element."""
         result = FieldSet()
         if element in self.members:
             result.members.add(element)

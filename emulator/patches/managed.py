@@ -74,7 +74,7 @@ def owner(manager: str, operation: str, api_version: str, subresource: str) -> F
 
 
 def write(managed: Managed) -> list[Json]:
-    """Write managedFields, appliers first, then by time and name."""
+    """Encode managedFields, sorted with Apply entries first and then by time and name."""
     ordered = sorted(
         managed.items(),
         key=lambda held: (

@@ -147,7 +147,7 @@ class FieldPatcher:
         return managed.disown(entries, writer, change)
 
     def _left_by_client_side_apply(self, target: Target, live: Json, write: FieldWrite) -> FieldSet:
-        """Return what kubectl may take over without force: what its own client-side apply wrote.
+        """Return the fields of a client-side apply, which kubectl may take over without force.
 
         That is every field of the last applied configuration which the object still has as applied.
         """

@@ -57,7 +57,7 @@ class BuiltinShape:
         return builtin.list_keys(self._name, self._parent)
 
     def key_default(self, name: str) -> Any:
-        """Return what a key is when an item leaves it out."""
+        """Return the default value of a merge key that a list item omits."""
         return builtin.KEY_DEFAULTS.get(name)
 
     def type_error(self, value: Any) -> str:
@@ -176,7 +176,7 @@ class SchemaShape:
 
 
 def _mismatch(kind: str, value: Any) -> str:
-    """Return why a value is not of a JSON schema type, or "" when it is, or the type is open."""
+    """Return the error for a value that does not have a JSON schema type, or ""."""
     if value is None or not kind:
         return ""
     if kind in {"object", "array"}:

@@ -51,7 +51,7 @@ def _merge_map(target: Json, patch: Json, name: str) -> Json:
 
 
 def _reduced(target: Json, patch: Json) -> Json:
-    """Return the target without what the patch's own directives take out of it."""
+    """Return the target without the values that the patch's directives remove."""
     retained = patch.get(_RETAIN, target)
     reduced = {key: value for key, value in target.items() if key in retained}
     for key, values in patch.items():
@@ -105,7 +105,7 @@ def _merge_list(target: list[Any], patch: list[Any], key: str, name: str) -> lis
 
 
 def _ordered(items: list[Any], order: list[Any], key: str) -> list[Any]:
-    """Return the items in the patch's order; one it does not name stays behind its neighbour."""
+    """Sort items into the patch's order. An unlisted item stays after its predecessor."""
     names = [_identity(entry, key) for entry in order]
     named = [item for item in items if _identity(item, key) in names]
     result = sorted(named, key=lambda item: names.index(_identity(item, key)))
@@ -120,7 +120,7 @@ def _identity(item: Any, key: str) -> Any:
 
 
 def _without_directives(value: Any) -> Any:
-    """Return a copy without directives and without nulls, as a value that replaces another."""
+    """Return a copy of a patch value without directives and nulls."""
     if isinstance(value, dict):
         return {
             key: _without_directives(item)

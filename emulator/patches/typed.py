@@ -74,7 +74,7 @@ class Comparison:
 
 
 def compare(before: Any, after: Any, shape: MergeShape) -> Comparison:
-    """Return what changed between two documents, containers included when they came or went."""
+    """Return the paths that differ between two documents, including added and removed containers."""
     result = Comparison()
     _compare(before, after, shape, (), result)
     return result
@@ -123,7 +123,7 @@ def _differing(before: Json, after: Json, shape: MergeShape) -> dict[str, MergeS
 
 
 def _is_leaf(value: Any, parts: Parts | None) -> bool:
-    """Return whether a value is a true leaf: no container, nor the null that stands for one."""
+    """Return whether a value is a leaf, and not a container or a null in place of one."""
     return parts is None and value is not None
 
 
