@@ -115,7 +115,7 @@ class AggregatedSession(SecuredSession):
         self.clock.wait_idle()
 
     def serve(self) -> None:
-        """Put the backend behind a Service by a route, and an APIService before it."""
+        """Route a Service to the backend, and register an APIService for that Service."""
         port = {"port": self.backend.server.port, "protocol": "TCP", "name": "https"}
         service = {"metadata": {"name": "agg"}, "spec": {"ports": [port]}}
         self.make("POST", "/api/v1/namespaces/default/services", service)
@@ -187,7 +187,7 @@ def _shown(request: Request) -> Json:
 
 @contextmanager
 def aggregated(hosts: tuple[str, ...] = ("agg.default.svc",)) -> Iterator[AggregatedSession]:
-    """Open a session on a server with an aggregator, and start the program behind it."""
+    """Open a session on a server with an aggregator, and start the extension server."""
     clock = ManualClock()
     with ExitStack() as stack:
         opened = stack.enter_context(secured(AggregatedSession, clock))

@@ -121,7 +121,7 @@ class Bindings:
 
 
 def read_token(token: str) -> dict[str, Any] | None:
-    """Return what a continue token holds, None when it is none."""
+    """Decode a continue token. Return None if the text is not such a token."""
     try:
         found = json.loads(base64.urlsafe_b64decode(token + "=" * (-len(token) % 4)))
     except ValueError:
@@ -152,7 +152,8 @@ class _Comparison:
     def _lists(self, recorded: list[Any], ours: list[Any], path: str) -> Iterator[str]:
         if path.rpartition(".")[2] in ("causes", "managedFields"):
             # Their order is that of a Go map, so it is random.
-            recorded, ours = sorted(recorded, key=self._order), sorted(ours, key=self._order)
+            recorded = sorted(recorded, key=self._order)
+            ours = sorted(ours, key=self._order)
         if len(recorded) != len(ours):
             counts = f"recorded {len(recorded)}, got {len(ours)}"
             yield f"{path}: {counts}: {_short(recorded)} and {_short(ours)}"
@@ -185,7 +186,8 @@ class _Comparison:
         return self._bindings.same(recorded, ours, key)
 
     def _same_token(self, recorded: str, ours: str) -> bool:
-        left, right = read_token(recorded), read_token(ours)
+        left = read_token(recorded)
+        right = read_token(ours)
         if left is None or right is None:
             return recorded == ours
         versions = (str(left.pop("rv")), str(right.pop("rv")))

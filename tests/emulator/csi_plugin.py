@@ -60,7 +60,7 @@ class Script:
 
 
 def refuse_in_turn(*codes: str) -> Callable[..., None]:
-    """Return a script's function that refuses with these codes in turn, then does nothing."""
+    """Return a `Script` callback that fails with each of these codes once, and then succeeds."""
     left = deque(codes)
 
     def refuse(*_: object) -> None:
@@ -181,7 +181,7 @@ class Plugin:
         return csi_pb2.NodePublishVolumeResponse()
 
     def NodeUnpublishVolume(self, request: Any, context: Any) -> Any:  # noqa: N802 - the same
-        """Take the bind off and remove the target."""
+        """Unmount the target and remove it."""
         self._handle("NodeUnpublishVolume", request, context, self.script.unpublish)
         target = Path(request.target_path)
         self._mounts.unmount(target)

@@ -53,7 +53,8 @@ def _named(change: Change) -> str:
     """Return an object's key; the generated name of an Event depends on thread order."""
     if change.collection != ("", "events"):
         return change.key
-    about, event = change.object["involvedObject"], change.object
+    about = change.object["involvedObject"]
+    event = change.object
     return "/".join((change.namespace, about["name"], event["reason"], event["message"]))
 
 
@@ -68,7 +69,7 @@ def _stable(value: Any) -> Any:
 
 @contextmanager
 def _scenario(cluster: Cluster, clock: ManualClock) -> Iterator[None]:
-    """Publish with retries, lose and regain a node, restart kubelet, flicker, empty a namespace."""
+    """Run mounts with retries, a node outage, a kubelet restart and a namespace's deletion."""
     nodes = [cluster.add_node(name) for name in ("node-a", "node-b")]
     scripts = [
         Script(publish=refuse_in_turn("UNAVAILABLE", "INTERNAL")),

@@ -16,7 +16,7 @@ from emulator.contracts import Json
 
 
 class HttpClient:
-    """Sends each request on a connection of its own, with the token that the file has then."""
+    """Opens a new connection for each request, and rereads the token from the kubeconfig."""
 
     def __init__(self, kubeconfig: Path, headers: Mapping[str, str] | None = None) -> None:
         self._kubeconfig = kubeconfig
@@ -34,7 +34,7 @@ class HttpClient:
 
     @contextmanager
     def watch(self, path: str) -> Iterator[http.client.HTTPResponse]:
-        """Open a watch; read it by `event`."""
+        """Open a watch. Pass the result to `event` to read from it."""
         with closing(self._request("GET", path, None, "")) as connection:
             response = connection.getresponse()
             assert response.status == 200
@@ -45,7 +45,8 @@ class HttpClient:
         self, method: str, path: str, body: Json | None, content_type: str
     ) -> http.client.HTTPSConnection:
         content = json.loads(self._kubeconfig.read_text("utf-8"))
-        cluster, user = content["clusters"][0]["cluster"], content["users"][0]["user"]
+        cluster = content["clusters"][0]["cluster"]
+        user = content["users"][0]["user"]
         authority = base64.b64decode(cluster["certificate-authority-data"]).decode()
         trust = ssl.create_default_context(cadata=authority)
         address = urlsplit(cluster["server"])

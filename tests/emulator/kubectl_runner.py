@@ -29,7 +29,7 @@ class Kubectl:
         self._environment = {"HOME": str(home), "PATH": os.environ["PATH"]}
 
     def run(self, command: str, *, sent: str = "", code: int = 0) -> str:
-        """Run one command, words apart by spaces; return what it printed.
+        """Run a command, whose arguments are separated by spaces, and return its output.
 
         Fails when it exits otherwise, or prints anything to stderr while it should succeed.
         """
@@ -51,7 +51,7 @@ class Kubectl:
         return found
 
     def begin(self, command: str) -> subprocess.Popen[str]:
-        """Start a command that goes on until its own time limit."""
+        """Start a command in the background. It must have its own timeout."""
         return subprocess.Popen(  # noqa: S603 - the test's own command
             [*self._command, *command.split()],
             env=self._environment,

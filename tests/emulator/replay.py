@@ -29,7 +29,7 @@ NOW = 1_767_225_600.0
 
 
 class SteppingClock:
-    """A clock whose waits with a deadline pass at once; the time of day stands still."""
+    """A clock on which timed waits return at once, and whose time of day never changes."""
 
     def __init__(self) -> None:
         self._monotonic = 0.0
@@ -42,7 +42,7 @@ class SteppingClock:
         return self._monotonic
 
     def wait(self, condition: threading.Condition, seconds: float | None) -> None:
-        """Let a deadline pass; without one, wait for the notification."""
+        """Skip ahead by the timeout. Without a timeout, wait for a notification."""
         if seconds is None:
             condition.wait()
         else:
@@ -139,7 +139,7 @@ class Session:
         return found
 
     def play(self, recording: str, hooks: Mapping[str, Hook]) -> Session:
-        """Play every exchange; what differs is kept for `check`."""
+        """Replay every exchange, and store the mismatches for `check`."""
         played = exchanges(recording)
         unknown = hooks.keys() - {exchange["name"] for exchange in played}
         assert not unknown, f"hooks for exchanges that {recording} lacks: {sorted(unknown)}"
@@ -148,7 +148,7 @@ class Session:
         return self
 
     def play_one(self, exchange: Json, hook: Hook = _NOTHING) -> None:
-        """Play one exchange; what differs is kept for `check`."""
+        """Replay one exchange, and store the mismatches for `check`."""
         if hook.before:
             hook.before(self)
         if "request" in exchange:
@@ -167,7 +167,8 @@ class Session:
         return differences(recorded, hook.observe(self), self.bindings)
 
     def _exchange(self, exchange: Json, hook: Hook) -> list[str]:
-        request, recorded = exchange["request"], exchange["response"]
+        request = exchange["request"]
+        recorded = exchange["response"]
         path, _, query = request["path"].partition("?")
         pairs = [
             (k, self.bindings.parameter(k, v)) for k, v in parse_qsl(query, keep_blank_values=True)

@@ -192,7 +192,7 @@ def core(opened: Session, plural: str, document: Json, *, namespace: str = "t1")
 
 
 def allow_agent(opened: Session) -> None:
-    """Give the recordings' service account its rights, by the names in the recordings."""
+    """Grant the service account its permissions, under the recorded role names."""
     rule = {
         "apiGroups": ["rig.example.io"], "resources": ["widgets", "widgets/status"], "verbs": ["*"],
     }  # fmt: skip

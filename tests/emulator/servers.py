@@ -108,7 +108,7 @@ def made(namespace: str, *objects: dict[str, Any]) -> Callable[[Session], None]:
 
 @contextmanager
 def running(admission: Admission | None = None) -> Iterator[Client]:
-    """Run one server; give its admin's client."""
+    """Run an API server, and yield a client for its administrator."""
     state = State(SteppingClock())
     state.admission = admission
     api = Api(state)

@@ -91,7 +91,7 @@ def test_an_apply_that_creates_needs_both_permissions(cluster: Cluster) -> None:
     [("1.29", {"pod-name", "pod-uid"}), ("1.30", {"pod-name", "pod-uid", "credential-id"})],
 )
 def test_pod_token_claims_by_version(kubernetes: str, extra_keys: set[str]) -> None:
-    """A token has an id of its own from 1.30 on; it is good up to its expiry and no longer."""
+    """A token has a unique id from Kubernetes 1.30 on, and is valid until it expires."""
     with Cluster(kubernetes=kubernetes, clock=ManualClock()) as cluster:
         pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p", "namespace": "default"}}
         cluster.client.create({**pod, "spec": {"containers": [{"name": "c", "image": "i"}]}})
@@ -123,7 +123,9 @@ def test_webhook_reinvocation(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize(("policy", "refused"), [("Fail", True), ("Ignore", False)])
-def test_a_condition_that_fails(cluster: Cluster, policy: str, *, refused: bool) -> None:
+def test_a_failing_match_condition_follows_the_failure_policy(
+    cluster: Cluster, policy: str, *, refused: bool
+) -> None:
     """An expression that cannot be evaluated refuses the write unless failurePolicy is Ignore."""
     condition = {"name": "c", "expression": "object.spec.missing == 1"}
     options: dict[str, Any] = {"matchConditions": [condition], "failurePolicy": policy}

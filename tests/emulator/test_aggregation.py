@@ -63,8 +63,7 @@ def _advance(opened: AggregatedSession, seconds: float) -> None:
     opened.clock.advance(seconds)
 
 
-def test_unavailable_reasons(opened: AggregatedSession) -> None:
-    """From no Service to a server that answers, the condition names what is wrong."""
+def test_the_available_condition_names_each_cause_of_failure(opened: AggregatedSession) -> None:
     opened.make("POST", SERVICES, opened.service())
     assert _condition(opened)[1] == "ServiceNotFound"
     body = {"metadata": {"name": "agg"}, "spec": {"ports": [{"port": 1, "protocol": "TCP"}]}}
@@ -85,8 +84,7 @@ def test_unavailable_reasons(opened: AggregatedSession) -> None:
     assert _condition(opened) == ("True", "Passed", "all checks passed")
 
 
-def test_a_route_is_noticed_at_once(opened: AggregatedSession) -> None:
-    """A route stands in for endpoints, without time passing; when it goes, so does the server."""
+def test_adding_or_removing_a_route_changes_availability_at_once(opened: AggregatedSession) -> None:
     opened.serve()
     assert _condition(opened)[0] == "True"
     del opened.webhooks.routes["default", "agg"]
@@ -95,13 +93,14 @@ def test_a_route_is_noticed_at_once(opened: AggregatedSession) -> None:
 
 
 def test_failing_server_is_unavailable_until_it_recovers(opened: AggregatedSession) -> None:
-    """Half a minute after it began to fail it is unavailable; it is tried again by itself."""
+    """The APIService becomes unavailable after 30 seconds, and is rechecked automatically."""
     opened.serve()
     opened.backend.override = lambda _: json_response(500, {})
     assert _condition(opened)[0] == "True"
     _advance(opened, 30)
     status, reason, message = _condition(opened)
-    assert (status, reason) == ("False", "FailedDiscoveryCheck")
+    assert status == "False"
+    assert reason == "FailedDiscoveryCheck"
     url = f"https://127.0.0.1:{opened.backend.server.port}{ROOT}"
     assert message == f"failing or missing response from {url}: bad status from {url}: 500"
     opened.backend.override = lambda _: None
@@ -109,7 +108,9 @@ def test_failing_server_is_unavailable_until_it_recovers(opened: AggregatedSessi
     assert _condition(opened)[0] == "True"
 
 
-def test_a_server_that_waits_for_admission_policies_is_a_gap(opened: AggregatedSession) -> None:
+def test_waiting_for_admission_policies_is_reported_as_an_emulator_gap(
+    opened: AggregatedSession,
+) -> None:
     """k8s.io/apiserver refuses writes until it has listed MutatingAdmissionPolicies."""
     opened.serve()
     gaps: list[str] = []
@@ -122,7 +123,7 @@ def test_a_server_that_waits_for_admission_policies_is_a_gap(opened: AggregatedS
 
 
 def test_discovery_is_merged(opened: AggregatedSession) -> None:
-    """Group list, group and aggregated discovery tell of both servers, in their order."""
+    """All discovery documents list the groups of both servers, in the right order."""
     custom = definition("gadgets", "Gadget")
     custom["metadata"]["name"] = "gadgets.agg.example.io"
     custom["spec"]["group"] = "agg.example.io"
@@ -193,7 +194,7 @@ class _Endless:
 
 
 def test_a_watch_streams_and_ends_with_its_client(opened: AggregatedSession) -> None:
-    """An event comes through while the watch is open; closing it here ends it there."""
+    """Events are proxied as they occur, and a client's disconnect closes the backend's stream."""
     opened.serve()
     stream = _Endless()
 

@@ -1,4 +1,4 @@
-"""OpenAPI of servers behind the emulated one: listed, passed on, and merged into version 2."""
+"""The OpenAPI documents of extension servers are indexed, proxied and merged."""
 
 from __future__ import annotations
 
@@ -111,9 +111,11 @@ def test_openapi_v2_merge_renames_conflicting_definitions(
 def test_failing_server_keeps_its_last_documents(opened: AggregatedSession) -> None:
     """The last good documents are served until the APIService is deleted."""
     opened.backend.override = openapi = OpenApiBackend()
-    known = get(opened, "/openapi/v3"), get(opened, "/openapi/v2")
+    known_v3 = get(opened, "/openapi/v3")
+    known_v2 = get(opened, "/openapi/v2")
     openapi.down = True
-    assert (get(opened, "/openapi/v3"), get(opened, "/openapi/v2")) == known
+    assert get(opened, "/openapi/v3") == known_v3
+    assert get(opened, "/openapi/v2") == known_v2
     headers = certificate("admin", "system:masters")
     opened.send("DELETE", f"{SERVICES}/v1.agg.example.io", headers=headers)
     opened.wait_idle()

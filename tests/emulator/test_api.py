@@ -27,8 +27,7 @@ def concurrently(count: int, act: Callable[[int], None]) -> list[BaseException]:
     return [error for future in futures if (error := future.exception())]
 
 
-def test_concurrent_creates_of_one_name(client: Client) -> None:
-    """One of several concurrent creates succeeds; the others get AlreadyExists."""
+def test_only_one_concurrent_create_of_a_name_succeeds(client: Client) -> None:
 
     def create(_: int) -> None:
         client.create(config_map("same"))
@@ -39,8 +38,7 @@ def test_concurrent_creates_of_one_name(client: Client) -> None:
     ] * 7
 
 
-def test_no_patch_is_lost(client: Client) -> None:
-    """Patches of different fields at the same time all arrive, and none sees a conflict."""
+def test_concurrent_patches_of_different_fields_all_succeed(client: Client) -> None:
     client.create(config_map("shared", start="0"))
 
     def patch(index: int) -> None:
@@ -53,8 +51,7 @@ def test_no_patch_is_lost(client: Client) -> None:
     assert data == {"start": "0", **{f"k{index}": "9" for index in range(8)}}
 
 
-def test_a_watch_shows_every_write_in_order(client: Client) -> None:
-    """While many write, a watch sees each write once and versions that only rise."""
+def test_a_watch_shows_concurrent_writes_once_and_in_order(client: Client) -> None:
     with client.watch("v1", "ConfigMap", namespace="default") as watch:
 
         def write(index: int) -> None:
@@ -70,7 +67,7 @@ def test_a_watch_shows_every_write_in_order(client: Client) -> None:
 
 
 def test_history_is_bounded(client: Client) -> None:
-    """After more writes than are kept, an old version is 410 for a watch and for a page."""
+    """A watch or a list page at a version that has left the history gets 410."""
     for index in range(3):
         client.create(config_map(f"m{index}"))
     target = Target(client.api.resource("", "v1", "configmaps"), "default")

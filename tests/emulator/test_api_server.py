@@ -93,7 +93,7 @@ def test_hundreds_of_watches_see_one_write(api: Api, server: Server) -> None:
 
 
 def test_stopping_the_server_ends_its_watches(api: Api, server: Server) -> None:
-    """A watch ends as a stream ends when the server stops, and the store has no listener left."""
+    """The client sees a clean end of the stream, and the store's listener is removed."""
     stream = Stream(server, "")
     stream.head()
     server.stop()
@@ -114,13 +114,15 @@ def test_internal_error_is_a_500_status(
 
     monkeypatch.setattr(api, "list", broken)
     status, body = send(server, "GET", MAPS)
-    assert (status, body["kind"], body["code"]) == (500, "Status", 500)
+    assert status == 500
+    assert body["kind"] == "Status"
+    assert body["code"] == 500
     assert "planted" in caplog.text
     assert "planted" not in body["message"]
 
 
 def test_only_the_emulators_own_gaps_are_reported(api: Api, server: Server) -> None:
-    """A missing resource and a missing part of a CRD are gaps, and a client's mistake is none."""
+    """A resource or CRD feature that is not emulated is reported, but a client's error is not."""
     gaps: list[str] = []
     api.gap_listeners.append(gaps.append)
     definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
@@ -182,7 +184,9 @@ def define(api: Api, server: Server, part: Json) -> tuple[int, list[str]]:
     ],
     ids=str,
 )
-def test_what_the_emulator_cannot_compile_is_a_gap(api: Api, server: Server, valid: Json) -> None:
+def test_a_valid_schema_that_cannot_be_compiled_is_an_emulator_gap(
+    api: Api, server: Server, valid: Json
+) -> None:
     """A real server accepts these schemas, so their refusal is not the client's fault."""
     status, (gap,) = define(api, server, valid)
     assert status == 422
@@ -198,12 +202,14 @@ def test_what_the_emulator_cannot_compile_is_a_gap(api: Api, server: Server, val
     ],
     ids=str,
 )
-def test_a_certain_mistake_is_no_gap(api: Api, server: Server, wrong: Json) -> None:
+def test_an_invalid_schema_is_not_an_emulator_gap(api: Api, server: Server, wrong: Json) -> None:
     """A real server refuses these schemas too."""
     assert define(api, server, wrong) == (422, [])
 
 
 @pytest.mark.parametrize("field", ["metadata.name", "kind", "inner.metadata.name", "__namespace__"])
-def test_fields_that_a_schema_does_not_spell_out(api: Api, server: Server, field: str) -> None:
+def test_cel_rules_can_read_implicit_and_escaped_fields(
+    api: Api, server: Server, field: str
+) -> None:
     """A rule may read every object's name and kind, and a field that is named like a keyword."""
     assert define(api, server, rule(f"self.{field} != ''")) == (201, [])

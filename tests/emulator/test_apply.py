@@ -1,4 +1,4 @@
-"""Server-side apply, and who owns which field after which write."""
+"""Tests server-side apply and field ownership."""
 
 from __future__ import annotations
 
@@ -63,7 +63,8 @@ class Applier:
 
     def __init__(self, resource: Resource = WIDGETS, schema: Json | None = SCHEMA) -> None:
         self.patcher = FieldPatcher()
-        self.resource, self.schema = resource, schema
+        self.resource = resource
+        self.schema = schema
         self.object: Json | None = None
         self.minute = 0
 
@@ -166,7 +167,7 @@ WRITES = st.lists(
 
 
 def owned_by_all(applier: Applier) -> FieldSet:
-    """Return everything that anybody owns."""
+    """Return the union of all managers' fields."""
     result = FieldSet()
     for fields in applier.owned().values():
         result = result.union(FieldSet.from_wire(fields))

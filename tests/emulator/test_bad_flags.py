@@ -111,7 +111,7 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def exit_status(main: Callable[[list[str]], int], given: list[str]) -> int:
-    """Run a command; return its status, whichever way it ends."""
+    """Run a command and return its exit status, whether it returns or raises SystemExit."""
     try:
         return main(given)
     except SystemExit as end:

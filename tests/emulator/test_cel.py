@@ -70,7 +70,7 @@ def test_evaluates(text: str, value: object) -> None:
     "text", ["self.size == 7 || self.labels['none'] == 'x'", "self.labels['none'] == 'x' || true"]
 )
 def test_logical_operators_absorb_errors(text: str) -> None:
-    """A side that fails does not matter when the other one decides, whichever comes first."""
+    """An error in one operand is ignored if the other operand determines the result."""
     assert evaluate(text) is True
 
 
@@ -112,7 +112,7 @@ def test_compile_errors(text: str, message: str) -> None:
 
 
 @pytest.mark.parametrize("text", [r"self.name.matches(r'\pL')", "self.name.split('b', 1)"])
-def test_a_gap_that_shows_only_on_evaluation_is_named(text: str) -> None:
-    """Otherwise the author of a valid object would be blamed for its refusal."""
+def test_an_unsupported_feature_found_during_evaluation_is_reported(text: str) -> None:
+    """Without the report, a valid object would seem to be rejected through its author's fault."""
     with pytest.raises(EvaluationError, match="not emulated"):
         evaluate(text)

@@ -15,7 +15,7 @@ from emulator.chart.syntax import parse
 
 
 def text(source: str, **dot: Any) -> str:
-    """Return what a single template prints with these values as its dot."""
+    """Render a single template with these values as `.`."""
     nodes, defines = parse("templates/t.yaml", source)
     return Renderer(defines).render("templates/t.yaml", nodes, dot)
 
@@ -196,7 +196,8 @@ def test_values_are_validated_against_the_schema(chart: Path) -> None:
 
 def test_values_come_from_files_and_settings(tmp_path: Path) -> None:
     """Later files override earlier ones and settings override files; their values are YAML."""
-    one, two = tmp_path / "one.yaml", tmp_path / "two.yaml"
+    one = tmp_path / "one.yaml"
+    two = tmp_path / "two.yaml"
     one.write_text("a: {b: 1, c: 2}\nd: x\n", "utf-8")
     two.write_text("a: {b: 3}\n", "utf-16")  # as the > of Windows PowerShell writes it
     values = given([one, two], ["a.c=[4, five]", "e.f.g=true", "h=", "d=null"])

@@ -10,12 +10,15 @@ from emulator.clock import ManualClock, SystemClock
 
 
 class Sleeper:
-    """A thread that waits on a clock for one period after another and writes down when it woke."""
+    """A thread that sleeps on a clock repeatedly, and records each time that it wakes."""
 
     def __init__(
         self, clock: ManualClock, log: list[tuple[str, float]], name: str, period: float
     ) -> None:
-        self._clock, self._log, self._name, self._period = clock, log, name, period
+        self._clock = clock
+        self._log = log
+        self._name = name
+        self._period = period
         self._condition = threading.Condition()
         self._stopped = False
         self._thread = threading.Thread(target=self._run, name=name)
@@ -39,8 +42,8 @@ class Sleeper:
 
 
 def test_advance_stops_at_every_deadline_in_order() -> None:
-    """Threads with different periods wake at their own times, merged in order of time."""
-    clock, log = ManualClock(), list[tuple[str, float]]()
+    clock = ManualClock()
+    log = list[tuple[str, float]]()
     sleepers = [Sleeper(clock, log, "three", 3.0), Sleeper(clock, log, "two", 2.0)]
     clock.wait_idle()
     clock.advance(6.5)
@@ -51,7 +54,7 @@ def test_advance_stops_at_every_deadline_in_order() -> None:
 
 
 def test_a_woken_thread_that_notifies_another_is_waited_for() -> None:
-    """A step ends only when the chain of notifications it began has ended, before time moves on."""
+    """Time does not advance until every thread in a chain of notifications has run."""
     clock = ManualClock()
     log: list[tuple[str, float]] = []
     links = [threading.Condition() for _ in range(5)]
@@ -86,7 +89,8 @@ def test_a_woken_thread_that_notifies_another_is_waited_for() -> None:
 def test_a_thread_the_clock_has_never_seen_is_waited_for() -> None:
     """Work that a step hands to a thread outside the clock is done before the next step."""
     clock = ManualClock()
-    handed, log = threading.Event(), list[float]()
+    handed = threading.Event()
+    log = list[float]()
 
     def outside() -> None:
         handed.wait()
@@ -135,7 +139,8 @@ def test_a_busy_thread_does_not_block_the_clock() -> None:
 
 def test_a_notification_ends_a_wait_without_moving_time() -> None:
     """Waiting without a deadline ends only by notification."""
-    clock, condition = ManualClock(start=1000.0), threading.Condition()
+    clock = ManualClock(start=1000.0)
+    condition = threading.Condition()
     seen: list[float] = []
 
     def wait() -> None:
@@ -155,7 +160,6 @@ def test_a_notification_ends_a_wait_without_moving_time() -> None:
 
 
 def test_zero_timeout_returns_at_once() -> None:
-    """Zero and negative seconds do not wait, on either clock."""
     condition = threading.Condition()
     with condition:
         ManualClock().wait(condition, 0)
@@ -164,15 +168,15 @@ def test_zero_timeout_returns_at_once() -> None:
         SystemClock().wait(condition, -1)
 
 
-def test_time_does_not_go_back() -> None:
-    """A negative step is refused and named."""
+def test_advancing_by_a_negative_time_is_an_error() -> None:
     with pytest.raises(ValueError, match="does not go back"):
         ManualClock().advance(-1)
 
 
 def test_system_clock_timeouts() -> None:
     """A wait on the real clock times out, and a huge timeout does not overflow."""
-    clock, condition = SystemClock(), threading.Condition()
+    clock = SystemClock()
+    condition = threading.Condition()
     with condition:
         clock.wait(condition, 0.001)
     done: list[bool] = []

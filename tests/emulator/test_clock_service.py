@@ -1,4 +1,4 @@
-"""One manual clock for several processes: moved from either, and met exactly in all."""
+"""Tests a manual clock that several processes share, and that any of them can advance."""
 
 from __future__ import annotations
 
@@ -49,7 +49,8 @@ clock.close()
 @pytest.fixture
 def served(tmp_path: Path) -> Iterator[tuple[ManualClock, Path]]:
     """Return a clock and the socket that it is served on."""
-    clock, path = ManualClock(), tmp_path / "clock"
+    clock = ManualClock()
+    path = tmp_path / "clock"
     service = ClockService(clock, path).start()
     try:
         yield clock, path
@@ -59,7 +60,7 @@ def served(tmp_path: Path) -> Iterator[tuple[ManualClock, Path]]:
 
 
 def test_a_follower_meets_its_deadlines_exactly(served: tuple[ManualClock, Path]) -> None:
-    """Another process wakes at its own times, between those of this one."""
+    """Threads of both processes wake at their exact deadlines, in the order of time."""
     clock, path = served
     log: list[float] = []
     condition = threading.Condition()
@@ -137,9 +138,11 @@ def test_a_follower_can_advance_the_shared_clock(served: tuple[ManualClock, Path
     clock.advance(5)
     remote = RemoteClock(path)
     try:
-        assert (remote.now(), remote.monotonic()) == (clock.now(), 5.0)
+        assert remote.now() == clock.now()
+        assert remote.monotonic() == 5.0
         remote.advance(7)
-        assert (clock.monotonic(), remote.monotonic()) == (12.0, 12.0)
+        assert clock.monotonic() == 12.0
+        assert remote.monotonic() == 12.0
         with pytest.raises(ValueError, match="a clock does not go back"):
             remote.advance(-1)
     finally:
@@ -147,15 +150,13 @@ def test_a_follower_can_advance_the_shared_clock(served: tuple[ManualClock, Path
 
 
 def test_closed_follower_does_not_block(served: tuple[ManualClock, Path]) -> None:
-    """A closed follower does not block the clock."""
     clock, path = served
     RemoteClock(path).close()
     clock.advance(3)
     assert clock.monotonic() == 3.0
 
 
-def test_a_followers_signals_are_its_own(served: tuple[ManualClock, Path]) -> None:
-    """The clock's thread does not intercept a SIGTERM that the program waits for."""
+def test_the_clock_thread_does_not_intercept_sigterm(served: tuple[ManualClock, Path]) -> None:
     command = [sys.executable, "-c", STOPPED, str(served[1])]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:  # noqa: S603 - ours
         assert process.stdout is not None

@@ -36,7 +36,6 @@ def test_stop_removes_threads_and_folder() -> None:
 
 
 def test_two_clusters_are_isolated() -> None:
-    """Objects, nodes and tokens of one do not exist for the other."""
     with Cluster() as one, Cluster(kubernetes="1.29") as other:
         one.add_node("node-a")
         other.add_node("node-a")
@@ -114,8 +113,7 @@ def test_a_kubeconfigs_token_outlives_a_test(cluster: Cluster) -> None:
     assert not authenticated()
 
 
-def test_apply_has_a_default_namespace() -> None:
-    """It is for namespaced objects that name none."""
+def test_apply_uses_the_default_namespace_for_objects_without_one() -> None:
     objects: list[Json] = [
         {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "own"}},
         {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "a"}},
@@ -136,7 +134,7 @@ def test_the_namespace_of_a_cluster_scoped_object_is_dropped() -> None:
 
 
 def test_apply_takes_files_and_folders(tmp_path: Path) -> None:
-    """Documents of a folder are applied, namespaces and definitions before what needs them."""
+    """Namespaces and CRDs are applied before the objects that depend on them."""
     config = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: c, namespace: late}\n"
     (tmp_path / "a.yaml").write_text(f"{config}data: {{a: '1'}}\n---\n", "utf-8")
     (tmp_path / "b.yml").write_text(
@@ -154,7 +152,7 @@ def test_apply_takes_files_and_folders(tmp_path: Path) -> None:
 
 
 def test_removed_nodes_name_can_be_reused(cluster: Cluster) -> None:
-    """Another machine may have the name: a new Node with a new uid, and nothing on its disk."""
+    """The new node has a new uid and an empty disk."""
     first = cluster.add_node("node-a")
     with pytest.raises(ValueError, match="already"):
         cluster.add_node("node-a")
@@ -220,8 +218,8 @@ def test_watches_that_break_are_opened_again(cluster: Cluster) -> None:
 
 
 @pytest.mark.needs("kernel-mounts")
-def test_kernel_mounts_show_in_a_pods_view() -> None:
-    """A node on the kernel's mounts binds for real, in a process of its own, and leaves nothing."""
+def test_kernel_mounts_are_visible_to_the_pod() -> None:
+    """The test runs in a subprocess, and its bind mounts do not outlive it."""
     program = """
 from emulator import Cluster
 with Cluster(kernel_mounts=True) as cluster:

@@ -38,7 +38,8 @@ def started(*arguments: str) -> Iterator[list[str]]:
         finally:
             process.send_signal(signal.SIGTERM)
             _, errors = process.communicate(timeout=30)
-    assert (process.returncode, errors) == (0, "")
+    assert process.returncode == 0
+    assert errors == ""
 
 
 @pytest.fixture
@@ -67,7 +68,8 @@ def test_up_prints_a_kubeconfig_and_stops_on_sigterm(model: Path) -> None:
 
 def test_a_second_signal_changes_nothing(model: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """A second stop signal causes no traceback."""
-    here, numbers = threading.get_ident(), (signal.SIGINT, signal.SIGTERM)
+    here = threading.get_ident()
+    numbers = (signal.SIGINT, signal.SIGTERM)
     before = signal.signal(signal.SIGTERM, signal.default_int_handler)
     held = signal.pthread_sigmask(signal.SIG_BLOCK, numbers)
     try:
@@ -95,7 +97,8 @@ def test_a_chart_is_applied_with_values(tmp_path: Path) -> None:
     arguments = ["--chart", str(tmp_path), "--set", "color=blue", "--namespace", "default"]
     with started("up", *arguments) as lines:
         status, response = HttpClient(Path(lines[0])).send("GET", f"{MAPS}/sample")
-    assert (status, response["data"]) == (200, {"color": "blue"})
+    assert status == 200
+    assert response["data"] == {"color": "blue"}
 
 
 @pytest.fixture
@@ -105,7 +108,7 @@ def hook() -> Iterator[WebhookServer]:
 
 
 def test_a_route_reaches_an_external_program(hook: WebhookServer) -> None:
-    """A webhook whose Service has a route is called where the route leads."""
+    """A webhook is called at the address that `--route` gives for its Service."""
     service = {"namespace": "default", "name": "hook", "path": "/deny-plain"}
     configuration = hook.configuration(clientConfig=hook.config({"service": service}))
     with started("up", "--route", f"default/hook={hook.address}") as lines:
@@ -117,7 +120,7 @@ def test_a_route_reaches_an_external_program(hook: WebhookServer) -> None:
 
 
 def test_hub_serve(model: Path) -> None:
-    """A standalone hub prints its endpoint first and serves the folder under a name of its own."""
+    """`hub serve` prints its URL first, and serves the folder as a repository."""
     with started("hub", "serve", str(model)) as lines:
         assert lines[1] == f"serves {model} as local/model"
         url = f"{lines[0]}/local/model/resolve/main/config.json"

@@ -13,7 +13,7 @@ from tests.emulator.servers import DenyDeletion, config_map, definition, running
 
 
 def test_garbage_collection_retries_a_refused_delete() -> None:
-    """A dependent whose deletion a webhook refuses goes as soon as the webhook lets it go."""
+    """A dependent is deleted as soon as admission stops denying its deletion."""
     gate = DenyDeletion()
     with running(gate) as client:
         owner = client.create(config_map("owner"))
@@ -36,8 +36,7 @@ def test_garbage_collection_retries_a_refused_delete() -> None:
 
 
 @pytest.mark.parametrize("code", [404, 409])
-def test_a_lost_race_is_retried(code: int) -> None:
-    """A namespace goes although something in it changed while it was emptied."""
+def test_namespace_deletion_is_retried_after_a_concurrent_write(code: int) -> None:
     gate = DenyDeletion(code)
     with running(gate) as client:
         client.create({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "team"}})
@@ -53,7 +52,6 @@ def test_a_lost_race_is_retried(code: int) -> None:
 
 
 def test_default_namespace_cannot_be_deleted(client: Client) -> None:
-    """The namespaces that a cluster cannot be without are not deleted."""
     with pytest.raises(ApiError, match="this namespace may not be deleted"):
         client.delete("v1", "Namespace", "default")
     assert client.get("v1", "Namespace", "default")["status"]["phase"] == "Active"
@@ -64,10 +62,13 @@ def test_a_definition_that_is_gone_is_not_served_again(
     client: Client, monkeypatch: pytest.MonkeyPatch, write: str
 ) -> None:
     """A write that races with the CRD's finalization does not serve it again."""
-    api_version, kind, name = "apiextensions.k8s.io/v1", "CustomResourceDefinition", "gones"
+    api_version = "apiextensions.k8s.io/v1"
+    kind = "CustomResourceDefinition"
+    name = "gones"
     client.create(definition(name, "Gone"))
     held = client.get(api_version, kind, f"{name}.rig.example.io")
-    serve, late = DefinitionController.serve, [True]
+    serve = DefinitionController.serve
+    late = [True]
 
     def serve_late(self: DefinitionController, found: str) -> None:
         if late:

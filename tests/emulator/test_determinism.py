@@ -1,4 +1,4 @@
-"""The same steps with the same seed leave the same objects behind, moment by moment."""
+"""With the same seed, a scenario writes the same objects at the same times."""
 
 from __future__ import annotations
 

@@ -63,7 +63,7 @@ def recorded(name: str) -> Json:
 
 @pytest.mark.parametrize("name", LISTS)
 def test_resource_lists(server: SecuredSession, name: str) -> None:
-    """Every resource that is served stands in its list exactly as on a real server."""
+    """The discovery entry of every served resource matches the real server's."""
     listed = body(get(server, RECORDED[name]["request"]["path"]))
     real = {resource["name"]: resource for resource in recorded(name)["resources"]}
     ours = {resource["name"]: resource for resource in listed["resources"]}
@@ -100,16 +100,15 @@ def _served(group: Json, ours: list[Json]) -> Json:
     ],
 )
 def test_aggregated_discovery(server: SecuredSession, name: str, path: str) -> None:
-    """Aggregated discovery says the same of every resource that is served."""
+    """The aggregated discovery entry of every served resource matches the real server's."""
     response = get(server, path, Accept=f"{AGGREGATED.format('v2')},application/json")
     assert header(response, "Content-Type") == AGGREGATED.format("v2")
     assert header(response, "Vary") == "Accept"
     found = body(response)
-    assert (found["kind"], found["apiVersion"]) == (
-        "APIGroupDiscoveryList",
-        "apidiscovery.k8s.io/v2",
-    )
-    real, ours = _discovered(recorded(name)), _discovered(found)
+    assert found["kind"] == "APIGroupDiscoveryList"
+    assert found["apiVersion"] == "apidiscovery.k8s.io/v2"
+    real = _discovered(recorded(name))
+    ours = _discovered(found)
     shared = [key for key in ours if key[0] in {group for group, _ in real}]
     assert shared
     for key in shared:
@@ -151,8 +150,7 @@ def test_unknown_paths(server: SecuredSession, name: str) -> None:
     assert response.body == b"404 page not found\n"
 
 
-def test_version_and_health(server: SecuredSession) -> None:
-    """Version and health are for everyone, the rest is not."""
+def test_anonymous_users_get_version_and_health_but_not_discovery(server: SecuredSession) -> None:
     ours = body(server.send("GET", "/version"))
     unlike = {"gitCommit"}
     for name in ("version", "version anonymous"):
@@ -172,7 +170,8 @@ def test_openapi_of_a_custom_resource(server: SecuredSession) -> None:
     url = index["paths"]["apis/rig.example.io/v1"]["serverRelativeURL"]
     response = get(server, url)
     assert url.endswith(f"?hash={header(response, 'Etag').strip(chr(34))}")
-    document, real = body(response), recorded("openapi v3 of the CRD group")
+    document = body(response)
+    real = recorded("openapi v3 of the CRD group")
     ours = {
         path: {
             method: {
@@ -218,7 +217,6 @@ def _undescribed(schema: Any) -> Any:
 
 
 def test_openapi_documents_have_no_dangling_references(server: SecuredSession) -> None:
-    """Every reference of every document leads to a schema in the same document."""
     for entry in body(get(server, "/openapi/v3"))["paths"].values():
         response = get(server, entry["serverRelativeURL"])
         assert isinstance(response.body, bytes)
@@ -229,7 +227,7 @@ def test_openapi_documents_have_no_dangling_references(server: SecuredSession) -
 
 
 def test_openapi_says_how_lists_merge(server: SecuredSession) -> None:
-    """Merge keys stand where clients compute patches from: containers by name, ports by number."""
+    """The schemas contain the merge keys from which clients compute strategic merge patches."""
     schemas = body(get(server, "/openapi/v3/api/v1"))["components"]["schemas"]
     containers = schemas["io.k8s.api.v1.PodSpec"]["properties"]["containers"]
     assert containers["x-kubernetes-patch-merge-key"] == "name"
@@ -240,7 +238,7 @@ def test_openapi_says_how_lists_merge(server: SecuredSession) -> None:
 
 
 def test_openapi_v2(server: SecuredSession) -> None:
-    """The older document is there as JSON with definitions, and as protobuf on request."""
+    """OpenAPI v2 is served as JSON with definitions, and as protobuf on request."""
     swagger = body(get(server, "/openapi/v2"))
     assert swagger["swagger"] == "2.0"
     assert "io.example.rig.v1.Widget" in swagger["definitions"]

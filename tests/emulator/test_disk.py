@@ -1,4 +1,4 @@
-"""Emulated disks: sizes at will, real bytes, real syncs."""
+"""Tests the emulated disk's usage, filesystems and injected failures."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def disk(tmp_path: Path) -> EmulatedDisk:
 
 
 def test_a_sparse_file_counts_only_allocated_blocks(disk: EmulatedDisk, tmp_path: Path) -> None:
-    """A file set to its final size beforehand takes nothing until bytes arrive."""
+    """A file that is extended to its final size uses no space until it is written."""
     with (tmp_path / "cache" / "sparse").open("wb") as file:
         file.truncate(10**9)
     assert disk.usage(tmp_path).used_bytes == 0
@@ -33,8 +33,9 @@ def test_preallocated_blocks_count(disk: EmulatedDisk, tmp_path: Path) -> None:
     assert disk.usage(tmp_path).used_bytes >= 2**20
 
 
-def test_fill_below_what_is_stored_is_refused(disk: EmulatedDisk, tmp_path: Path) -> None:
-    """A usage that the cache exceeds already cannot be set."""
+def test_fill_rejects_a_usage_below_the_size_of_the_cache(
+    disk: EmulatedDisk, tmp_path: Path
+) -> None:
     (tmp_path / "cache" / "file").write_bytes(b"x" * 100)
     with pytest.raises(ValueError, match="resize"):
         disk.fill(5)
@@ -44,7 +45,7 @@ def test_fill_below_what_is_stored_is_refused(disk: EmulatedDisk, tmp_path: Path
 
 
 def test_injected_failures(disk: EmulatedDisk, tmp_path: Path) -> None:
-    """A failure hits its operation below its folder, as often as asked, until healed."""
+    """An injected failure affects one operation in one folder, `times` times or until `heal`."""
     file = tmp_path / "cache" / "file"
     file.write_bytes(b"x")
     disk.fail("sync_file", errno.ENOSPC, below=tmp_path / "cache", times=1)
@@ -75,7 +76,7 @@ def test_errors_can_be_translated(tmp_path: Path) -> None:
 
 
 def test_a_second_filesystem_has_its_own_usage(disk: EmulatedDisk, tmp_path: Path) -> None:
-    """A filesystem placed at the cache answers for it, and the first one for all else."""
+    """Paths in the cache report the added filesystem, and all other paths the node's first one."""
     (tmp_path / "cache" / "file").write_bytes(b"x" * 100)
     disk.place(tmp_path / "cache", "8:16", total_bytes=5000)
     assert disk.device(tmp_path / "cache" / "file") == "8:16"

@@ -1,4 +1,4 @@
-"""Events counted, combined and limited as Kubernetes' own components do it."""
+"""Events are counted, combined and rate-limited as by Kubernetes' own components."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def written(cluster: Cluster) -> list[tuple[str, int]]:
 def test_similar_events_are_combined(
     cluster: Cluster, clock: ManualClock, recorder: Recorder
 ) -> None:
-    """From the tenth message on they share one event with the latest text, until they pause."""
+    """From the tenth similar message on, one event holds the latest text. A pause resets that."""
     for number in range(12):
         recorder.warning(POD, "FailedMount", f"{number:02} GiB")
     combined = ("(combined from similar events): 11 GiB", 3)
@@ -44,7 +44,7 @@ def test_similar_events_are_combined(
 def test_events_are_rate_limited_per_object(
     cluster: Cluster, clock: ManualClock, recorder: Recorder
 ) -> None:
-    """25 events at once, then one every five minutes; another object has its own allowance."""
+    """Each object may have a burst of 25 events, and then one every five minutes."""
     for _ in range(40):
         recorder.warning(POD, "FailedMount", "no")
     assert written(cluster) == [("no", 25)]
@@ -58,7 +58,6 @@ def test_events_are_rate_limited_per_object(
 
 
 def test_deleted_event_is_recreated(cluster: Cluster, recorder: Recorder) -> None:
-    """Counting goes on with a new event when somebody deleted the old one."""
     recorder.warning(POD, "FailedMount", "no")
     (event,) = cluster.client.list("v1", "Event", namespace="default")
     cluster.client.delete("v1", "Event", event["metadata"]["name"], namespace="default")

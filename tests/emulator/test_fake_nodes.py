@@ -20,7 +20,7 @@ def ready(cluster: Cluster, name: str) -> str:
 
 
 def without_time(node: dict[str, Any]) -> Any:
-    """Return a Node's spec, labels and conditions, without moments and its own name."""
+    """Return a Node's spec, labels and conditions, without timestamps and the node's name."""
     name = node["metadata"]["name"]
     conditions = [
         {key: value for key, value in each.items() if not key.endswith("Time")}
@@ -31,7 +31,7 @@ def without_time(node: dict[str, Any]) -> Any:
 
 
 def test_a_fake_node_looks_like_a_real_one() -> None:
-    """Node, CSINode and configz are those of a machine with the same driver."""
+    """Its Node, CSINode and configz equal those of a node with a kubelet and the same driver."""
     with Cluster() as cluster:
         cluster.add_node("machine")
         cluster.fake_nodes.add("fake", labels={"pool": "a"}, drivers=[DRIVER])

@@ -40,7 +40,9 @@ def test_a_refused_write_is_not_done(cluster: Cluster, client: HttpClient) -> No
     )
     assert client.send("POST", MAPS, config_map("a"))[0] == 201
     status, body = client.send("POST", MAPS, config_map("b"))
-    assert (status, body["reason"], body["code"]) == (503, "ServiceUnavailable", 503)
+    assert status == 503
+    assert body["reason"] == "ServiceUnavailable"
+    assert body["code"] == 503
     assert client.send("GET", f"{MAPS}/a")[0] == 200
     assert client.send("POST", MAPS, config_map("b"))[0] == 503
     assert _named(cluster, "b") == []
@@ -50,7 +52,8 @@ def test_a_refused_write_is_not_done(cluster: Cluster, client: HttpClient) -> No
 
 def test_rules_select_by_user_name_and_verb(cluster: Cluster) -> None:
     """A rule for one user's writes of one object leaves everything else alone."""
-    admin, alice = HttpClient(cluster.kubeconfig()), HttpClient(cluster.kubeconfig("alice"))
+    admin = HttpClient(cluster.kubeconfig())
+    alice = HttpClient(cluster.kubeconfig("alice"))
     cluster.faults.add(Refuse(500), user="alice", verb="write", name="a")
     assert alice.send("DELETE", f"{MAPS}/a")[0] == 500
     assert alice.send("DELETE", f"{MAPS}/b")[0] == 403
@@ -61,7 +64,7 @@ def test_rules_select_by_user_name_and_verb(cluster: Cluster) -> None:
 
 
 def test_an_injected_conflict_reads_like_a_real_one(cluster: Cluster, client: HttpClient) -> None:
-    """The Status is the one of a write from an old version."""
+    """The Status equals the one for an update with a stale resourceVersion."""
     client.send("POST", MAPS, config_map("a"))
     stale = {**config_map("a"), "metadata": {"name": "a", "resourceVersion": "1"}}
     real = client.send("PUT", f"{MAPS}/a", stale)
@@ -128,7 +131,7 @@ def _ended(watch: http.client.HTTPResponse) -> bool:
 
 
 def test_watches_can_be_dropped_by_resource(cluster: Cluster, client: HttpClient) -> None:
-    """One kind's watches end, cleanly or by a reset; another's goes on."""
+    """The watches of one resource are closed or reset, while other watches continue."""
     version = client.send("GET", MAPS)[1]["metadata"]["resourceVersion"]
     with (
         client.watch(f"{WATCH}&resourceVersion={version}") as maps,
@@ -155,8 +158,9 @@ def test_a_silenced_watch_stays_open_without_events(cluster: Cluster, client: Ht
         assert event(dead) is None
 
 
-def test_a_watch_that_is_silent_from_its_start(cluster: Cluster, client: HttpClient) -> None:
-    """The watch opens with 200 and nothing comes, not even what is there already."""
+def test_a_watch_that_starts_silenced_sends_no_initial_events(
+    cluster: Cluster, client: HttpClient
+) -> None:
     client.send("POST", MAPS, config_map("a"))
     cluster.faults.add(Silence(), verb="watch", resource="configmaps", times=1)
     with client.watch(WATCH) as watch:
@@ -170,11 +174,13 @@ def test_injected_410(cluster: Cluster, client: HttpClient) -> None:
     """A list gets a 410 Status and a watch an ERROR event, injected or after compaction."""
     cluster.faults.add(Gone(), resource="configmaps", times=2)
     status, body = client.send("GET", f"{MAPS}?resourceVersion=7&resourceVersionMatch=Exact")
-    assert (status, body["reason"]) == (410, "Expired")
+    assert status == 410
+    assert body["reason"] == "Expired"
     with client.watch(f"{WATCH}&resourceVersion=7") as watch:
         found = event(watch)
         assert found is not None
-        assert (found["type"], found["object"]["code"]) == ("ERROR", 410)
+        assert found["type"] == "ERROR"
+        assert found["object"]["code"] == 410
         assert event(watch) is None
     version = client.send("GET", MAPS)[1]["metadata"]["resourceVersion"]
     client.send("POST", MAPS, config_map("a"))
@@ -200,7 +206,8 @@ def test_tokens_expire_and_rotate(cluster: Cluster) -> None:
     other.write_text(old, "utf-8")
     for each in (file, other):
         status, body = HttpClient(each).send("POST", review, document)
-        assert (status, body["status"]["userInfo"]["username"]) == (201, account)
+        assert status == 201
+        assert body["status"]["userInfo"]["username"] == account
     cluster.faults.expire_token(file)
     assert client.send("POST", review, document)[0] == 401
     assert HttpClient(other).send("POST", review, document)[0] == 201
@@ -228,8 +235,7 @@ def test_a_webhook_is_down_and_up(cluster: Cluster) -> None:
         cluster.faults.cut_service("default", "hook")  # stop() must close its socket
 
 
-def test_csinode_flickers() -> None:
-    """The driver leaves CSINode and comes back by a registration of its own."""
+def test_a_flickering_driver_leaves_the_csinode_and_registers_again() -> None:
     with kubelet_env() as env:
         watch = env.cluster.client.watch("storage.k8s.io/v1", "CSINode")
         seen: list[list[str]] = []
@@ -252,7 +258,7 @@ def test_csinode_flickers() -> None:
 
 
 def test_a_mount_is_uncertain_after_a_deadline() -> None:
-    """kubelet gives up, the plugin mounts all the same; when the Pod goes, unpublish follows."""
+    """A mount that succeeds after kubelet's timeout is unpublished when the Pod is deleted."""
     with kubelet_env() as env:
         env.add_driver()
         held = threading.Event()

@@ -1,4 +1,4 @@
-"""Arguments of the first release do what they did then."""
+"""The emulator's Python API still accepts the arguments of its first release."""
 
 from __future__ import annotations
 
@@ -11,8 +11,7 @@ from emulator.hubs import Habits
 from emulator.node import NodeOptions
 
 
-def test_node_options() -> None:
-    """They reach the Node's status, the disk and kubelet's configuration."""
+def test_node_options_set_the_status_the_disk_and_the_kubelet_configuration() -> None:
     options = NodeOptions({"nvidia.com/gpu": "8"}, 1 << 20, {"imageGCHighThresholdPercent": 70})
     with Cluster() as cluster:
         node = cluster.add_node("node-a", options=options)
@@ -22,8 +21,7 @@ def test_node_options() -> None:
         assert (node.configz() or {})["kubeletconfig"]["imageGCHighThresholdPercent"] == 70
 
 
-def test_model_scope_habits() -> None:
-    """The hub cuts its listing where they say."""
+def test_the_model_scope_listing_limit_is_configurable() -> None:
     with Cluster() as cluster:
         hub = cluster.add_model_scope(habits=Habits(listing_entries=1))
         hub.add_repository("org/model", {"a": b"1", "b": b"2"})
@@ -31,8 +29,7 @@ def test_model_scope_habits() -> None:
         assert len(listing.json()["Data"]["Files"]) == 1
 
 
-def test_patience_is_the_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The clock and `settle` wait for idleness that long, by either name and by position."""
+def test_patience_seconds_is_an_alias_of_the_idle_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     waits = []
 
     def wait(_: object, *, timeout_seconds: float, **__: object) -> None:

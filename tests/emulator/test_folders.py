@@ -13,7 +13,8 @@ def test_an_ordinary_user_removes_read_only_folders(tmp_path, monkeypatch):
     # Root acts as another user here, who may not enter the parents and so needs relative paths.
     monkeypatch.chdir(tmp_path)
     tmp_path.chmod(0o777)
-    root, elsewhere = Path("cluster"), Path("elsewhere")
+    root = Path("cluster")
+    elsewhere = Path("elsewhere")
     own = os.geteuid()
     os.seteuid(own or 65534)
     try:

@@ -1,4 +1,4 @@
-"""Helm, as it is, installs, upgrades and uninstalls our chart on an emulated cluster."""
+"""The real Helm installs, upgrades and uninstalls our chart on an emulated cluster."""
 
 from __future__ import annotations
 
@@ -15,7 +15,8 @@ from tests.clients import helm
 from tests.house.tree import ROOT
 
 CHART = ROOT / "chart"
-RELEASE, NAMESPACE = "gpustack-delivery", "gpustack-system"
+RELEASE = "gpustack-delivery"
+NAMESPACE = "gpustack-system"
 CRD = "nodemodelstores.worker.gpustack.ai"
 
 
@@ -33,7 +34,7 @@ def _secure_port(cluster: Cluster) -> str:
 
 
 def _installed_objects(cluster: Cluster) -> list[str]:
-    """Return what a chart brings and an uninstall takes away, as far as it is there."""
+    """Return those objects of the chart that exist and that an uninstall should remove."""
     kinds = (("apps/v1", "DaemonSet"), ("apps/v1", "Deployment"), ("v1", "Service"))
     return [
         item["metadata"]["name"]
@@ -52,7 +53,7 @@ def _installed_objects(cluster: Cluster) -> list[str]:
 def test_helm_installs_upgrades_rolls_back_and_uninstalls(
     cluster: Cluster, major: str, tmp_path: Path
 ) -> None:
-    """Each step has its effect and its revision; the CRDs stay, as Helm leaves them."""
+    """Each step creates a revision. The CRDs remain, because Helm never deletes them."""
     common = ["--kubeconfig", str(cluster.kubeconfig()), "--namespace", NAMESPACE]
 
     def run(*arguments: str) -> str:

@@ -1,4 +1,4 @@
-"""The emulator's HTTP server, where its other tests do not reach."""
+"""Tests edge cases of the emulator's HTTP server."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def server() -> Iterator[Server]:
 
 
 def send_raw(server: Server, *parts: bytes) -> bytes:
-    """Send all parts and no more; return everything that comes back."""
+    """Send raw bytes, close the sending side, and return the whole response."""
     with socket.create_connection(("127.0.0.1", server.port), _TIMEOUT_SECONDS) as client:
         for part in parts:
             client.sendall(part)
@@ -37,8 +37,7 @@ def send_raw(server: Server, *parts: bytes) -> bytes:
         return b"".join(iter(lambda: client.recv(65536), b""))
 
 
-def test_bodies_of_either_framing(server: Server) -> None:
-    """A body by its length and one in chunks are read whole, on one connection."""
+def test_sized_and_chunked_bodies_are_read_on_one_connection(server: Server) -> None:
     measured = HEAD + b"Content-Length: 3\r\n\r\none"
     chunked = HEAD + b"Transfer-Encoding: chunked\r\n\r\n2\r\ntw\r\n1\r\no\r\n0\r\n\r\n"
     response = send_raw(server, measured, chunked)
@@ -51,7 +50,6 @@ def test_bodies_of_either_framing(server: Server) -> None:
     "cut", [HEAD, HEAD + b"Content-Le", HEAD + b"Content-Length: 9\r\n\r\nhalf"]
 )
 def test_incomplete_request_is_ignored(server: Server, cut: bytes) -> None:
-    """An incomplete request is not handled."""
     assert send_raw(server, cut) == b""
 
 
@@ -65,7 +63,7 @@ def test_malformed_request_ends_its_connection(
 
 
 def test_files_over_tls(tmp_path: Path) -> None:
-    """A part of a file arrives whole, and one that has shrunk breaks the connection off."""
+    """A file range is sent completely. If the file has shrunk, the connection is aborted."""
     content = bytes(range(256)) * 20_000
     path = tmp_path / "file"
     path.write_bytes(content)

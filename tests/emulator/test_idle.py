@@ -18,7 +18,8 @@ _QUIET_SECONDS = 0.05
 
 def test_work_between_two_checks_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     """A thread that works during each quiet period, and sleeps at each check, is not idle."""
-    bursts_left, sleep = [3], idle._sleep
+    bursts_left = [3]
+    sleep = idle._sleep
 
     def burst() -> None:
         bursts_left[0] -= 1
@@ -40,10 +41,13 @@ def test_work_between_two_checks_is_detected(monkeypatch: pytest.MonkeyPatch) ->
 
 
 def test_a_thread_that_loses_the_cpu_before_it_releases_its_condition_is_not_idle(monkeypatch):
-    """It is runnable but gets no CPU time, and whoever needs its lock is blocked meanwhile."""
-    clock, condition = ManualClock(idle_timeout_seconds=0.2), threading.Condition()
-    preempted, scheduled = threading.Event(), threading.Event()
-    release, state = condition._release_save, idle._state
+    """Such a thread is runnable but uses no CPU time, and it blocks others that need its lock."""
+    clock = ManualClock(idle_timeout_seconds=0.2)
+    condition = threading.Condition()
+    preempted = threading.Event()
+    scheduled = threading.Event()
+    release = condition._release_save
+    state = idle._state
 
     def release_late():
         preempted.set()

@@ -39,12 +39,12 @@ def can_i(verb: str, resource: str, subresource: str = "") -> bytes:
 
 
 def field(number: int, content: bytes) -> bytes:
-    """Return a short field of bytes."""
+    """Encode a short length-delimited protobuf field."""
     return bytes([number << 3 | 2, len(content)]) + content
 
 
 def wrapped(api_version: str, kind: str, content: bytes = b"") -> bytes:
-    """Return a short message as a body."""
+    """Wrap a short message in Kubernetes' protobuf envelope."""
     type_ = field(1, api_version.encode()) + field(2, kind.encode())
     return b"k8s\x00" + field(1, type_) + field(2, content)
 
@@ -64,8 +64,7 @@ def test_protobuf_is_read_as_the_json_that_go_writes(name: str) -> None:
 
 
 @pytest.mark.parametrize("kind", builtin_kinds(), ids=lambda kind: kind.resource.kind)
-def test_a_served_kind_keeps_all_that_go_sends(kind: Kind) -> None:
-    """The step after protobuf knows every field too, and takes every zero value."""
+def test_decoding_a_served_kind_keeps_every_field_that_go_sends(kind: Kind) -> None:
     name = f"{kind.resource.api_version}/{kind.resource.kind}"
     for variant in ("values", "zeros"):
         sample = SAMPLES[f"{name} {variant}"]
@@ -74,7 +73,7 @@ def test_a_served_kind_keeps_all_that_go_sends(kind: Kind) -> None:
 
 
 def test_a_time_of_an_early_year_keeps_four_digits() -> None:
-    """Go gets one by adding to the zero time, and could not read a list with a shorter year."""
+    """Go gets such a year by adding to its zero time, and parses only four-digit years."""
     metadata = {"creationTimestamp": "0001-01-01T01:00:00Z"}
     body = decode(encode({"apiVersion": "v1", "kind": "Pod", "metadata": metadata}))
     assert typed.decode("V1Pod", body)[0]["metadata"] == metadata
@@ -89,7 +88,7 @@ def test_every_served_kind_has_a_sample() -> None:
 
 @pytest.mark.parametrize("api_version", ["v1", "apps/v1", "meta.k8s.io/v1", "example.io/v2"])
 def test_delete_options_are_read_in_any_group(api_version: str) -> None:
-    """A grace period of zero is not the same as none."""
+    """A grace period of zero must stay distinct from an absent one."""
     assert decode(wrapped(api_version, "DeleteOptions", b"\x08\x00"))["gracePeriodSeconds"] == 0
 
 
@@ -118,8 +117,7 @@ def test_bodies_that_are_refused(body: bytes, code: int) -> None:
     assert caught.value.code == code
 
 
-def test_metadata_is_written_as_it_is_read() -> None:
-    """Every field of metadata comes back as it was, in events as well."""
+def test_metadata_survives_a_protobuf_round_trip() -> None:
     first = next(iter(SAMPLES.values()))["json"]
     assert first["metadata"]["managedFields"][0]["fieldsV1"]
     partial = {
@@ -131,18 +129,18 @@ def test_metadata_is_written_as_it_is_read() -> None:
     event = encode_event("ADDED", partial)
     assert int.from_bytes(event[:4], "big") == len(event) - 4
     read = schema.message_class("meta.v1.WatchEvent").FromString(event[4:])
-    assert (read.field1, read.field2.field1) == (b"ADDED", encode(partial))
+    assert read.field1 == b"ADDED"
+    assert read.field2.field1 == encode(partial)
 
 
 def test_the_openapi_document_has_its_version_and_title() -> None:
-    """The fields are swagger and info, and in that title and version."""
     info = field(1, b"Kubernetes") + field(2, b"v1.30.0")
     assert openapi_v2_document("Kubernetes", "v1.30.0") == field(1, b"2.0") + field(2, info)
 
 
 @pytest.mark.slow
 def test_a_cluster_starts_without_loading_the_schema() -> None:
-    """Only a request in protobuf pays for it."""
+    """The schema is loaded only when the first protobuf request arrives."""
     program = (
         "from emulator import Cluster, k8s_wire\n"
         "with Cluster() as cluster: cluster.add_node('a')\n"

@@ -25,7 +25,7 @@ def pod(name: str, **spec: Any) -> Json:
 
 
 def refusal(client: Client, body: Json) -> ApiError:
-    """Create something that is refused; return the refusal."""
+    """Try to create an invalid object, and return the error."""
     with pytest.raises(ApiError) as refused:
         client.create(body)
     return refused.value
@@ -38,7 +38,7 @@ def causes(error: ApiError) -> dict[str, str]:
 
 
 def test_the_zero_values_that_go_sends_get_their_defaults(client: Client) -> None:
-    """Go cannot leave out a struct or a required string, so an empty one stands for none."""
+    """Go cannot omit a struct or a required string, so an empty one counts as unset."""
 
     def created(api_version: str, kind: str, **content: Any) -> Json:
         metadata = {"name": "zeros", "namespace": "default"}
@@ -56,7 +56,7 @@ def test_the_zero_values_that_go_sends_get_their_defaults(client: Client) -> Non
 
 
 def test_a_null_in_a_map_is_a_zero_value(client: Client) -> None:
-    """That is how Go writes nil bytes and the zero time in JSON."""
+    """Go encodes nil bytes and the zero time as null in JSON."""
     metadata = {"name": "nulls", "namespace": "default"}
     secret = {"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": {"a": None}}
     assert client.create(secret)["data"] == {"a": ""}
@@ -67,7 +67,7 @@ def test_a_null_in_a_map_is_a_zero_value(client: Client) -> None:
 
 
 def test_a_pod_inherits_from_its_service_account(client: Client) -> None:
-    """Pull secrets come from the ServiceAccount; a token it does not want mounted is not."""
+    """A Pod inherits its ServiceAccount's pull secrets and automountServiceAccountToken."""
     account = {
         "apiVersion": "v1", "kind": "ServiceAccount",
         "metadata": {"name": "quiet", "namespace": "default"},
@@ -83,7 +83,6 @@ def test_a_pod_inherits_from_its_service_account(client: Client) -> None:
 
 
 def test_an_explicit_token_mount_is_kept(client: Client) -> None:
-    """A container that mounts something at the token's place gets no token."""
     containers = [
         {"name": "c", "image": "i:1", "volumeMounts": [{"name": "v", "mountPath": TOKEN_MOUNT}]}
     ]
@@ -92,7 +91,7 @@ def test_an_explicit_token_mount_is_kept(client: Client) -> None:
 
 
 def test_priority_comes_from_its_class(client: Client) -> None:
-    """A Pod gets its class's number; a class that is not there refuses it."""
+    """A Pod gets the value of its PriorityClass, and is rejected if the class does not exist."""
     made = client.create(pod("critical", priorityClassName="system-node-critical"))
     assert made["spec"]["priority"] == 2_000_001_000
     error = refusal(client, pod("unknown", priorityClassName="none"))
@@ -154,7 +153,7 @@ def test_a_service_keeps_its_address(client: Client) -> None:
 
 
 def broken_crd(**schema: Any) -> Json:
-    """Return a CRD whose spec has an odd schema."""
+    """Return a CRD with the given schema for its spec."""
     body = definition("odds", "Odd")
     version = body["spec"]["versions"][0]
     version["schema"]["openAPIV3Schema"]["properties"]["spec"] = {"type": "object", **schema}
@@ -214,8 +213,7 @@ def test_a_pattern_means_what_it_does_in_go(
         assert f"spec.{field}" in causes(refusal(client, {**odd, "spec": {field: refused}}))
 
 
-def test_a_crd_with_an_unknown_path_or_conversion_is_refused(client: Client) -> None:
-    """Columns outside the emulated JSONPath, and conversion, are refused by name."""
+def test_a_crd_with_an_unsupported_json_path_or_conversion_is_refused(client: Client) -> None:
     body = broken_crd()
     column = {"name": "X", "type": "string", "jsonPath": ".spec.a[?(@.x>1)]"}
     body["spec"]["versions"][0]["additionalPrinterColumns"] = [column]
@@ -234,7 +232,8 @@ def test_versions_of_a_crd_are_views_of_one_object(client: Client) -> None:
     twin = {"kind": "Twin", "metadata": {"name": "t", "namespace": "default"}, "spec": {"a": 1}}
     client.create({"apiVersion": "rig.example.io/v1beta1", **twin})
     read = client.get("rig.example.io/v1", "Twin", "t", namespace="default")
-    assert (read["apiVersion"], read["spec"]) == ("rig.example.io/v1", {"a": 1})
+    assert read["apiVersion"] == "rig.example.io/v1"
+    assert read["spec"] == {"a": 1}
     assert (
         client.list("rig.example.io/v1beta1", "Twin")[0]["apiVersion"] == "rig.example.io/v1beta1"
     )
@@ -244,7 +243,7 @@ def test_versions_of_a_crd_are_views_of_one_object(client: Client) -> None:
 
 
 def test_type_table_is_up_to_date() -> None:
-    """`types.json` is what the schema and the models give; `type_table` writes it again."""
+    """If this fails, run `python -m tests.emulator.type_table` to regenerate `types.json`."""
     assert TABLE.read_text("utf-8") == rendered()
 
 

@@ -48,20 +48,20 @@ def cluster() -> Iterator[Cluster]:
 
 @pytest.fixture(scope="module")
 def home(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """One home for all runs, so that kubectl's discovery cache is used as it is in life."""
+    """Share one HOME among all runs, so that kubectl uses its discovery cache as usual."""
     return tmp_path_factory.mktemp("home")
 
 
 @pytest.fixture
 def kubectl(cluster: Cluster, home: Path) -> Iterator[Kubectl]:
-    """Kubectl as the administrator; what a test makes in the namespace is gone after it."""
+    """Yield kubectl for the administrator, and empty the namespace after the test."""
     made = Kubectl(cluster.kubeconfig("admin"), home)
     yield made
     made.run("delete widgets,deployments --all -n t1")
 
 
 def test_apply_get_and_delete(kubectl: Kubectl) -> None:
-    """Client-side apply creates, notices no change, changes; get shows columns; delete ends."""
+    """Client-side apply creates and updates an object, `get` lists it, and `delete` removes it."""
     assert kubectl.run("apply -f -", sent=WIDGET) == "widget.rig.example.io/k1 created\n"
     assert kubectl.run("apply -f -", sent=WIDGET) == "widget.rig.example.io/k1 unchanged\n"
     changed = WIDGET.replace("size: 2", "size: 3")
@@ -88,17 +88,18 @@ def test_scale_of_a_built_in_kind(kubectl: Kubectl) -> None:
     kubectl.run("apply -f -", sent=DEPLOYMENT)
     kubectl.run("scale deploy d1 -n t1 --replicas=3")
     found = kubectl.object("get deploy d1 -n t1")
-    assert (found["spec"]["replicas"], found["metadata"]["generation"]) == (3, 2)
+    assert found["spec"]["replicas"] == 3
+    assert found["metadata"]["generation"] == 2
 
 
 def test_a_kind_that_is_not_served_is_named(kubectl: Kubectl) -> None:
-    """Without a definition kubectl says so, and not that it cannot read the server's response."""
+    """kubectl reports a missing CRD as an unknown kind, and not as an unreadable response."""
     error = kubectl.refused("apply -f -", sent=WIDGET.replace("kind: Widget", "kind: PodMonitor"))
     assert 'no matches for kind "PodMonitor"' in error
 
 
 def test_migration_to_server_side_apply(kubectl: Kubectl) -> None:
-    """An object of client-side apply changes hands without a conflict."""
+    """Server-side apply takes over the fields of a client-side apply without a conflict."""
     kubectl.run("apply -f -", sent=WIDGET)
     kubectl.run("apply --server-side -f -", sent=WIDGET.replace("size: 2", "size: 5"))
     entries = kubectl.object("get wg k1 -n t1 --show-managed-fields")["metadata"]["managedFields"]

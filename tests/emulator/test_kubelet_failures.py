@@ -1,4 +1,4 @@
-"""Volumes that cannot be published for other reasons, restarts and deadlines, as recorded."""
+"""Compares mount failures, restarts and timeouts with recordings of a real kubelet."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ FILE = "33-csi-other-failures"
 def test_mount_failures_outside_the_driver(
     name: str, pod: str, csi: Json, driver: Json | None
 ) -> None:
-    """The event says what is missing in kubelet's words and counts; nothing is published."""
+    """The event has the message and count of a real kubelet, and the volume is not published."""
     (wanted,) = recorded(FILE, name)["events"]
     with kubelet_env() as env:
         if driver is not None:
@@ -58,8 +58,7 @@ def test_mount_failures_outside_the_driver(
         assert env.plugin.calls == []
 
 
-def test_a_volume_that_no_container_mounts(env: KubeletEnv) -> None:
-    """It is never published, and the Pod runs without it."""
+def test_a_volume_that_no_container_mounts_is_not_published(env: KubeletEnv) -> None:
     recording = recorded(FILE, "a volume that no container mounts is never published")
     env.add_pod("p", containers=[{"name": "c", "image": "rig.local/pause:1"}])
     assert env.pod("p")["status"]["phase"] == recording["podPhase"]
@@ -75,7 +74,6 @@ def recorded_methods(recording: Json) -> list[str]:
 
 
 def test_a_restarted_plugin_gets_no_republish(env: KubeletEnv) -> None:
-    """A plugin's restart costs the running Pod nothing, and nothing is published again."""
     recording = recorded(FILE, "plugin restart while a pod uses its volume: calls afterwards")
     env.add_pod("m-restart")
     env.plugin.forget()
@@ -88,8 +86,7 @@ def test_a_restarted_plugin_gets_no_republish(env: KubeletEnv) -> None:
     assert env.pod("m-restart")["status"]["phase"] == recording["podPhase"]
 
 
-def test_a_pod_deleted_while_the_plugin_is_down(env: KubeletEnv) -> None:
-    """It stays until the plugin is back and has unpublished its volume."""
+def test_a_deleted_pod_remains_until_the_plugin_is_back_and_unpublishes(env: KubeletEnv) -> None:
     recording = recorded(FILE, "pod deleted while the plugin is down, plugin back after 12 s")
     env.add_pod("m-restart")
     env.plugin.stop()
@@ -126,8 +123,9 @@ def test_a_restarted_kubelet_publishes_again(env: KubeletEnv) -> None:
     assert not env.has_pod("m-restart")
 
 
-def test_a_pod_deleted_while_kubelet_is_down(env: KubeletEnv) -> None:
-    """The next kubelet takes the deleted Pod's volume down and lets the object go."""
+def test_a_pod_deleted_while_kubelet_is_down_is_cleaned_up_after_the_restart(
+    env: KubeletEnv,
+) -> None:
     env.add_pod("p")
     env.node.stop_kubelet()
     env.delete_pod("p")
@@ -164,8 +162,8 @@ def delay_first_publish(env: KubeletEnv, seconds: float) -> None:
     env.plugin.script.publish = publish
 
 
-def test_a_publish_that_takes_longer_than_two_minutes(env: KubeletEnv) -> None:
-    """After 120 s kubelet hangs up, says so, and calls again while the first call still runs."""
+def test_a_publish_times_out_after_two_minutes(env: KubeletEnv) -> None:
+    """kubelet reports the timeout, and retries while the first call is still running."""
     recording = recorded(
         FILE, "NodePublishVolume answered only after 125 s (kubelet timeout 2 min)"
     )
@@ -184,7 +182,6 @@ def test_a_publish_that_takes_longer_than_two_minutes(env: KubeletEnv) -> None:
 
 
 def test_a_pod_deleted_during_a_slow_publish_is_unpublished_after_it(env: KubeletEnv) -> None:
-    """The publish under way is waited for; then the volume is taken down and the Pod goes."""
     delay_first_publish(env, 60)
     env.add_pod("p")
     env.delete_pod("p")

@@ -16,7 +16,8 @@ FILE = "35-kubelet-node-objects"
 
 def test_node_and_csinode(env: KubeletEnv) -> None:
     """Labels, annotations, conditions and addresses have the recorded form."""
-    node, wanted = env.node_object(), recorded(FILE, "Node")["object"]
+    node = env.node_object()
+    wanted = recorded(FILE, "Node")["object"]
     assert node["metadata"]["labels"] == wanted["metadata"]["labels"]
     summary = [
         (c["type"], c["status"], c["reason"], c["message"]) for c in node["status"]["conditions"]
@@ -62,11 +63,12 @@ def test_a_quiet_node_writes_nothing_but_its_heartbeat(env: KubeletEnv) -> None:
 
 
 def test_configz_through_the_proxy() -> None:
-    """configz has kubelet's thresholds, follows a node's configuration, needs nodes/proxy."""
+    """configz shows the node's kubelet configuration, and requires the nodes/proxy permission."""
     path = "/api/v1/nodes/node-a/proxy/configz"
     with Cluster() as cluster:
         node = cluster.add_node("node-a")
-        admin, alice = HttpClient(cluster.kubeconfig()), HttpClient(cluster.kubeconfig("alice"))
+        admin = HttpClient(cluster.kubeconfig())
+        alice = HttpClient(cluster.kubeconfig("alice"))
         status, body = admin.send("GET", path)
         shown = body["kubeletconfig"]
         wanted = recorded(FILE, "configz directly as admin")["response"]["body"]["kubeletconfig"]
@@ -83,12 +85,11 @@ def test_configz_through_the_proxy() -> None:
 
         status, body = alice.send("GET", path)
         refused = recorded(FILE, "proxy forbidden")["response"]
-        assert (status, body["message"]) == (403, refused["body"]["message"])
+        assert status == 403
+        assert body["message"] == refused["body"]["message"]
         status, body = admin.send("GET", "/api/v1/nodes/nope/proxy/configz")
-        assert (status, body) == (
-            404,
-            recorded(FILE, "proxy to a missing node")["response"]["body"],
-        )
+        assert status == 404
+        assert body == recorded(FILE, "proxy to a missing node")["response"]["body"]
         assert admin.send("GET", "/api/v1/nodes/node-a/proxy/healthz") == (200, "ok")
         assert admin.send("GET", "/api/v1/nodes/node-a/proxy/nope") == (
             404,
@@ -96,7 +97,8 @@ def test_configz_through_the_proxy() -> None:
         )
         node.stop_kubelet()
         status, body = admin.send("GET", path)
-        assert (status, body["reason"]) == (503, "ServiceUnavailable")
+        assert status == 503
+        assert body["reason"] == "ServiceUnavailable"
 
 
 def pod_without_volumes(env: KubeletEnv, name: str, **spec: Any) -> Json:
@@ -106,7 +108,7 @@ def pod_without_volumes(env: KubeletEnv, name: str, **spec: Any) -> Json:
 
 
 def test_a_pod_that_is_not_restarted_succeeds(env: KubeletEnv) -> None:
-    """Its volume is unpublished once, and the object stays until it is deleted."""
+    """The Pod's volume is unpublished once, and the Pod object remains until it is deleted."""
     env.add_pod("job", restartPolicy="Never")
     assert env.pod("job")["status"]["phase"] == "Succeeded"
     assert len(env.plugin.named("NodeUnpublishVolume")) == 1
@@ -128,7 +130,7 @@ def test_pods_have_addresses_of_their_own(env: KubeletEnv) -> None:
 
 
 def test_status_and_events_of_older_versions() -> None:
-    """What newer versions added to a status is not there, and events have the older words."""
+    """An older Kubernetes version omits newer status fields, and uses its own event messages."""
     with kubelet_env(kubernetes="1.29") as env:
         pod = pod_without_volumes(env, "old")
         assert "observedGeneration" not in pod["status"]

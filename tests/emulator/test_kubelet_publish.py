@@ -62,7 +62,7 @@ def test_publish_with_defaults(env: KubeletEnv) -> None:
 
 
 def test_fs_group_without_driver_support_is_refused() -> None:
-    """Nothing is published to a Pod whose group kubelet would make the owner of the files."""
+    """A real kubelet would change the group of the files, which is not emulated."""
     with kubelet_env() as env:
         env.add_driver(fsGroupPolicy="File")
         csi = {"fsType": "ext4", "volumeAttributes": {"a": "b"}}
@@ -73,7 +73,6 @@ def test_fs_group_without_driver_support_is_refused() -> None:
 
 
 def test_without_pod_info_the_context_has_only_volume_attributes() -> None:
-    """Without podInfoOnMount the driver gets only the volume attributes."""
     with kubelet_env() as env:
         env.add_driver(podInfoOnMount=False)
         env.plugin.forget()
@@ -96,7 +95,6 @@ def test_a_pod_cannot_override_kubelets_keys(env: KubeletEnv) -> None:
 
 
 def test_fs_group_is_passed_to_a_driver_that_supports_it() -> None:
-    """fsGroup goes to a driver with VOLUME_MOUNT_GROUP, and nothing is staged."""
     names = ("VOLUME_MOUNT_GROUP", "GET_VOLUME_STATS", "STAGE_UNSTAGE_VOLUME")
     with kubelet_env(Script(capabilities=names)) as env:
         env.add_driver(fsGroupPolicy="File")
@@ -114,7 +112,7 @@ def test_fs_group_is_passed_to_a_driver_that_supports_it() -> None:
 
 
 def test_files_kept_for_a_volume(env: KubeletEnv) -> None:
-    """The volume's folder is 0750 and holds vol_data.json, as long as the recorded one."""
+    """The volume's folder has mode 0750, and its vol_data.json has the recorded size."""
     pod = env.add_pod("pv1", csi=FULL)
     place = VolumePath(env.node.kubelet_dir, pod["metadata"]["uid"], "vol")
     recording = recorded(FILE, "files kubelet keeps for the volume")

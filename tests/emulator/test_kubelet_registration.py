@@ -26,8 +26,7 @@ def info_times(exchange: Json) -> list[float]:
     return [one - at[0] for one in at]
 
 
-def test_before_anything_registers() -> None:
-    """A new CSINode has no drivers, but its owner and annotation; the Node has kubelet's."""
+def test_node_and_csinode_match_the_recording_before_any_driver_registers() -> None:
     with kubelet_env(started=False) as env:
         recording = recorded(FILE, "CSINode before")["object"]
         csinode = env.csinode()
@@ -59,7 +58,7 @@ def test_registration_in_order() -> None:
 
 
 def test_removing_the_socket_deregisters_the_driver() -> None:
-    """When the sockets go, so do the CSINode's entry and the annotation, at once."""
+    """The driver is removed from the CSINode and from the Node's annotation at once."""
     with kubelet_env() as env:
         env.plugin.stop()
         assert env.cluster.settle()
@@ -103,7 +102,7 @@ def test_a_failing_registration_starts_over(name: str, script: Script) -> None:
     ],
 )
 def test_registration_errors(name: str, script: Script) -> None:
-    """Each refusal has kubelet's own words, and nothing enters the CSINode."""
+    """Each error has the real kubelet's message, and the driver is not added to the CSINode."""
     recording = calls_recorded(recorded(FILE, name))
     with kubelet_env(script) as env:
         env.advance(3.5)
@@ -128,8 +127,7 @@ def test_a_killed_plugin_stays_registered() -> None:
         assert env.csinode()["spec"] == recording["csinodeSpecWhileDead"]
 
 
-def test_stale_sockets_at_a_kubelets_start_are_tried_and_left(env: KubeletEnv) -> None:
-    """A socket that nobody listens on does not keep a new kubelet from its work."""
+def test_a_stale_socket_does_not_block_a_starting_kubelet(env: KubeletEnv) -> None:
     env.plugin.kill()
     env.node.restart_kubelet()
     assert env.cluster.settle()

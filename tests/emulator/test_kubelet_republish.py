@@ -52,13 +52,14 @@ def test_republish_with_tokens() -> None:
             recorded_claims = recording["tokenClaims"][audience or "(empty audience)"]
             assert claims["aud"] == recorded_claims["aud"]
             assert claims["exp"] - claims["iat"] == recorded_claims["lifetimeSeconds"]
-            private, recorded_private = claims["kubernetes.io"], recorded_claims["kubernetes.io"]
+            private = claims["kubernetes.io"]
+            recorded_private = recorded_claims["kubernetes.io"]
             assert set(private) == set(recorded_private)
             assert private["pod"]["name"] == recorded_private["pod"]["name"]
 
 
 def test_tokens_in_the_secrets() -> None:
-    """A driver that wants its tokens among the secrets finds them there, and only there."""
+    """A driver can ask for its tokens in `secrets` instead of the volume context."""
     (wanted,) = recorded(FILE, "serviceAccountTokenInSecrets=true")["calls"]
     with kubelet_env() as env:
         env.add_driver(tokenRequests=REQUESTS[1:], serviceAccountTokenInSecrets=True)

@@ -82,7 +82,7 @@ def test_backoff_is_capped_at_two_minutes() -> None:
         assert gaps[7:] == pytest.approx([64.1, 122.1, 122.1, 122.1, 122.1], abs=0.1)
 
 
-def test_a_publish_that_works_after_two_refusals() -> None:
+def test_a_publish_succeeds_after_two_failures() -> None:
     """Two failures share one event; then the Pod starts with the recorded events."""
     recording = recorded(FILE, "ABORTED twice, then OK")
     with kubelet_env(Script(publish=refuse_in_turn("ABORTED", "ABORTED"))) as env:

@@ -1,4 +1,4 @@
-"""Mount tables: the emulated one, and the kernel's where there is the right to mount."""
+"""Tests the emulated mount table, and the kernel's if the process may mount."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def table(tmp_path: Path) -> MountTable:
 
 
 def test_binds_stack_and_unmount_takes_the_topmost(table: MountTable, tmp_path: Path) -> None:
-    """A second bind hides the first; unmounting goes back one by one; too often is no error."""
+    """Each unmount removes one of the stacked mounts, and a surplus unmount is not an error."""
     table.bind(tmp_path / "source", tmp_path / "target", read_only=False)
     table.bind_read_only(tmp_path / "source", tmp_path / "target")
     assert [mount.read_only for mount in table.table()] == [False, True]
@@ -45,7 +45,6 @@ def test_source_and_target_must_be_directories(table: MountTable, tmp_path: Path
 
 
 def test_octal_escapes_are_decoded() -> None:
-    """Blanks, tabs, newlines and backslashes in mountinfo are what they were."""
     assert _unescape(r"/a\040b\011c\012d\134e") == "/a b\tc\nd\\e"
 
 

@@ -75,14 +75,14 @@ def conditions(status: Json) -> list[list[Any]]:
 
 
 def expected(entry: Json) -> Json:
-    """Return one entry of the recording's timeline without what is counted elsewhere."""
+    """Return an entry of the recorded timeline, without the fields that are checked separately."""
     return {
         k: v for k, v in entry.items() if k not in {"secondsAfterKubeletStop", "csinode", "lease"}
     }
 
 
 def test_unreachable_node() -> None:
-    """After forty seconds the node is Unknown; a Pod goes when its toleration runs out."""
+    """A silent node is Unknown after 40 seconds. A Pod is evicted when its toleration expires."""
     timeline = recorded(FILE, "what changes, when (kubelet stopped at 0)")["timeline"]
     with kubelet_env() as env:
         lose_node_b(env)
@@ -109,7 +109,10 @@ def test_unreachable_node() -> None:
 
 
 def test_node_is_deleted_and_registers_again() -> None:
-    """CSINode and Lease go at once, Pods after forty seconds, volumes with a new kubelet."""
+    """The CSINode and Lease are deleted at once, and the Pods after 40 seconds.
+
+    The next kubelet cleans up their volumes.
+    """
     with kubelet_env() as env:
         node, plugin = lose_node_b(env)
         env.advance(70)
@@ -154,7 +157,7 @@ def test_node_is_deleted_and_registers_again() -> None:
 
 
 def test_node_recovers_before_eviction() -> None:
-    """The taints go, the node is ready again, and the Pod that was not evicted goes on."""
+    """The node becomes ready and loses its taints, and the remaining Pod keeps running."""
     with kubelet_env() as env:
         node, _ = lose_node_b(env)
         env.advance(50)
@@ -162,7 +165,8 @@ def test_node_recovers_before_eviction() -> None:
         node.start_kubelet()
         env.advance(1)
         now = summary(env)
-        assert (now["nodeReady"], now["taints"]) == ("True", [])
+        assert now["nodeReady"] == "True"
+        assert now["taints"] == []
         assert now["podWithDefaultTolerations300s"] == {
             "phase": "Running", "ready": ["True"], "disruptionTarget": [], "terminating": False,
         }  # fmt: skip
@@ -170,8 +174,7 @@ def test_node_recovers_before_eviction() -> None:
         assert summary(env)["podTolerating20s"]["terminating"] is False
 
 
-def test_the_only_node_of_a_cluster_evicts_nobody(env: KubeletEnv) -> None:
-    """When no node is ready any more there is no NoExecute taint, and every Pod stays."""
+def test_no_pod_is_evicted_while_all_nodes_are_unready(env: KubeletEnv) -> None:
     env.add_pod("alone", tolerations=[{**TOLERATES_20, "tolerationSeconds": 0}])
     env.node.stop_kubelet()
     env.advance(500)

@@ -54,10 +54,11 @@ def test_json_patch_operations(operations: list[Json], result: Json) -> None:
     ],
 )
 def test_inapplicable_json_patches(operation: Any) -> None:
-    """A patch that cannot be applied is the server's wordless 422."""
+    """A patch that cannot be applied gets the real server's generic 422."""
     with pytest.raises(ApiError) as caught:
         json_patch(DOCUMENT, [operation])
-    assert (caught.value.code, caught.value.reason) == (422, "Invalid")
+    assert caught.value.code == 422
+    assert caught.value.reason == "Invalid"
     assert caught.value.status["details"] == {}
 
 
@@ -75,7 +76,7 @@ POD: Json = {
 
 
 def test_strategic_merge_of_other_values() -> None:
-    """Lists without a key are replaced, finalizers add up, retained keys push out the others."""
+    """Unkeyed lists are replaced, finalizers merge, and $retainKeys drops other keys."""
     patch = {
         "metadata": {"finalizers": ["f/2"], "$deleteFromPrimitiveList/finalizers": ["f/1"]},
         "spec": {
@@ -98,7 +99,7 @@ def test_strategic_merge_refusals() -> None:
 
 
 def test_malformed_patches() -> None:
-    """A patch that is no list, or no object, is named by its JSON type."""
+    """The error for a patch of the wrong JSON type names that type."""
     with pytest.raises(ApiError, match="cannot unmarshal object into Go value of type"):
         json_patch({}, {"op": "add"})
     with pytest.raises(ApiError, match="cannot unmarshal array into Go value of type map"):

@@ -82,8 +82,7 @@ def test_an_expression_that_fails_denies_or_is_ignored(opened: SecuredSession) -
     assert _create(opened, other="v")[0] == 201
 
 
-def test_conditions_and_the_namespace_are_seen(opened: SecuredSession) -> None:
-    """matchConditions leave requests out; namespaceObject is the namespace."""
+def test_policies_support_match_conditions_and_the_namespace_object(opened: SecuredSession) -> None:
     validation = {"expression": "namespaceObject.metadata.name != 't1'", "reason": "Forbidden"}
     condition = {"name": "not-admin", "expression": "request.userInfo.username != 'admin'"}
     assert _write_policy(opened, _policy(validation, matchConditions=[condition]))[0] == 201

@@ -1,4 +1,4 @@
-"""The pytest plugin, used from a project that knows nothing but the emulator."""
+"""Tests the pytest plugin from a separate project that imports only the emulator."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def test_a_mark_that_means_nothing_is_refused(cluster):
 
 
 def test_fixture_in_another_project(tmp_path: Path) -> None:
-    """Each test has a cluster as its mark says; a wrong mark is an error that names the choices."""
+    """The `emulated` mark configures the cluster, and an invalid mark lists the valid options."""
     (tmp_path / "conftest.py").write_text('pytest_plugins = ["emulator.pytest_plugin"]\n', "utf-8")
     (tmp_path / "test_it.py").write_text(TESTS, "utf-8")
     command = [sys.executable, "-m", "pytest", "-q", "--strict-markers", "-p", "no:cacheprovider"]

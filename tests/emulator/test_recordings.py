@@ -35,7 +35,7 @@ def _texts(tree: ast.AST) -> set[str]:
 
 
 def _plays_all(tree: ast.AST) -> bool:
-    """Return whether a test is parametrized by all cases of a recording, and not by a choice."""
+    """Return whether a test is parametrized by all cases of a recording, without a filter."""
     calls = {
         node
         for node in ast.walk(tree)
@@ -54,7 +54,7 @@ def _plays_all(tree: ast.AST) -> bool:
 
 @cache
 def _read(path: Path) -> tuple[set[str], bool]:
-    """Return the texts in a test file, and whether it plays all cases of what it names."""
+    """Return a test file's string literals, and whether it replays its recordings in full."""
     tree = ast.parse(path.read_text("utf-8"))
     return _texts(tree), _plays_all(tree)
 

@@ -19,7 +19,7 @@ CONTENT = hashlib.sha256(b"seed").digest() * 65536  # 2 MiB
 
 @pytest.fixture
 def relay() -> Iterator[Relay]:
-    """Return a relay before a server that serves CONTENT."""
+    """Yield a relay that forwards to a server of CONTENT."""
 
     def handle(request: Request) -> Response:
         # The large one does not fit into the buffers on its way.
@@ -73,7 +73,6 @@ def test_cut_resets_open_connections(relay: Relay) -> None:
 
 
 def test_held_transfer_resumes(relay: Relay) -> None:
-    """Nothing arrives while the relay is held; the transfer completes once it is restored."""
     relay.hold()
     got: list[bytes] = []
     thread = threading.Thread(target=lambda: got.append(_fetch(relay)))
@@ -87,7 +86,7 @@ def test_held_transfer_resumes(relay: Relay) -> None:
 
 
 def test_stop_releases_the_port(relay: Relay) -> None:
-    """Stopped, the address refuses; started again, it is the same."""
+    """A stopped relay refuses connections, and a restarted one has the same address."""
     address = relay.address
     relay.stop()
     with pytest.raises(OSError, match="refused"):

@@ -30,7 +30,7 @@ def _claims(token: str, part: int) -> Any:
 
 
 def _token_content(placeholder: str, *keys: str) -> Callable[[Session], Json]:
-    """Return a hook that tells what a token says, times left out, as the recording does."""
+    """Return a hook that reports a token's claims without timestamps, as the recording does."""
 
     def observe(opened: Session) -> Json:
         assert isinstance(opened, SecuredSession)
@@ -59,7 +59,7 @@ def _token_objects(opened: Session) -> None:
 
 
 def _broken(opened: Session) -> None:
-    """Make the fifth token: one of ours with another signature."""
+    """Create the recording's fifth token, which has an invalid signature."""
     assert isinstance(opened, SecuredSession)
     signed, _, signature = opened.tokens["<jwt-1>"].rpartition(".")
     opened.tokens["<jwt-5>"] = f"{signed}.{signature[::-1]}"
@@ -109,7 +109,7 @@ def _node_objects(opened: Session) -> None:
 
 
 def _agent(opened: Session) -> None:
-    """Make the widget that is written to, and the account that writes from a Pod on node-a."""
+    """Create a Widget, and the service account that updates it from a Pod on node-a."""
     assert isinstance(opened, SecuredSession)
     act_as_agent(opened)
     opened.make("POST", WIDGETS.format("t1"), widget("a"))
@@ -133,5 +133,4 @@ def played(recording: str) -> Session:
 
 @pytest.mark.parametrize(("recording", "name"), all_cases(HOOKS))
 def test_exchange_as_recorded(recording: str, name: str) -> None:
-    """The response has the recorded status, headers and body."""
     played(recording).check(name)

@@ -1,4 +1,4 @@
-"""APIServices, and what a server behind one is sent, as recorded on a real server."""
+"""Replays the recording of APIServices and of the requests that reach an extension server."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def _agent(opened: Session) -> None:
 
 
 def _use_wrong_ca(opened: Session) -> None:
-    """Put an APIService in its place that trusts another authority."""
+    """Replace the APIService with one whose caBundle is from another CA."""
     session = _aggregated(opened)
     opened.make("DELETE", f"{SERVICES}/v1.agg.example.io")
     opened.make("POST", SERVICES, session.service(trusted=False))
@@ -57,7 +57,7 @@ def played() -> Iterator[Session]:
 
 @pytest.mark.parametrize("name", cases(RECORDING))
 def test_exchange_as_recorded(played: Session, name: str) -> None:
-    """One request has the recorded response, and the server behind got the recorded request."""
+    """The response and the request to the extension server both match the recording."""
     played.check(name)
 
 

@@ -36,7 +36,7 @@ _OWN = widget("k1", {"size": 5}, namespace="t1")
 
 
 def _last_applied(session: SecuredSession) -> Json:
-    """Return kubectl's apply of what the server keeps of the last one."""
+    """Return the apply request that kubectl builds for the last-applied annotation."""
     kept = session.make("GET", WIDGET)["metadata"]["annotations"][_APPLIED]
     return widget("k1", namespace="t1", annotations={_APPLIED: kept}) | {"spec": {}}
 
@@ -100,7 +100,7 @@ for _command, _bodies in _HELM.items():
 
 
 def _create_kubelet_objects(session: SecuredSession) -> None:
-    """Make what kubelet found: its node, its Pods, and the events that it counts up."""
+    """Create the Node, Pods and Events that existed when the kubelet was recorded."""
     session.make("POST", "/api/v1/nodes", {"metadata": {"name": "node-a"}})
     session.make(
         "POST",
@@ -205,7 +205,7 @@ class _Replay:
 
 
 def _patch_type(path: str) -> str:
-    """Return what a recording from the audit log lacks: Helm 4 applies, the others merge."""
+    """Return the patch type, which the audit log omits. Only Helm 4 uses server-side apply."""
     if "fieldManager=helm&" in path:
         return "application/apply-patch+yaml"
     return "application/strategic-merge-patch+json"

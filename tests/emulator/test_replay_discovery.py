@@ -31,7 +31,7 @@ PLAYED = (
 
 @pytest.fixture(scope="module")
 def played() -> Iterator[Session]:
-    """Play those exchanges on a server that lacks the CRD at first."""
+    """Replay the selected exchanges on a server that does not have the CRD yet."""
     recorded = {exchange["name"]: exchange for exchange in exchanges(RECORDING)}
     with secured() as session:
         session.send("DELETE", f"{DEFINITIONS}/widgets.rig.example.io", None, dict(ADMIN))

@@ -1,4 +1,4 @@
-"""Owner references, terminating namespaces and CRDs, as the real controllers dealt with them."""
+"""Replays the recording of garbage collection and of terminating namespaces and CRDs."""
 
 from __future__ import annotations
 
@@ -95,7 +95,8 @@ def _owner_in_other_namespace(opened: Session) -> dict[str, Any]:
 
 
 def _two_owners(opened: Session) -> None:
-    first, second = _owner(opened, "o8a"), _owner(opened, "o8b")
+    first = _owner(opened, "o8a")
+    second = _owner(opened, "o8b")
     opened.bindings.uid("<uid-19>", second["uid"])  # recorded as a key before it is a value
     _dependent(opened, "c8", first, second)
     opened.make("DELETE", WIDGETS.format("t1") + "/o8a")
@@ -204,5 +205,4 @@ def played() -> Iterator[Session]:
 
 @pytest.mark.parametrize("name", cases(RECORDING))
 def test_exchange_as_recorded(played: Session, name: str) -> None:
-    """One exchange has the recorded status, headers and body."""
     played.check(name)

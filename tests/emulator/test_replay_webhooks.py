@@ -17,7 +17,8 @@ from tests.emulator.replay import Hook, Session, all_cases, exchanges
 from tests.emulator.secured_session import SecuredSession, act_as_agent, secured
 from tests.emulator.webhook_server import WebhookServer, webhook_server
 
-REQUESTS, OUTCOMES = "22-admission-review-requests", "23-webhook-outcomes"
+REQUESTS = "22-admission-review-requests"
+OUTCOMES = "23-webhook-outcomes"
 WIDGETS = "/apis/rig.example.io/v1/namespaces/t1/widgets"
 GROUP = "/apis/admissionregistration.k8s.io/v1"
 _EXPECTED_UID = re.compile(r'expected response\.uid="([0-9a-f-]{36})"')
@@ -25,7 +26,7 @@ _EXPECTED_UID = re.compile(r'expected response\.uid="([0-9a-f-]{36})"')
 
 @dataclass
 class HookedSession(SecuredSession):
-    """A session whose server has webhooks; what they were sent is compared too."""
+    """A replay session that also compares the requests that webhooks receive."""
 
     hook: WebhookServer = field(kw_only=True)
 
@@ -66,7 +67,7 @@ class HookedSession(SecuredSession):
 
 
 def _comparable(review: Json) -> Json:
-    """Leave out the length, which depends on how long versions and names happen to be."""
+    """Drop the Content-Length, which varies with the lengths of versions and names."""
     headers = {k: v for k, v in review["httpHeaders"].items() if k != "Content-Length"}
     opened: Json = _without_ids({**review, "httpHeaders": headers})
     return opened

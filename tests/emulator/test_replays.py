@@ -200,5 +200,4 @@ def played(recording: str) -> Session:
 
 @pytest.mark.parametrize(("recording", "name"), all_cases(HOOKS))
 def test_exchange_as_recorded(recording: str, name: str) -> None:
-    """The response has the recorded status, headers and body."""
     played(recording).check(name)

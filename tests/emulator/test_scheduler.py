@@ -51,18 +51,19 @@ def test_the_least_loaded_node_is_chosen(cluster: Cluster) -> None:
 
 
 def test_an_unschedulable_pod_stays_pending_with_a_reason(cluster: Cluster) -> None:
-    """The condition and one event carry the scheduler's sentence; a fitting node ends the wait."""
+    """The condition and an event give the reason.
+
+    The Pod is scheduled once a suitable node exists.
+    """
     pod = schedule(cluster, "far", nodeSelector={"zone": "c"})
     scheduled = condition_of(pod, "PodScheduled")
     message = (
         "0/2 nodes are available: 2 node(s) didn't match Pod's node affinity/selector. "
         "preemption: 0/2 nodes are available: 2 Preemption is not helpful for scheduling."
     )
-    assert (scheduled["status"], scheduled["reason"], scheduled["message"]) == (
-        "False",
-        "Unschedulable",
-        message,
-    )
+    assert scheduled["status"] == "False"
+    assert scheduled["reason"] == "Unschedulable"
+    assert scheduled["message"] == message
     events = cluster.client.list("v1", "Event", namespace="default")
     assert [(e["reason"], e["message"], e["count"]) for e in events] == [
         ("FailedScheduling", message, 1)
@@ -75,8 +76,7 @@ def test_an_unschedulable_pod_stays_pending_with_a_reason(cluster: Cluster) -> N
     assert condition_of(pod, "PodScheduled")["status"] == "True"
 
 
-def test_a_cordoned_node_gets_nothing(cluster: Cluster) -> None:
-    """Unschedulable keeps Pods away, but not one that names the node itself."""
+def test_a_cordoned_node_gets_only_pods_that_set_its_node_name(cluster: Cluster) -> None:
     cluster.client.patch("v1", "Node", "node-a", {"spec": {"unschedulable": True}})
     assert cluster.settle()
     assert schedule(cluster, "other")["spec"]["nodeName"] == "node-b"

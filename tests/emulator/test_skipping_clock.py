@@ -33,19 +33,20 @@ def sleeper(clock: SkippingClock, seconds: float) -> threading.Thread:
 
 
 def test_a_skip_wakes_a_thread_when_it_is_due() -> None:
-    """It sleeps through a skip that ends before its deadline."""
+    """A skip that ends before the thread's deadline does not wake it."""
     clock = SkippingClock()
     thread = sleeper(clock, 2 * HOUR)
     clock.skip(HOUR)
     assert thread.is_alive()
     clock.skip(HOUR)
     thread.join(WAIT_SECONDS)
-    assert (thread.is_alive(), clock.next_deadline()) == (False, math.inf)
+    assert thread.is_alive() is False
+    assert clock.next_deadline() == math.inf
     assert round((clock.now() - SystemClock().now()) / HOUR) == 2
 
 
 def test_the_rest_of_a_wait_passes_in_real_time() -> None:
-    """The thread does not sleep for the hour that it first asked for."""
+    """After a skip, the thread waits only for the remainder of its timeout."""
     clock = SkippingClock()
     thread = sleeper(clock, HOUR)
     clock.skip(clock.next_deadline() - clock.monotonic() - 0.05)
@@ -60,7 +61,7 @@ def test_the_rest_of_a_wait_passes_in_real_time() -> None:
 def test_a_certificate_from_skipped_time_is_accepted(
     monkeypatch: pytest.MonkeyPatch, clock: type[SystemClock], message: str
 ) -> None:
-    """A webhook may have issued it after a skip; on the system's clock it is still refused."""
+    """A certificate issued after a skip is not yet valid by the system clock."""
     monkeypatch.setattr(certificates, "_NOT_BEFORE", datetime(2099, 1, 1, tzinfo=UTC))
     with webhook_server() as server, Cluster(clock=clock()) as cluster:
         cluster.apply(server.configuration("/deny"))

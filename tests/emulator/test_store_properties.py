@@ -33,7 +33,7 @@ SELECTORS = st.sampled_from(("", "app", "app=x", "app!=x", "app in (x,y)", "!app
 
 @contextmanager
 def maps() -> Iterator[tuple[Api, Target]]:
-    """Run a bare server; give it and the collection of ConfigMaps."""
+    """Run a minimal API server, and yield it with the target for its ConfigMaps."""
     api = Api(State(SteppingClock()), controllers=False)
     try:
         yield api, Target(api.resource("", "v1", "configmaps"))
@@ -42,7 +42,7 @@ def maps() -> Iterator[tuple[Api, Target]]:
 
 
 def act(api: Api, collection: Target, steps: list[Step]) -> None:
-    """Do the steps; deleting what is not there is no step."""
+    """Perform the writes, skipping deletions of objects that do not exist."""
     for what, namespace, name, label in steps:
         target = Target(collection.resource, namespace, name)
         if what == "write":
@@ -71,7 +71,7 @@ def state(items: Any) -> dict[tuple[str, str], str]:
 def test_pages_are_a_consistent_snapshot(
     before: list[Step], between: list[list[Step]], limit: int, chosen: str
 ) -> None:
-    """However much is written between two pages, all pages together are the list at its start."""
+    """Writes between two pages do not change the result of a paginated list."""
     with maps() as (api, collection):
         act(api, collection, before)
         whole = api.list(collection, ListOptions(label_selector=chosen))
@@ -100,7 +100,7 @@ def test_pages_are_a_consistent_snapshot(
 def test_replaying_watch_events_gives_the_current_state(
     before: list[Step], after: list[Step], chosen: str, namespace: str
 ) -> None:
-    """A list, and the events of a watch from its version, give what a list gives afterwards."""
+    """Applying a watch's events to an earlier list gives the same objects as a new list."""
     with maps() as (api, collection):
         act(api, collection, before)
         scope = Target(collection.resource, namespace)

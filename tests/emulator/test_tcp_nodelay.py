@@ -51,8 +51,7 @@ def _handle(request: Request) -> Response:
     return Response(200, body=request.body or b"served")
 
 
-def test_webhooks_are_called_at_once(without_nodelay: list[str]) -> None:
-    """Webhook calls use TCP_NODELAY."""
+def test_webhook_calls_use_nodelay(without_nodelay: list[str]) -> None:
     with Cluster() as cluster, webhook_server() as hook:
         cluster.apply(hook.configuration())
         cluster.client.create(config_map("judged"))
@@ -60,8 +59,7 @@ def test_webhooks_are_called_at_once(without_nodelay: list[str]) -> None:
     assert without_nodelay == []
 
 
-def test_requests_are_passed_on_at_once(without_nodelay: list[str]) -> None:
-    """Availability checks and proxied requests use TCP_NODELAY."""
+def test_availability_checks_and_proxied_requests_use_nodelay(without_nodelay: list[str]) -> None:
     with aggregated() as session:
         session.serve()
         headers = certificate("kubernetes-admin", "system:masters")
@@ -70,8 +68,7 @@ def test_requests_are_passed_on_at_once(without_nodelay: list[str]) -> None:
     assert without_nodelay == []
 
 
-def test_relay(without_nodelay: list[str]) -> None:
-    """A relay uses TCP_NODELAY in both directions."""
+def test_a_relay_uses_nodelay_in_both_directions(without_nodelay: list[str]) -> None:
     with Server(_handle, name="far") as far, Relay(("127.0.0.1", far.port)) as relay:
         host, port = relay.address
         request = urllib.request.Request(f"http://{host}:{port}/", data=b"x" * 3000)
@@ -81,8 +78,10 @@ def test_relay(without_nodelay: list[str]) -> None:
 
 
 @pytest.mark.parametrize("tunnelled", [False, True])
-def test_forward_proxy(without_nodelay: list[str], tunnelled: bool) -> None:  # noqa: FBT001 - a parameter
-    """The proxy uses TCP_NODELAY in both directions."""
+def test_the_forward_proxy_uses_nodelay_in_both_directions(
+    without_nodelay: list[str],
+    tunnelled: bool,  # noqa: FBT001 - a parameter
+) -> None:
     with Server(_handle, name="far") as far, Proxy(clock=ManualClock()) as proxy:
         address = urlsplit(proxy.url)
         client = http.client.HTTPConnection(

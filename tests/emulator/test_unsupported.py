@@ -68,7 +68,8 @@ def test_recorded_resources_are_served_or_501(opened: SecuredSession, root: str,
     path = f"{place}/{plural}/any" + (f"/{subresource}" if subresource else "")
     for method in METHODS:
         status, found = _request(opened, method, path)
-        assert (status, found["reason"]) == (501, "NotImplemented"), (method, path, found)
+        assert status == 501, (method, path, found)
+        assert found["reason"] == "NotImplemented", (method, path, found)
         missing = name if _served(opened, root, plural) else plural
         assert f"does not implement {missing}" in found["message"]
 
@@ -98,7 +99,6 @@ def test_a_subresource_request_does_not_reach_its_object(
 def test_a_dry_run_binds_and_evicts_nothing(
     opened: SecuredSession, posted: str, body: Json
 ) -> None:
-    """A dry run of a binding or an eviction stores nothing."""
     before = _request(opened, "GET", POD)[1]
     query = "" if "deleteOptions" in body else "?dryRun=All"
     assert _request(opened, "POST", f"{POD}/{posted}{query}", body)[0] == 201
@@ -106,12 +106,12 @@ def test_a_dry_run_binds_and_evicts_nothing(
 
 
 def test_an_eviction_checks_its_preconditions(opened: SecuredSession) -> None:
-    """A Pod of another uid under the same name is not the one that was meant."""
     before = _request(opened, "GET", POD)[1]
     options = {"preconditions": {"uid": "00000000-0000-0000-0000-000000000000"}}
     body = {"metadata": {"name": "p"}, "deleteOptions": options}
     status, found = _request(opened, "POST", f"{POD}/eviction", body)
-    assert (status, found["reason"]) == (409, "Conflict")
+    assert status == 409
+    assert found["reason"] == "Conflict"
     assert _request(opened, "GET", POD)[1] == before
 
 
@@ -124,10 +124,9 @@ def test_an_eviction_checks_its_preconditions(opened: SecuredSession) -> None:
         ({"dryRun": ["Some"]}, 422),
     ],
 )
-def test_delete_options_that_cannot_be_followed(
+def test_invalid_delete_options_delete_nothing(
     opened: SecuredSession, options: Json, status: int
 ) -> None:
-    """Nothing is deleted under options that contradict themselves or mean nothing."""
     assert _request(opened, "DELETE", POD, options)[0] == status
     assert _request(opened, "GET", POD)[0] == 200
 

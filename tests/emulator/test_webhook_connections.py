@@ -46,7 +46,7 @@ def call(server, clock):
 
 
 def test_a_connection_is_reused_until_its_lifetime_ends(call, clock):
-    """Use does not extend the lifetime."""
+    """The lifetime counts from the opening of the connection, and not from its last use."""
     first = call()
     clock.advance(LIFETIME_SECONDS - 1)
     assert call("/other") == first
@@ -55,8 +55,9 @@ def test_a_connection_is_reused_until_its_lifetime_ends(call, clock):
 
 
 def test_a_connection_that_the_server_closed_is_replaced(call, server):
-    """The server may announce that with a header, or just restart."""
-    first, second = call("/close"), call()
+    """The webhook server either sends `Connection: close` or restarts without notice."""
+    first = call("/close")
+    second = call()
     server.stop()
     server.start()
     assert len({first, second, call()}) == 3

@@ -133,7 +133,7 @@ def build() -> dict[str, dict[str, object]]:
 
 
 def rendered() -> str:
-    """Return the table as it stands in the file: one line a class."""
+    """Format the table for `types.json`, with one class per line."""
     table = build()
     lines = [f"{json.dumps(name)}: {json.dumps(fields)}" for name, fields in table["types"].items()]
     kinds = json.dumps(table["kinds"])

@@ -91,7 +91,7 @@ class WebhookServer:
         return changed
 
     def configuration(self, path: str = "/allow", kind: str = "Validating", **changed: Any) -> Json:
-        """Return a configuration by which the server at a path judges new ConfigMaps."""
+        """Return a webhook configuration that sends new ConfigMaps to a path of this server."""
         rule = {
             "apiGroups": [""],
             "apiVersions": ["v1"],
@@ -119,7 +119,8 @@ class WebhookServer:
 
     def received(self) -> list[Json]:
         """Return what came in since the last call, in the recordings' form."""
-        taken, self.requests = self.requests, []
+        taken = self.requests
+        self.requests = []
         return [self._shown(request) for request in taken]
 
     def _shown(self, request: Request) -> Json:

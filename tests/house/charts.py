@@ -1,4 +1,4 @@
-"""Our chart as objects: by the emulator's renderer, and by Helm's own engines."""
+"""Renders our chart with the emulator's renderer and with Helm."""
 
 from __future__ import annotations
 
@@ -140,7 +140,7 @@ _LOADER: Final = yaml.CSafeLoader if hasattr(yaml, "CSafeLoader") else yaml.Safe
 def ours(
     values: Mapping[str, Any], *, release: str = RELEASE, namespace: str = NAMESPACE
 ) -> dict[str, Any]:
-    """Return the objects by our engine, under kind and name."""
+    """Render the chart with the emulator, and return the objects by kind and name."""
     found = render(CHART, release=release, namespace=namespace, values=values)
     return {f"{item['kind']} {item['metadata']['name']}": item for item in found}
 
@@ -148,7 +148,7 @@ def ours(
 def render_with_helm(
     major: str, values: Mapping[str, Any], *, release: str = RELEASE, namespace: str = NAMESPACE
 ) -> dict[str, Any]:
-    """Return the objects by the engine of a Helm.
+    """Render the chart with a Helm binary, and return the objects.
 
     Raises:
         subprocess.CalledProcessError: Helm refused; what it said is in `stderr`.

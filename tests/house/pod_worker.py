@@ -1,4 +1,4 @@
-"""A worker that knows only what a Pod is told, and registers its own webhook and APIService.
+"""A test worker that uses in-cluster configuration, and registers a webhook and an APIService.
 
 It writes what it has found into the file that its first argument names. With a second argument,
 it first asks for that path of the API, and exits if that fails.

@@ -99,8 +99,8 @@ def manifest(folder: Path, keys: str, *arguments: str) -> Path:
 
 
 @pytest.mark.parametrize("preload", ["", 'preload = ["ssl"]'])
-def test_a_worker_needs_no_flag(tmp_path: Path, preload: str) -> None:
-    """It finds its account and its files, and its own webhook and APIService are called."""
+def test_a_worker_runs_with_only_in_cluster_configuration(tmp_path: Path, preload: str) -> None:
+    """The worker finds its token and files, and its webhook and APIService are called."""
     keys = "services = {own = 9443}\nstartup-seconds = 20\n"  # It never acts on an artifact.
     printed = python(CALL_THE_WEBHOOK, manifest(tmp_path, keys + preload))
     assert printed.endswith("denied the request: denied in gpustack-system\n")
@@ -112,15 +112,15 @@ def test_a_worker_needs_no_flag(tmp_path: Path, preload: str) -> None:
     assert not Path("/var/run/own").exists()
 
 
-def test_a_service_that_is_never_registered_is_named(tmp_path: Path) -> None:
-    """The suite waits as long as the manifest says."""
+def test_the_error_names_a_service_that_is_never_registered(tmp_path: Path) -> None:
+    """The suite takes the timeout from the implementation's manifest."""
     keys = "services = {own = 9443, other = 9443}\nstartup-seconds = 8"
     message = run_trial(manifest(tmp_path, keys))
     assert "within 8 s, but found: no webhook or APIService for the Service other" in message
 
 
 def test_a_start_that_the_emulator_prevents_is_explained(tmp_path: Path) -> None:
-    """The missing feature comes before the program's log."""
+    """The error names the feature that is not emulated, ahead of the program's log."""
     message = run_trial(manifest(tmp_path, "", "/api/v1/limitranges"))
     assert message.startswith("the emulator could not serve GET /api/v1/limitranges")
 
@@ -129,7 +129,7 @@ def test_a_start_that_the_emulator_prevents_is_explained(tmp_path: Path) -> None
 def test_a_kind_that_discovery_lacks_is_explained(
     tmp_path: Path, kind: str, *, is_gap: bool
 ) -> None:
-    """controller-runtime only logs it. A kind that no cluster has is the program's own problem."""
+    """controller-runtime only logs a missing kind. Only standard kinds count as emulator gaps."""
     line = json.dumps({"error": f'no matches for kind "{kind}" in version "v1"'})
     (tmp_path / "worker.py").write_text(f"raise SystemExit({line!r})")
     file = manifest(tmp_path, "")
@@ -154,10 +154,10 @@ def test_an_object_that_is_not_emulated_is_explained(tmp_path: Path, fields: str
     assert f"the emulator does not implement {gap}" in run_trial(file)
 
 
-def test_programs_have_their_own_files_and_the_machine_keeps_its_own(
+def test_a_programs_mounted_files_leave_the_host_unchanged(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A file at the same path is hidden and not changed, and its neighbours stay visible.
+    """A host file at the same path is hidden but not changed, and its siblings stay visible.
 
     The folder may contain TMPDIR, as /run does on some machines.
     """
@@ -173,14 +173,14 @@ def test_programs_have_their_own_files_and_the_machine_keeps_its_own(
     assert sorted(each.name for each in machine.rglob("*")) == ["kept", "report", "tmp", "token"]
 
 
-def test_the_root_is_never_covered(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The links would be written to the machine's own root."""
+def test_files_are_never_mounted_over_the_root_folder(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Covering `/` would write links into the host's own root folder."""
     monkeypatch.setattr(fixed_paths, "_mount", lambda *_, **__: pytest.fail("it has mounted"))
     with pytest.raises(OSError, match="/absent/file needs its first folder"):
         fixed_paths._cover(Path("/"), {Path("absent/file"): "nowhere"})
 
 
-def test_a_refused_status_is_told_first(tmp_path: Path) -> None:
+def test_a_rejected_status_update_is_reported_first(tmp_path: Path) -> None:
     """The CRD requires a field that the plugin does not write, so every test would wait in vain."""
     folder = Path(shutil.copytree(ROOT / "conformance/minimal", tmp_path / "minimal"))
     stores = next(each for each in crds() if each["spec"]["names"]["kind"] == "NodeModelStore")
@@ -204,7 +204,7 @@ def crds() -> list[dict]:
 
 
 def test_a_later_contract_replaces_rules(tmp_path: Path) -> None:
-    """They do not apply, and the report says why, and which version was declared."""
+    """Replaced rules do not apply. The report gives the reason and the declared version."""
     file = manifest(tmp_path, 'contract = "v0.13.0"')
     command = [sys.executable, "-m", "pytest", "--target=processes", f"--manifest={file}"]
     options = ["--no-trial", "--rule=OP-SET-02", f"--spec-report={tmp_path}"]
@@ -219,7 +219,7 @@ def test_a_later_contract_replaces_rules(tmp_path: Path) -> None:
 
 
 def test_a_run_without_a_visible_parent_stays_in_one_mount_namespace(tmp_path: Path) -> None:
-    """A node that entered another one would not see what a preloaded plugin has mounted."""
+    """A node in another mount namespace would not see the mounts of a preloaded plugin."""
     program = """
 import os
 from emulator.mounts import enter_private_namespace

@@ -1,4 +1,4 @@
-"""The chart renders alike by Helm's own engine and by ours, and grants no right too many."""
+"""Helm and the emulator render the chart identically, and its RBAC permissions are minimal."""
 
 from __future__ import annotations
 
@@ -35,7 +35,8 @@ _ENGINES: Final = {"4": tuple(VALUES), "3": ("everything set", "volumes complete
 )
 def test_both_engines_agree(major: str, name: str) -> None:
     """Helm and the emulator's renderer give the same objects for the same values."""
-    expected, found = render_with_helm(major, VALUES[name]), ours(VALUES[name])
+    expected = render_with_helm(major, VALUES[name])
+    found = ours(VALUES[name])
     assert found.keys() == expected.keys()
     for key in expected:
         assert found[key] == expected[key], key
@@ -43,7 +44,7 @@ def test_both_engines_agree(major: str, name: str) -> None:
 
 @pytest.mark.parametrize("name", VALUES)
 def test_values_fit_their_schema(name: str) -> None:
-    """The defaults, and every variant tried here laid over them, satisfy values.schema.json."""
+    """The default values and every tested override satisfy values.schema.json."""
     jsonschema.Draft7Validator.check_schema(SCHEMA)
     jsonschema.validate(_merged(DEFAULTS, VALUES[name]), SCHEMA)
     # Editors and GitOps tools validate a values file without the defaults.
@@ -75,13 +76,12 @@ def test_values_fit_their_schema(name: str) -> None:
     ],
 )
 def test_wrong_values_are_refused(wrong: Mapping[str, Any]) -> None:
-    """Wrong ports and types, misspelled keys and what is taken away fail the schema."""
+    """The schema rejects invalid ports, wrong types, misspelled keys and removed values."""
     with pytest.raises(jsonschema.ValidationError):
         jsonschema.validate(_merged(DEFAULTS, wrong), SCHEMA)
 
 
 def test_every_value_has_an_effect() -> None:
-    """Changing any one value changes the objects."""
     switches = {"enabled": True}
     monitoring = dict.fromkeys(DEFAULTS["monitoring"], switches)
     base = {"volumeWebhook": switches, "monitoring": monitoring}
@@ -167,8 +167,7 @@ def rules_of(account: str, values: Mapping[str, Any] | None = None) -> list[dict
 
 
 @pytest.mark.parametrize("account", ["worker", "model-manager"])
-def test_no_right_is_a_wildcard(account: str) -> None:
-    """No rule grants a group, a resource or a verb by a star, and none grants escalation."""
+def test_no_rbac_rule_has_a_wildcard_or_allows_escalation(account: str) -> None:
     rules = rules_of(account)
     assert rules
     for rule in rules:
@@ -181,7 +180,7 @@ PEERS: Final = {"tokenreviews", "pods"}
 
 @pytest.mark.parametrize(("port", "more"), [(0, set()), (32445, PEERS)], ids=["alone", "peers"])
 def test_the_plugin_reads_no_secret_and_no_proxy(port: int, more: set[str]) -> None:
-    """The plugin has no Secrets and no nodes/proxy; peers' Pods and tokens only with a port."""
+    """The plugin may read Pods and review tokens only if the peer port is set."""
     rules = rules_of("model-manager", {"modelManager": {"port": port}})
     resources = {resource for rule in rules for resource in rule["resources"]}
     own = {"modelartifacts", "nodemodelstores", "nodemodelstores/status", "configmaps", "events"}
@@ -199,8 +198,7 @@ def test_the_plugin_reads_no_secret_and_no_proxy(port: int, more: set[str]) -> N
     assert not [rule for rule in cluster_wide if "pods" in rule["resources"]]
 
 
-def test_the_worker_writes_secrets_only_where_it_lives() -> None:
-    """The worker reads Secrets anywhere and changes none beyond its own namespace."""
+def test_the_worker_writes_secrets_only_in_its_own_namespace() -> None:
     for rule in rules_of("worker"):
         if "secrets" in rule["resources"] and not rule["namespace"]:
             assert set(rule["verbs"]) <= {"get", "list", "watch"}
@@ -246,12 +244,12 @@ def test_the_worker_writes_secrets_only_where_it_lives() -> None:
     ],
 )
 def test_conflicting_values_are_refused(release: str, values: Mapping[str, Any], word: str) -> None:
-    """A name that no Service can have, and values that undo one another, are refused by name."""
+    """The error names an invalid Service name, or the values that contradict each other."""
     with pytest.raises(ChartError, match=word):
         ours(values, release=release)
 
 
-def test_a_missing_value_is_refused_or_leaves_no_hole() -> None:
+def test_a_missing_value_is_refused_or_leaves_no_flag_empty() -> None:
     """`helm upgrade --reuse-values` leaves out every value that is newer than the release."""
     for path, _ in _changes(DEFAULTS):
         missing: Any = None

@@ -1,4 +1,4 @@
-"""The chart takes values as people type them, or says in words what is wrong."""
+"""The chart accepts values in the forms that people write, or explains what is wrong with them."""
 
 from __future__ import annotations
 
@@ -93,12 +93,12 @@ def with_helm(values: dict[str, Any]) -> str:
     return template("4", json.dumps(values))
 
 
-def test_the_emulator_takes_values_as_typed() -> None:
+def test_the_emulator_accepts_common_spellings_of_values() -> None:
     assert ours(yaml.safe_load(TYPED)) == ours(yaml.safe_load(EXACT))
 
 
 @pytest.mark.parametrize("major", HELMS)
-def test_helm_takes_values_as_typed(major: str) -> None:
+def test_helm_accepts_common_spellings_of_values(major: str) -> None:
     """A number from a file and one from --set have different types in a template."""
     port = "worker.podAnnotations.port=9443"
     assert template(major, TYPED, "--set", port) == template(major, EXACT, "--set-string", port)

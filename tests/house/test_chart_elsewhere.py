@@ -44,7 +44,7 @@ def test_the_quota_covers_our_system_classes_and_limits_nothing(
 
 @pytest.mark.parametrize("values", [{"priorityClassQuota": False}, VALUES["everything set"]])
 def test_no_quota_is_rendered_if_it_is_unwanted_or_needless(values: dict[str, Any]) -> None:
-    """The second has no priority classes, and a scope without values would be invalid."""
+    """Without priority classes the quota's scope would have no values, which is invalid."""
     assert not of_kind(ours(values), "ResourceQuota")
 
 
@@ -54,7 +54,7 @@ def annotations(workload: Any) -> dict[str, str]:
 
 @pytest.mark.parametrize("engine", ENGINES)
 def test_the_autoscaler_may_move_the_worker_and_leaves_the_plugin(engine: Any) -> None:
-    """Both hold beside the user's own annotations, and the user has the last word."""
+    """The autoscaler annotations are merged with the user's, which take precedence."""
     own = {"podAnnotations": {"owner": "us"}}
     found = engine({"worker": own, "modelManager": own})
     (worker,), (plugin,) = of_kind(found, "Deployment"), of_kind(found, "DaemonSet")
@@ -65,8 +65,8 @@ def test_the_autoscaler_may_move_the_worker_and_leaves_the_plugin(engine: Any) -
 
 
 @pytest.mark.needs("helm-4")
-def test_the_uninstall_job_keeps_no_node() -> None:
-    """It has an emptyDir too."""
+def test_the_uninstall_job_does_not_block_scale_down() -> None:
+    """By default the autoscaler does not evict a Pod that has an emptyDir volume."""
     (job,) = uninstall_jobs({})
     assert annotations(job)[SAFE_TO_EVICT] == "true"
 
@@ -85,7 +85,7 @@ def admits(affinity: dict[str, Any], labels: dict[str, str], name: str = "any") 
 
 
 def test_the_plugin_avoids_nodes_that_run_no_daemon_sets() -> None:
-    """EKS Auto Mode and hybrid nodes have Fargate's label with another value, and do run them."""
+    """EKS Auto Mode and hybrid nodes run DaemonSets, although they have Fargate's label key."""
     affinity = pod({}, "DaemonSet")["affinity"]
     assert admits(affinity, {})
     assert admits(affinity, {"eks.amazonaws.com/compute-type": "auto"})
@@ -93,8 +93,8 @@ def test_the_plugin_avoids_nodes_that_run_no_daemon_sets() -> None:
     assert not admits(affinity, VIRTUAL)
 
 
-def test_an_own_affinity_is_kept_and_avoids_those_nodes_too() -> None:
-    """Terms are alternatives, so a term of our own would widen the user's choice."""
+def test_a_custom_affinity_is_kept_and_excludes_nodes_without_daemon_sets() -> None:
+    """Affinity terms are ORed, so adding a separate term would widen the user's selection."""
     affinity = pod({"modelManager": {"affinity": OWN_AFFINITY}}, "DaemonSet")["affinity"]
     assert admits(affinity, {"pool": "gpu"})
     assert admits(affinity, {}, "own")
@@ -106,7 +106,7 @@ def test_an_own_affinity_is_kept_and_avoids_those_nodes_too() -> None:
 
 @pytest.mark.parametrize("name", ["everything set", "watched", "volumes completed"])
 def test_the_override_replaces_the_releases_name_everywhere_but_in_labels(name: str) -> None:
-    """So every reference, in flags, roles and webhooks too, follows the object that it names."""
+    """References in flags, roles and webhooks must be renamed together with their objects."""
     renamed = json.dumps(ours(VALUES[name] | {"fullnameOverride": "other"}, release="shop"))
     label = '"app.kubernetes.io/instance": "{}"'
     expected = json.dumps(ours(VALUES[name], release="other"))
@@ -115,7 +115,7 @@ def test_the_override_replaces_the_releases_name_everywhere_but_in_labels(name: 
 
 @pytest.mark.parametrize("major", HELMS)
 def test_the_chart_is_a_dependency_under_an_alias(major: str, tmp_path: Path) -> None:
-    """It takes no name of the parent's, obeys its condition, and reads the global values."""
+    """As a subchart it avoids the parent's names, obeys its condition, and reads global values."""
     shutil.copytree(CHART, tmp_path / "charts" / RELEASE)
     dependency = {"name": RELEASE, "version": "*", "alias": "models", "condition": "models.enabled"}
     parent = {"apiVersion": "v2", "name": "shop", "version": "1.0.0", "dependencies": [dependency]}

@@ -73,7 +73,7 @@ def test_helm_lint_passes(major: str) -> None:
 
 @pytest.mark.needs("helm-4")
 @pytest.mark.parametrize("name", ["as it comes", "the worker alone"])
-def test_notes_are_for_what_was_installed(name: str, tmp_path: Path) -> None:
+def test_the_notes_describe_only_what_was_installed(name: str, tmp_path: Path) -> None:
     """NOTES.txt names the namespace, and the Pod Security label if the plugin is installed."""
     dry = ("install", RELEASE, str(CHART), "-n", "else-where", "--dry-run=client")
     nowhere = ("--kubeconfig", str(tmp_path / "none"))
@@ -89,7 +89,7 @@ def test_notes_are_for_what_was_installed(name: str, tmp_path: Path) -> None:
 
 @pytest.mark.needs("helm-4")
 def test_notes_name_values_without_effect(tmp_path: Path) -> None:
-    """Values under a switch that is off, and the variables of the hubs' clients, are named."""
+    """The notes warn of values for a disabled feature, and of the hub clients' variables."""
     dry = ("install", RELEASE, str(CHART), "--dry-run=client", "--kubeconfig", str(tmp_path / "no"))
     labels = {"labels": {"release": "stack"}}
     values: dict[str, Any] = {
@@ -115,7 +115,7 @@ def test_notes_name_values_without_effect(tmp_path: Path) -> None:
 @pytest.mark.parametrize("release", ODD_NAMES)
 @pytest.mark.parametrize("engine", ENGINES)
 def test_names_stay_strings(engine: Any, release: str) -> None:
-    """A release or a namespace whose name YAML would read as something else stays a text."""
+    """A release or namespace name that looks like a YAML number or boolean stays a string."""
     values = {"volumeWebhook": {"enabled": True}, "worker": {"certificateSecret": "on"}}
     for item in engine(values, release=release, namespace="1234").values():
         labels = item["metadata"].get("labels", {})
@@ -136,8 +136,7 @@ def test_names_stay_strings(engine: Any, release: str) -> None:
         ("registry.example/models@sha256", "0" * 64),
     ],
 )
-def test_an_image_may_be_held_to_a_digest(engine: Any, repository: str, tag: str) -> None:
-    """A registry may have a port, and the last form is one that people know from other charts."""
+def test_an_image_can_be_pinned_by_digest(engine: Any, repository: str, tag: str) -> None:
     found = engine({"image": {"repository": repository, "tag": tag}})
     spec = found[f"DaemonSet {RELEASE}-model-manager"]["spec"]["template"]["spec"]
     assert container(spec, "main")["image"] == f"{repository}:{tag}"
@@ -145,7 +144,7 @@ def test_an_image_may_be_held_to_a_digest(engine: Any, repository: str, tag: str
 
 @pytest.mark.parametrize("own", [[], [{"key": "gpu", "operator": "Exists"}]])
 def test_the_plugin_tolerates_the_startup_taint(own: list[dict[str, str]]) -> None:
-    """The taint goes when the plugin runs, so narrower tolerations must not keep it off."""
+    """The taint is removed only once the plugin runs, so custom tolerations must not exclude it."""
     values = {"modelManager": {"startupTaint": "not-ready", "tolerations": own}}
     expected = [*own, {"key": "not-ready", "operator": "Exists"}]
     assert pod(values, "DaemonSet")["tolerations"] == expected
@@ -160,15 +159,17 @@ def test_the_plugin_tolerates_the_startup_taint(own: list[dict[str, str]]) -> No
         ({"env": [{"name": MODE, "value": "Engine"}]}, "Engine"),
     ],
 )
-def test_more_environment_leaves_the_delivery_mode(values: Mapping[str, Any], mode: str) -> None:
-    """A list in a values file replaces the chart's own, which once held the mode."""
+def test_extra_environment_variables_keep_the_delivery_mode(
+    values: Mapping[str, Any], mode: str
+) -> None:
+    """A list in a values file replaces the default list, so the mode must not be stored there."""
     environment = container(pod({"worker": values}, "Deployment"), "main")["env"]
     assert [one["value"] for one in environment if one["name"] == MODE] == [mode]
 
 
 @pytest.mark.parametrize("major", HELMS)
 def test_helm_reports_the_charts_own_errors(major: str) -> None:
-    """Helm refuses a release's name or a null with our words, and takes the longest name."""
+    """An invalid release name or a null gets the chart's message. The longest valid name works."""
     without = run_helm(major, "template", "a", str(CHART), values={"publicApi": None})
     assert "publicApi must not be null" in without
     assert "the release's name" in run_helm(major, "template", "a.b", str(CHART))
@@ -199,8 +200,8 @@ def test_global_values_reach_every_image(engine: Any) -> None:
     ("repository", "expected"),
     [("team/a", "team/a"), ("a", "a"), ("localhost:5000/a", "a"), ("mirror.example/hub/a", "a")],
 )
-def test_the_global_registry_is_named_once(repository: str, expected: str) -> None:
-    """A name without a registry keeps its first part, and one that is in the mirror stays."""
+def test_the_global_registry_is_not_prepended_twice(repository: str, expected: str) -> None:
+    """An image without a registry keeps its whole path, and one in the mirror is unchanged."""
     image = {"repository": repository, "tag": "1"}
     spec = pod({"global": {"imageRegistry": "mirror.example/hub"}, "image": image}, "Deployment")
     assert container(spec, "main")["image"] == f"mirror.example/hub/{expected}:1"
@@ -218,7 +219,7 @@ def test_the_global_registry_is_named_once(repository: str, expected: str) -> No
 def test_the_public_api_needs_a_second_port_only_if_given_one(
     values: Mapping[str, Any], port: int
 ) -> None:
-    """Its Service finds the Pod and the port that the worker is told; no port is declared twice."""
+    """The Service targets the port that the worker listens on, and no port is declared twice."""
     found = ours(values)
     service = found[f"Service {RELEASE}-public-api"]["spec"]
     template = found[f"Deployment {RELEASE}-worker"]["spec"]["template"]
@@ -239,32 +240,32 @@ def uninstall_jobs(values: Mapping[str, Any]) -> list[dict[str, Any]]:
 
 @pytest.mark.needs("helm-4")
 def test_meshing_the_worker_does_not_mesh_the_uninstall_job() -> None:
-    """Istio lets the label beat the annotation; other labels and annotations are passed on."""
+    """Istio's label overrides its annotation. Other labels and annotations still reach the Job."""
     worker = {
         "podLabels": {"sidecar.istio.io/inject": "true", "team": "a"},
         "podAnnotations": {"linkerd.io/inject": "enabled", "owner": "b"},
     }
     (job,) = uninstall_jobs({"worker": worker})
     labels, notes = (job["spec"]["template"]["metadata"][key] for key in ("labels", "annotations"))
-    assert (labels["sidecar.istio.io/inject"], labels["team"]) == ("false", "a")
-    assert (notes["linkerd.io/inject"], notes["owner"]) == ("disabled", "b")
+    assert labels["sidecar.istio.io/inject"] == "false"
+    assert labels["team"] == "a"
+    assert notes["linkerd.io/inject"] == "disabled"
+    assert notes["owner"] == "b"
 
 
 @pytest.mark.needs("helm-4")
 def test_the_uninstall_job_can_be_left_out() -> None:
-    """That frees an Application of Argo CD; values of an earlier release keep the Job."""
+    """Disabling the Job unblocks an Argo CD Application. An earlier release's values keep it."""
     assert not uninstall_jobs({"worker": {"uninstallJob": False}})
     assert uninstall_jobs({"worker": {"uninstallJob": None}, "global": None})
 
 
-def test_longest_names_fit() -> None:
-    """The longest release's name that is let through makes Services of 63 letters at most."""
+def test_service_names_fit_63_characters_with_the_longest_release_name() -> None:
     for item in ours({}, release="a" * 52).values():
         assert item["kind"] != "Service" or len(item["metadata"]["name"]) <= 63
 
 
-def test_worker_is_admitted_to_a_restricted_namespace() -> None:
-    """Its Pod keeps what the Pod Security standard `restricted` asks for."""
+def test_the_worker_meets_the_restricted_pod_security_standard() -> None:
     spec = pod({}, "Deployment")
     assert spec["securityContext"]["runAsNonRoot"] is True
     assert spec["securityContext"]["runAsUser"] > 0
@@ -280,16 +281,16 @@ def test_worker_is_admitted_to_a_restricted_namespace() -> None:
 
 
 def test_worker_supports_host_network() -> None:
-    """With hostNetwork an API server outside the Pods' network reaches it, and names resolve."""
+    """An API server outside the Pod network needs hostNetwork, and cluster DNS must still work."""
     spec = pod({"worker": {"hostNetwork": True}}, "Deployment")
-    assert (spec["hostNetwork"], spec["dnsPolicy"]) == (True, "ClusterFirstWithHostNet")
+    assert spec["hostNetwork"] is True
+    assert spec["dnsPolicy"] == "ClusterFirstWithHostNet"
 
 
 @pytest.mark.parametrize(
     ("kind", "owner"), [("DaemonSet", "modelManager"), ("Deployment", "worker")]
 )
 def test_scheduling_values_reach_the_pod(kind: str, owner: str) -> None:
-    """What the scheduler is told stands in the Pod as the values have it."""
     scheduling = {
         "nodeSelector": {"kubernetes.io/os": "linux", "gpu": "true"},
         "tolerations": [{"key": "gpu", "operator": "Exists"}],
@@ -301,9 +302,10 @@ def test_scheduling_values_reach_the_pod(kind: str, owner: str) -> None:
 
 
 def test_only_the_plugin_container_is_privileged() -> None:
-    """Mounts that propagate need a privileged container; the registrar beside it does without."""
+    """Mount propagation needs a privileged container, but the registrar does not."""
     spec = pod({}, "DaemonSet")
-    main, registrar = container(spec, "main"), container(spec, "registrar")
+    main = container(spec, "main")
+    registrar = container(spec, "registrar")
     assert main["securityContext"]["privileged"] is True
     assert [
         mount["mountPath"] for mount in main["volumeMounts"] if mount.get("mountPropagation")
@@ -316,7 +318,7 @@ def test_only_the_plugin_container_is_privileged() -> None:
 
 
 def test_registrar_gets_both_socket_paths() -> None:
-    """It asks the socket as it sees it and announces the one that kubelet sees."""
+    """The registrar connects to the path in its container, and gives kubelet the host's path."""
     socket = "registration-path=/data/kubelet/plugins/model.csi.gpustack.ai/csi.sock"
     spec = pod({"modelManager": {"kubeletDir": "/data/kubelet"}}, "DaemonSet")
     ours = container(spec, "registrar")
@@ -338,7 +340,7 @@ def test_registrar_gets_both_socket_paths() -> None:
 
 
 def test_csi_driver_spec_and_profile() -> None:
-    """Inline volumes only, told of their Pod, never chowned, usable in restricted namespaces."""
+    """Volumes are inline, get Pod info, are never chowned, and work in restricted namespaces."""
     driver = ours({})["CSIDriver model.csi.gpustack.ai"]
     assert driver["spec"] == {
         "attachRequired": False,
@@ -352,7 +354,7 @@ def test_csi_driver_spec_and_profile() -> None:
 
 @pytest.mark.parametrize("kind", ["DaemonSet", "Deployment"])
 def test_probes_allow_slow_responses(kind: str) -> None:
-    """A busy node may answer late, and a large cache or a slow API server start a process late."""
+    """A busy node responds slowly, and a large cache or a slow API server delays the start."""
     main = container(pod({}, kind), "main")
     for probe in ("startupProbe", "readinessProbe", "livenessProbe"):
         assert main[probe]["timeoutSeconds"] >= 5, probe
@@ -367,14 +369,14 @@ def test_an_unready_plugin_is_not_restarted() -> None:
 
 
 def test_worker_has_a_pre_stop_delay() -> None:
-    """It serves on for the seconds in which API servers still send reviews to it."""
+    """API servers keep sending admission reviews to a terminating Pod for a few seconds."""
     main = container(pod({}, "Deployment"), "main")
     assert main["lifecycle"] == {"preStop": {"exec": {"command": ["sleep", "5"]}}}
 
 
 @pytest.mark.parametrize("replicas", [1, 2])
 def test_a_drain_takes_one_worker_at_a_time(replicas: int) -> None:
-    """Replicas stand on different nodes where they can, and only one ready one goes at once."""
+    """Replicas prefer different nodes, and only one ready replica can be evicted at a time."""
     values = {"worker": {"replicas": replicas}}
     (spread,) = pod(values, "Deployment")["topologySpreadConstraints"]
     deployment = ours(values)[f"Deployment {RELEASE}-worker"]
@@ -391,7 +393,7 @@ def test_a_drain_takes_one_worker_at_a_time(replicas: int) -> None:
 
 
 def test_selectors_hold_no_version() -> None:
-    """A selector is immutable, so nothing that an upgrade changes may stand in it."""
+    """A selector is immutable, so it must contain nothing that an upgrade changes."""
     for item in ours({}).values():
         if item["kind"] in {"DaemonSet", "Deployment"}:
             selector = item["spec"]["selector"]["matchLabels"]
@@ -405,7 +407,7 @@ def test_selectors_hold_no_version() -> None:
 
 @pytest.mark.parametrize("consumers", [True, False])
 def test_aggregated_roles_cover_tenant_kinds(*, consumers: bool) -> None:
-    """`view`, `edit` and `admin` cover the tenants' kinds; grants and statuses stay as they are."""
+    """`view`, `edit` and `admin` cover the tenants' kinds, but cannot write grants or statuses."""
     roles = {
         item["metadata"]["name"]: item
         for item in ours({"consumers": {"enabled": consumers}}).values()
@@ -436,8 +438,8 @@ def test_aggregated_roles_cover_tenant_kinds(*, consumers: bool) -> None:
     }
 
 
-def test_webhooks_keep_out_of_the_control_planes_way() -> None:
-    """Only our own kinds are guarded, and Pods of neither kube-system nor our own namespace."""
+def test_webhooks_do_not_intercept_the_control_plane() -> None:
+    """They match only our own kinds, and Pods outside kube-system and our own namespace."""
     objects = ours({"volumeWebhook": {"enabled": True}})
     for kind in ("MutatingWebhookConfiguration", "ValidatingWebhookConfiguration"):
         # Without it AKS edits the selectors, and every upgrade with Helm 4 conflicts.

@@ -34,7 +34,9 @@ def _values(cache: str, disk: str = "", kubelet: str = _KUBELET) -> dict[str, An
 
 
 @pytest.mark.parametrize(("cache", "disk"), _LAYOUTS)
-def test_the_plugin_sees_its_cache_and_no_mount_reaches_the_node(cache: str, disk: str) -> None:
+def test_the_plugin_sees_its_cache_and_its_host_mounts_do_not_propagate_back(
+    cache: str, disk: str
+) -> None:
     pod = ours(_values(cache, disk))[_PLUGINS]["spec"]["template"]["spec"]
     main = pod["containers"][0]
     mounts = {PurePosixPath(mount["mountPath"]): mount for mount in main["volumeMounts"]}
@@ -59,7 +61,7 @@ def test_the_plugin_sees_its_cache_and_no_mount_reaches_the_node(cache: str, dis
 
 
 @pytest.mark.parametrize("major", HELMS)
-def test_helm_renders_a_cache_below_kubelet_alike(major: str) -> None:
+def test_helm_and_the_emulator_agree_on_a_cache_below_the_kubelet_folder(major: str) -> None:
     values = _values(_BELOW[0], _KUBELET)
     assert render_with_helm(major, values)[_PLUGINS] == ours(values)[_PLUGINS]
 
@@ -69,7 +71,7 @@ def test_helm_renders_a_cache_below_kubelet_alike(major: str) -> None:
     "cache", [_KUBELET, f"{_KUBELET}/", "/data/./k8s/kubelet/models", f"/mnt/..{_KUBELET}/models"]
 )
 def test_equal_paths_and_dots_are_refused(major: str, cache: str) -> None:
-    """The template compares paths as text, and removes only their needless slashes before that."""
+    """The template compares paths as text, and normalizes only redundant slashes."""
     with pytest.raises(CalledProcessError) as refused:
         render_with_helm(major, _values(cache))
     assert "rootPath" in refused.value.stderr

@@ -1,4 +1,4 @@
-"""`make setup` finds Helm and kubectl by their version, and does without what cannot be had."""
+"""`make setup` finds Helm and kubectl by version, and skips those that are unavailable."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def program(path: Path, script: str) -> Path:
 
 @pytest.fixture
 def path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """Give the only folder on PATH, and a Python that can make no environment for pip."""
+    """Return the only folder on PATH, and make the creation of virtual environments fail."""
     for name in ("path", "bin"):
         (tmp_path / name).mkdir()
     monkeypatch.setenv("PATH", str(tmp_path / "path"))
@@ -26,7 +26,7 @@ def path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def test_only_a_suitable_program_is_taken_from_path(path: Path, tmp_path: Path) -> None:
-    """`helm` counts for its own major version, and a kubectl that runs another does not count."""
+    """`helm` is used only for its own major version, and a wrapper around kubectl is ignored."""
     helm = program(path / "helm", "echo v4.2.0+g0123456")
     program(path / "kubectl", "echo Client Version: v1.32.14-dispatcher")
     assert link(tmp_path / "bin")[:3] == [
@@ -36,8 +36,8 @@ def test_only_a_suitable_program_is_taken_from_path(path: Path, tmp_path: Path) 
     assert {each.name: each.readlink() for each in (tmp_path / "bin").iterdir()} == {"helm4": helm}
 
 
-def test_conda_forge_out_of_reach_is_no_error(path: Path, tmp_path: Path) -> None:
-    """Each missing program is named with what micromamba said, and no stale copy stays."""
+def test_an_unreachable_conda_forge_is_not_an_error(path: Path, tmp_path: Path) -> None:
+    """Each missing program is reported with micromamba's output, and stale copies are removed."""
     program(path / "micromamba", "echo could not resolve host >&2; exit 1")
     program(tmp_path / "bin" / "helm3", "echo stale")
     assert [line.partition(", and ")[2] for line in link(tmp_path / "bin")[:4]] == [

@@ -54,7 +54,7 @@ def put(config, program, script):
 
 @pytest.mark.needs("kernel-mounts")
 @pytest.mark.parametrize("program", ["containerd", "kube-proxy", "kubelet"])
-def test_a_program_that_keeps_exiting_is_named_with_its_last_words(config, program):
+def test_a_program_that_keeps_exiting_is_reported_with_its_last_output(config, program):
     put(config, program, _FAILING)
     expected = rf"(?s){program} on node-1 keeps exiting.*this is the cause.*status 7"
     with pytest.raises(ProgramFailed, match=expected):
@@ -63,7 +63,7 @@ def test_a_program_that_keeps_exiting_is_named_with_its_last_words(config, progr
 
 @pytest.mark.needs("kernel-mounts")
 @pytest.mark.parametrize("step", ["unshare", "mount"])
-def test_a_node_that_ends_says_why_and_can_start_once_that_is_mended(config, step):
+def test_a_failed_node_reports_the_cause_and_starts_after_a_fix(config, step):
     """`ctr` answers from the start, as it does on a host that runs Docker."""
     put(config, step, _FAILING)
     with pytest.raises(ProgramFailed, match=r"(?s)node-1 has ended.*this is the cause"):
@@ -76,7 +76,7 @@ def test_a_node_that_ends_says_why_and_can_start_once_that_is_mended(config, ste
 
 @pytest.mark.needs("kernel-mounts")
 @pytest.mark.parametrize("program", ["etcd", "kube-apiserver"])
-def test_a_control_plane_that_ends_says_why(config, program):
+def test_a_control_plane_that_exits_reports_the_cause(config, program):
     put(config, program, _FAILING)
     with pytest.raises(ProgramFailed, match=r"(?s)has ended.*this is the cause"):
         control_plane.start(config)

@@ -1,4 +1,4 @@
-"""`make coverage` measures subprocesses, and holds the floors and the citations of rules."""
+"""`make coverage` measures subprocesses, and checks minimum coverage and cited rules."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ slow: ; true
 
 
 def make(folder: Path, target: str) -> subprocess.CompletedProcess[str]:
-    """Run a target with this Python, and apart from a measurement of the present test run."""
+    """Run a make target with this Python, isolated from this test run's own coverage."""
     variables = {"PATH": os.environ["PATH"], "PYTHONPATH": str(ROOT)}
     command = ["make", target, "READY=", f"BIN={Path(sys.executable).parent}"]
     return subprocess.run(  # noqa: S603 - our own words
@@ -65,7 +65,7 @@ def make(folder: Path, target: str) -> subprocess.CompletedProcess[str]:
 
 
 @pytest.mark.slow
-def test_make_coverage_judges_a_small_product(tmp_path: Path) -> None:
+def test_make_coverage_checks_a_small_sample_product(tmp_path: Path) -> None:
     """The real recipes and settings run on a product of three functions."""
     files = {
         "gpustack_delivery/__init__.py": "",
@@ -109,8 +109,8 @@ def test_make_coverage_judges_a_small_product(tmp_path: Path) -> None:
         ({}, {"reason": "Why.", "depends-on-timing": True}, "no such citation"),
     ],
 )
-def test_an_exception_must_be_needed_and_have_a_reason(found, entry, problem) -> None:
-    """Only an exception that depends on timing may be reached."""
+def test_a_coverage_exemption_must_be_needed_and_have_a_reason(found, entry, problem) -> None:
+    """Exempted code may be covered only if the exemption says that this depends on timing."""
     problems = list(citations.problems(found, [{"citations": ["cited"], **entry}]))
     assert len(problems) == bool(problem)
     assert problem in "".join(problems)

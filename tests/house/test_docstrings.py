@@ -1,4 +1,4 @@
-"""What docstrings say that a machine can check."""
+"""Checks that the exceptions and modules named in docstrings exist."""
 
 from __future__ import annotations
 
@@ -14,7 +14,6 @@ _EXCEPTIONS = re.compile(r"^    ([A-Z]\w+(?:, [A-Z]\w+)*): ", re.MULTILINE)
 
 
 def test_raises_sections_name_exceptions_that_exist() -> None:
-    """A renamed exception is renamed in every docstring that promises it."""
     found = sources(*PACKAGES)
     known = set(dir(builtins))
     for source in found:

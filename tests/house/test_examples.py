@@ -1,4 +1,4 @@
-"""The edits of the Go example, and how it is built with them."""
+"""Tests the patches that inject faults into the Go example, and how they are built."""
 
 from __future__ import annotations
 
@@ -14,9 +14,10 @@ from spec_tests.targets.manifest import load
 from tests.house.tree import ROOT
 
 
-def test_every_edit_of_the_go_example_still_fits() -> None:
-    """Proving is slow and needs Go, so this finds an edit that a change has outdated."""
-    faults, variants = prove.edits("faults"), prove.edits("variants")
+def test_every_patch_of_the_go_example_still_applies() -> None:
+    """Running the patched programs is slow and needs Go, so this finds outdated patches early."""
+    faults = prove.edits("faults")
+    variants = prove.edits("variants")
     assert faults.keys().isdisjoint([*variants, *prove.PROGRAMS])
     claimed = {
         level for name in prove.PROGRAMS for level in load(prove.FOLDER / f"{name}.toml").levels
@@ -31,16 +32,17 @@ def test_every_edit_of_the_go_example_still_fits() -> None:
 @pytest.mark.parametrize(
     ("fault", "program"), [("quotes-a-signed-url", "plugin"), ("a-star-stops-at-a-slash", "worker")]
 )
-def test_a_fault_is_an_overlay_for_the_program_of_its_rule(
+def test_a_fault_is_built_only_into_the_program_that_its_rule_tests(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fault: str, program: str
 ) -> None:
-    """Both faults are in the package that the programs share."""
+    """Both faults patch a package that the worker and the plugin share."""
     calls: list[tuple[str, ...]] = []
     monkeypatch.setattr(prove, "_go", lambda *arguments: calls.append(arguments))
     edit = prove.edits("faults")[fault]
     manifest = load(prove.install(tmp_path, fault, edit))
     ((*_, overlay, _, binary, package),) = calls
     ((command, *_),) = manifest.commands.values()
-    assert (Path(binary), package) == (manifest.folder / command, f"./{program}")
+    assert Path(binary) == manifest.folder / command
+    assert package == f"./{program}"
     replaced = json.loads(Path(overlay).read_text("utf-8"))["Replace"]
     assert Path(replaced[edit["file"]]).read_text("utf-8") == prove.edited(edit)[edit["file"]]

@@ -19,8 +19,9 @@ def pins(lock: str) -> dict[str, str]:
 
 
 def test_image_holds_the_versions_that_are_tested() -> None:
-    """The image's lock is a part of the developers', and has all that the programs ask for."""
-    run, dev = pins("run.lock"), pins("dev.lock")
+    """The image's lock is a subset of the development lock, and has all runtime dependencies."""
+    run = pins("run.lock")
+    dev = pins("dev.lock")
     assert run.items() <= dev.items(), "run `make lock`"
     asked = {_NAME.findall(one)[0].lower() for one in PROJECT["dependencies"]}
     assert asked <= run.keys()
@@ -37,14 +38,13 @@ def test_the_image_takes_no_package_without_its_hash() -> None:
 
 
 def test_the_demo_installs_the_versions_that_are_tested() -> None:
-    """The demo's lock lies between the image's and the developers', and has no tools."""
+    """The demo's lock file extends the image's, matches the development lock, and has no tools."""
     demo = pins("demo.lock")
     assert pins("run.lock").items() < demo.items() <= pins("dev.lock").items(), "run `make lock`"
     assert not {"pytest", "mypy", "ruff"} & demo.keys()
 
 
-def test_image_is_built_from_what_is_here() -> None:
-    """Every path that the Dockerfile copies exists and is let into the build."""
+def test_every_path_that_the_dockerfile_copies_is_in_the_build_context() -> None:
     lines = (ROOT / "Dockerfile").read_text("utf-8").splitlines()
     let_in = set((ROOT / ".dockerignore").read_text("utf-8").splitlines())
     copied = [
@@ -61,8 +61,7 @@ def test_image_is_built_from_what_is_here() -> None:
     assert int(version[0]) >= int(str(PROJECT["requires-python"]).rpartition(".")[2])
 
 
-def test_chart_starts_what_the_image_holds() -> None:
-    """The containers' first arguments are commands of the image's entry point."""
+def test_the_chart_runs_only_commands_that_the_image_has() -> None:
     entry = 'ENTRYPOINT ["gpustack-delivery"]'
     assert entry in (ROOT / "Dockerfile").read_text("utf-8")
     assert "gpustack-delivery" in PROJECT["scripts"]

@@ -1,4 +1,4 @@
-"""The chart's streams, peer streams and memory fit each other, by default and on large nodes."""
+"""The chart's memory request covers its download streams, by default and on large nodes."""
 
 from __future__ import annotations
 
@@ -20,8 +20,9 @@ from tests.house.test_chart_in_production import container, pod
 
 @pytest.mark.parametrize("values", [{}, LARGE_NODES], ids=["defaults", "large nodes"])
 def test_the_plugin_requests_the_memory_of_its_streams(values: dict[str, Any]) -> None:
-    """Beside its own 110 MiB; the scheduler gives the rest away."""
-    plugin, parser = container(pod(values, "DaemonSet"), "main"), Parser(prog="plugin")
+    """The request must cover the streams' buffers in addition to the plugin's own 110 MiB."""
+    plugin = container(pod(values, "DaemonSet"), "main")
+    parser = Parser(prog="plugin")
     add_arguments(parser)
     flags = [word for word in plugin["args"] if word.startswith("--")]
     options = options_of(parser.parse_args([*flags, "--node-name=node", "--namespace=system"]))

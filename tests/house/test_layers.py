@@ -1,4 +1,4 @@
-"""Imports point down: between the top-level folders, between the subpackages, and in no cycle."""
+"""Checks that imports follow the architecture's layers and have no cycles."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def subpackage(module: str) -> str:
 
 
 def layer(name: str) -> int:
-    """Return the height of a subpackage."""
+    """Return the number of a subpackage's layer."""
     for height, names in enumerate(LAYERS):
         if name in names:
             return height
@@ -78,7 +78,7 @@ def layer(name: str) -> int:
 
 
 def upward(source: SourceFile) -> Iterator[str]:
-    """Yield the imports of one module that do not point down."""
+    """Yield the imports of one module that violate the layering."""
     own = source.module.partition(".")[0]
     for name, line in imports(source):
         target = name.partition(".")[0]
@@ -145,27 +145,24 @@ def misplaced_clients(found: Iterable[SourceFile]) -> Iterator[str]:
                 yield f"{source.module}:{line} imports {name}"
 
 
-def test_imports_point_down() -> None:
-    """No module imports a folder or a subpackage that it may not know."""
+def test_imports_follow_the_layers() -> None:
     assert [
         line for source in sources(OURS, "emulator", "spec_tests") for line in upward(source)
     ] == []
 
 
-def test_there_is_no_cycle() -> None:
-    """No module imports itself by a detour."""
+def test_there_is_no_import_cycle() -> None:
     found = {source.module: source for source in sources(OURS, "emulator", "spec_tests")}
     assert cycles(found) == []
 
 
-def test_imports_stand_at_the_top() -> None:
-    """No function hides an import, which is how a cycle usually shows itself."""
+def test_no_function_contains_an_import() -> None:
+    """An import inside a function usually hides a cycle."""
     found = sources(OURS, "emulator", "spec_tests", "tests")
     assert [line for source in found for line in local_imports(source)] == []
 
 
-def test_each_client_has_one_module() -> None:
-    """Every third-party client of the implementation is imported by its own module alone."""
+def test_each_third_party_client_is_imported_by_only_one_module() -> None:
     assert list(misplaced_clients(sources(OURS))) == []
 
 
@@ -185,8 +182,7 @@ PLANTED: Final = [
 
 
 @pytest.mark.parametrize(("path", "text"), PLANTED)
-def test_a_planted_upward_import_is_seen(tmp_path: Path, path: str, text: str) -> None:
-    """The check itself reports an import that points up, so that its silence means something."""
+def test_the_check_detects_an_upward_import(tmp_path: Path, path: str, text: str) -> None:
     file = tmp_path / path
     file.parent.mkdir(parents=True)
     file.write_text(text)
@@ -195,8 +191,7 @@ def test_a_planted_upward_import_is_seen(tmp_path: Path, path: str, text: str) -
     assert list(upward(parse(file, tmp_path)))
 
 
-def test_a_planted_cycle_is_seen(tmp_path: Path) -> None:
-    """The check itself reports a cycle of three modules, and a hidden import."""
+def test_the_check_detects_a_cycle_and_a_local_import(tmp_path: Path) -> None:
     folder = tmp_path / "emulator"
     folder.mkdir()
     (folder / "a.py").write_text("from emulator import b")
@@ -207,8 +202,7 @@ def test_a_planted_cycle_is_seen(tmp_path: Path) -> None:
     assert list(local_imports(found["emulator.c"])) == ["emulator.c:2"]
 
 
-def test_a_planted_client_is_seen(tmp_path: Path) -> None:
-    """The check itself reports a client that strayed."""
+def test_the_check_detects_a_client_imported_by_the_wrong_module(tmp_path: Path) -> None:
     file = tmp_path / "gpustack_delivery" / "worker" / "a.py"
     file.parent.mkdir(parents=True)
     file.write_text("import urllib3")

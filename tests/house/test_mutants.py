@@ -17,13 +17,12 @@ from tests.mutants.seams import Mutant
 
 
 def test_every_rule_has_a_mutant() -> None:
-    """The mutants name all rules, and only rules that exist."""
     broken = [mutant for mutant in MUTANTS.values() if not mutant.legal]
     assert {rule for mutant in broken for rule in mutant.rules} == load().rules.keys()
 
 
 def test_mutant_names_are_unique() -> None:
-    """Names are unique over all modules: of two the later would be the only one to run."""
+    """If two mutants had the same name, only the later one would run."""
     modules = [module for name, module in sys.modules.items() if name.startswith("tests.mutants.")]
     found = Counter(
         each.name
@@ -36,7 +35,7 @@ def test_mutant_names_are_unique() -> None:
 
 
 def test_every_mutant_can_be_applied() -> None:
-    """A rename that breaks one shows here, and not only in the long run of all of them."""
+    """This catches a rename that breaks a mutant, without the long run of `make mutants`."""
     code = (
         "import pytest, tests.mutants, tests.soak.mutants\n"
         "for mutant in (*tests.mutants.MUTANTS.values(), *tests.soak.mutants.MUTANTS.values()):\n"
@@ -76,7 +75,7 @@ def _run_mutants(*arguments: str) -> tuple[int, list[str]]:
 
 
 def test_only_a_mutant_that_fails_its_rule_counts_as_caught() -> None:
-    """One that changes nothing, ends its process or no longer fits the product fails the run."""
+    """A mutant that has no effect, crashes or cannot be applied fails the run."""
     status, lines = _run_mutants("harmless", "exits", "outdated", "accepts-several-sources")
     assert {line.partition(":")[0] for line in lines} >= {
         "SURVIVED harmless",
@@ -86,17 +85,18 @@ def test_only_a_mutant_that_fails_its_rule_counts_as_caught() -> None:
         "test",
         "seen",
     }
-    assert (status, lines[-1]) == (1, "1 of 4 were caught by the rule they break")
+    assert status == 1
+    assert lines[-1] == "1 of 4 were caught by the rule they break"
 
 
 def test_a_mutant_that_hangs_is_stopped_and_fails_the_run() -> None:
-    """Each has a time limit of its own."""
     status, lines = _run_mutants("hangs", "--seconds=1")
-    assert (status, lines[0]) == (1, "TIMED OUT hangs: AR-RES-01: timed out after 1 s")
+    assert status == 1
+    assert lines[0] == "TIMED OUT hangs: AR-RES-01: timed out after 1 s"
 
 
 def test_a_mutant_that_hangs_ends_with_a_terminated_run() -> None:
-    """Its fork has a process group of its own, and no time limit without the runner."""
+    """A mutant runs in its own process group, and only the runner enforces its timeout."""
     command = [sys.executable, "-c", _WRONG_MUTANTS, "hangs"]
     with subprocess.Popen(command, cwd=ROOT, stdout=subprocess.DEVNULL) as run:  # noqa: S603 - our own code
         children = Path(f"/proc/{run.pid}/task/{run.pid}/children")

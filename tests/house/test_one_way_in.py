@@ -31,7 +31,7 @@ _VOUCHING_NAME: Final = re.compile(r"\S*\.(verified|reused)")
 
 
 def detours(source: SourceFile) -> Iterator[str]:
-    """Yield where a module spells a name that vouches, or takes a step that is not its own."""
+    """Yield the places where a module bypasses the ingest to verify or publish a file."""
     module = source.module.removeprefix(f"{STORE}.")
     for node in source.nodes:
         if isinstance(node, ast.Constant) and isinstance(node.value, str):
@@ -43,15 +43,14 @@ def detours(source: SourceFile) -> Iterator[str]:
                 yield f"{source.module}:{node.lineno} calls {name}"
 
 
-def test_no_module_goes_around_the_ingest() -> None:
-    """Python has no private constructors, so this stands in for them."""
+def test_no_module_bypasses_the_ingest() -> None:
+    """Python has no private constructors, so this test enforces the restriction instead."""
     assert [line for source in sources("gpustack_delivery") for line in detours(source)] == []
 
 
 @pytest.mark.parametrize(
     "text", ["ingest.Sealed(a, b, c)", "path / 'a.verified'", "write_marker(a, b, c)"]
 )
-def test_a_planted_detour_is_seen(tmp_path: Path, text: str) -> None:
-    """The check's silence means something."""
+def test_the_check_detects_a_bypass_of_the_ingest(tmp_path: Path, text: str) -> None:
     (tmp_path / "a.py").write_text(text)
     assert list(detours(parse(tmp_path / "a.py", tmp_path)))

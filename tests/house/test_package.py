@@ -20,7 +20,7 @@ _BUILD = "import sys; from setuptools import build_meta; build_meta.build_{}(sys
 
 
 def run(*command: object, cwd: Path, path: Path | str = "") -> str:
-    """Run this Python in a folder, with other packages before its own; return what it prints."""
+    """Run this Python in a folder, with extra packages first on its path, and return its output."""
     done = subprocess.run(  # noqa: S603 - our own arguments
         [sys.executable, *map(str, command)],
         cwd=cwd,
@@ -35,7 +35,7 @@ def run(*command: object, cwd: Path, path: Path | str = "") -> str:
 
 @pytest.fixture(scope="module")
 def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Build the source distribution, and from it the wheel, as `pip install` does with either."""
+    """Build the source distribution, and then the wheel from it, as `pip install` does."""
     folder = tmp_path_factory.mktemp("package")
     source = folder / "source"
     source.mkdir()
@@ -79,7 +79,7 @@ def test_every_file_is_in_the_package(wheel: Path) -> None:
 
 
 def test_the_installed_package_runs_the_demo(wheel: Path, tmp_path: Path) -> None:
-    """Away from the sources, in an empty folder: the demo delivers a folder to its Pods."""
+    """The demo runs in an empty folder, so that it cannot import from the source tree."""
     site, model, empty = (tmp_path / name for name in ("site", "model", "empty"))
     with zipfile.ZipFile(wheel) as archive:
         archive.extractall(site)
@@ -102,7 +102,7 @@ def test_the_installed_package_runs_the_demo(wheel: Path, tmp_path: Path) -> Non
 
 
 def test_a_build_without_git_can_be_told_its_commit(tmp_path, monkeypatch):
-    """That is how an image from a worktree names it; another release's number is refused."""
+    """An image built from a worktree gets its version this way. Another release's is refused."""
     for name in ("setup.py", "gpustack_delivery/version.py"):
         (tmp_path / name).parent.mkdir(exist_ok=True)
         shutil.copy(ROOT / name, tmp_path / name)
@@ -120,10 +120,10 @@ def test_a_build_without_git_can_be_told_its_commit(tmp_path, monkeypatch):
 @pytest.mark.parametrize(
     ("package", "command"), [("conformance", "demo"), ("emulator", "conformance")]
 )
-def test_a_users_package_that_hides_ours_is_named(
+def test_the_error_names_a_local_package_that_shadows_ours(
     package: str, command: str, tmp_path: Path
 ) -> None:
-    """`python -m` puts the working directory first; the error says which file is in the way."""
+    """`python -m` puts the working directory first on the import path."""
     theirs = tmp_path / package / "__init__.py"
     theirs.parent.mkdir()
     theirs.touch()

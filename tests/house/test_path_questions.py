@@ -33,8 +33,8 @@ def hides_errors(node: ast.AST) -> bool:
     return False
 
 
-def test_the_product_takes_no_error_for_a_missing_file() -> None:
-    """Replace each listed call with the function of `gpustack_delivery.host.paths`."""
+def test_the_product_never_mistakes_an_error_for_a_missing_file() -> None:
+    """If this fails, replace each listed call with its `gpustack_delivery.host.paths` version."""
     found = [
         f"{source.module}:{node.lineno} {ast.unparse(node)}"
         for source in sources("gpustack_delivery")
@@ -54,6 +54,5 @@ def test_the_product_takes_no_error_for_a_missing_file() -> None:
         "folder.glob('*')",
     ],
 )
-def test_a_planted_call_is_seen(text: str) -> None:
-    """The check itself reports each form."""
+def test_the_check_detects_each_call_that_hides_errors(text: str) -> None:
     assert any(hides_errors(node) for node in ast.walk(ast.parse(text)))

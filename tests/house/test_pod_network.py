@@ -100,7 +100,7 @@ def minimal(folder: Path, host: str) -> Path:
 
 
 def test_pods_reach_each_other_and_have_their_own_loopback(tmp_path: Path) -> None:
-    """Both listen on the same ports. The machine gets no interface."""
+    """Two Pods listen on the same ports, and no interface is added to the host."""
     interfaces = socket.if_nameindex()
     assert python(TWO_PODS, tmp_path).splitlines() == [
         "called by 127.20.2.2 and 127.0.0.1",
@@ -116,11 +116,11 @@ def test_plugins_listen_on_every_address_with_one_fixed_port(tmp_path: Path) -> 
 
 
 def test_without_veth_plugins_share_a_network(tmp_path: Path) -> None:
-    """Those that listen on their Pods' addresses still work."""
+    """Plugins that listen only on their own Pod's address still work."""
     assert python(WITHOUT_VETH + TWO_NODES, minimal(tmp_path, "{pod_address}")) == "mounted\n"
 
 
 def test_without_veth_a_taken_port_is_not_the_plugins_fault(tmp_path: Path) -> None:
-    """It counts as a gap of the suite."""
+    """The port conflict is reported as a limitation of the suite."""
     printed = python(WITHOUT_VETH + TWO_NODES, minimal(tmp_path, "0.0.0.0"))  # noqa: S104 - likewise
     assert printed.startswith("a port that another program has: all programs share one network")

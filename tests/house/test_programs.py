@@ -46,19 +46,19 @@ def clocked(*argv: str) -> tuple[int, str]:
 
 
 def test_without_a_clock_our_programs_do_not_start(tmp_path: Path) -> None:
-    """The socket is named, and nothing falls back to the machine's clock."""
+    """The error names the clock's socket, and nothing falls back to the system clock."""
     status, message = clocked(str(tmp_path / "none"), "model-manager")
     assert status == 2
     assert str(tmp_path / "none") in message
 
 
-def test_a_program_that_cannot_start_leaves_the_clock(tmp_path: Path) -> None:
-    """A flag that cannot be used is named as always, and the clock goes on without the program."""
+def test_a_program_that_cannot_start_does_not_block_the_clock(tmp_path: Path) -> None:
     clock = ManualClock()
     service = ClockService(clock, tmp_path / "clock").start()
     try:
         status, message = clocked(str(tmp_path / "clock"), "model-manager", "--log-level", "loud")
-        assert (status, "--log-level" in message) == (2, True)
+        assert status == 2
+        assert "--log-level" in message
         clock.advance(1)
         assert clock.monotonic() == 1
         eventually(lambda: not clock.followers, "the program is no guest of the clock any more")
@@ -68,7 +68,8 @@ def test_a_program_that_cannot_start_leaves_the_clock(tmp_path: Path) -> None:
 
 def test_busy_and_idle_programs_are_distinguished(tmp_path: Path) -> None:
     """A spinning program is active, and a blocked one is not."""
-    ready, read = tmp_path / "ready", tmp_path / "read"
+    ready = tmp_path / "ready"
+    read = tmp_path / "read"
     os.mkfifo(read)
     program = Program(
         "spin", [sys.executable, "-c", SPIN, str(ready), str(read)], tmp_path / "log", {}
@@ -83,7 +84,7 @@ def test_busy_and_idle_programs_are_distinguished(tmp_path: Path) -> None:
 
 
 def test_a_long_wait_on_real_time_is_unsupported() -> None:
-    """A step longer than --real-seconds is not slept."""
+    """The suite refuses to sleep for longer than --real-seconds."""
     with pytest.raises(Unsupported, match="has to wait longer than --real-seconds 10 allows"):
         RealTime(10).advance(3600)
 
@@ -103,7 +104,7 @@ def test_reconfiguring_a_node_survives_a_conflict(client: type[Client]) -> None:
 
 
 def test_a_program_gets_the_users_path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Their `python` is found, not the suite's, and nothing is added to PATH."""
+    """`python` resolves to the user's interpreter, because the suite adds nothing to PATH."""
     (tmp_path / "python").write_text('#!/bin/sh\necho "theirs in $PATH"\n')
     (tmp_path / "python").chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path))
@@ -114,7 +115,7 @@ def test_a_program_gets_the_users_path(tmp_path: Path, monkeypatch: pytest.Monke
 
 
 def test_a_module_that_cannot_be_preloaded_is_named(tmp_path: Path) -> None:
-    """The message says whose Python looked for it."""
+    """The error says which Python interpreter tried to import the module."""
     with pytest.raises(ProgramExited, match=r"the suite's Python .* 'no_such_module'"):
         ForkServer(["no_such_module"], {}, tmp_path)
 
@@ -130,8 +131,8 @@ def test_a_cluster_is_tested_on_its_gpu_nodes_first() -> None:
     assert [key[-1] for key in sorted(map(preference, nodes))] == ["c", "d", "b", "a"]
 
 
-def test_the_last_runs_namespace_is_not_taken_for_the_clusters_own() -> None:
-    """It is created anew once it is gone, here at the second look."""
+def test_a_namespace_left_by_the_last_run_is_recreated() -> None:
+    """The suite waits until the old namespace is gone, which here takes two polls."""
     client = Mock(namespaces=[])
     client.list.side_effect = [[{"metadata": {"name": "team-a"}}], [], [{"metadata": {}}]]
 
@@ -146,10 +147,10 @@ def test_the_last_runs_namespace_is_not_taken_for_the_clusters_own() -> None:
 
 
 @pytest.mark.parametrize("error", [TimeoutError(), OSError(101, "Network is unreachable")])
-def test_a_pod_that_cannot_be_reached_is_not_judged(
+def test_an_unreachable_pod_does_not_count_as_a_failure(
     monkeypatch: pytest.MonkeyPatch, error: OSError
 ) -> None:
-    """kind's host has no route to Pods. A Pod that refuses the connection is judged."""
+    """kind's host has no route to Pods. A refused connection does count as a failure."""
     world = ClusterWorld(Mock(access=lambda _: None), WorldOptions(nodes=(), plugins=False))
     pod = {"spec": {"nodeName": "a"}, "status": {"podIP": "127.0.0.1"}}
     monkeypatch.setattr(
@@ -161,7 +162,7 @@ def test_a_pod_that_cannot_be_reached_is_not_judged(
 
 
 def test_the_privileged_pod_cleans_up_when_the_suite_is_gone(tmp_path: Path) -> None:
-    """Its program runs here in place of a Pod; nobody tells it to end."""
+    """The Pod's program runs as a local process here, and gets no signal to stop."""
     started = []
 
     def create(pod: Json, **_: object) -> None:
@@ -191,8 +192,8 @@ def test_the_privileged_pod_cleans_up_when_the_suite_is_gone(tmp_path: Path) -> 
     ],
     ids=["correct", "keeps the token", "trusts other authorities"],
 )
-def test_https_is_judged_without_a_ca_bundle(tmp_path, flags, variables, outcome, core):
-    """The example plugin reads no CA bundle, since only the level `downloads` promises that."""
+def test_https_rules_are_tested_without_a_ca_bundle(tmp_path, flags, variables, outcome, core):
+    """The example plugin reads no CA bundle, since only the level `downloads` requires that."""
     folder = ROOT / "conformance/minimal"
     text = (folder / "clocked.toml").read_text("utf-8").replace('"../.."', f'"{ROOT}"')
     text = text.replace('"objects.yaml"', f'"{folder}/objects.yaml"')
@@ -212,14 +213,16 @@ def test_https_is_judged_without_a_ca_bundle(tmp_path, flags, variables, outcome
     test = next(rule for rule in report["rules"] if rule["id"] == "NS-DL-23")["tests"][0]
     assert test["outcome"] == outcome, done.stdout
     assert "does not apply" not in test.get("reason", "")
-    assert (report["levels"]["core"], report["levels"]["prefetch"]) == (core, "not claimed")
+    assert report["levels"]["core"] == core
+    assert report["levels"]["prefetch"] == "not claimed"
 
 
-def test_only_a_second_signal_ends_the_cleaning_up(monkeypatch):
-    """The first waits for it, and the copy that make passes on is no second."""
+def test_only_a_second_signal_interrupts_the_cleanup(monkeypatch):
+    """make forwards a copy of the first signal, which must not count as a second one."""
     monkeypatch.setattr(signals, "signal", handlers := Mock())
     monkeypatch.setattr(signals, "time", Mock(monotonic=Mock(side_effect=[0, 0.01, 5])))
-    stop, cleaned = signals.StopSignals(), []
+    stop = signals.StopSignals()
+    cleaned = []
 
     def clean(count):
         with stop.deferred():

@@ -18,17 +18,18 @@ while "layer 2 of 9" not in open(sys.argv[1]).read():
 
 
 def test_a_long_program_shows_its_last_line_while_it_runs(tmp_path: Path) -> None:
-    """Without its control characters; and the caller still gets all that it printed."""
-    steps, log = Steps(quiet_seconds=0, pause_seconds=0.01), tmp_path / "log"
+    """Control characters are stripped from that line, and the caller still gets the full output."""
+    steps = Steps(quiet_seconds=0, pause_seconds=0.01)
+    log = tmp_path / "log"
     with log.open("w") as steps.stream:
         command = [sys.executable, "-c", UNTIL_SHOWN, str(log)]
         done = run("building", command, timeout_seconds=60, steps=steps)
     assert log.read_text().endswith(" building: [1mlayer 2 of 9\n")
-    assert (done.returncode, done.stdout) == (0, "first\n\x1b[1mlayer 2 of 9\n")
+    assert done.returncode == 0
+    assert done.stdout == "first\n\x1b[1mlayer 2 of 9\n"
 
 
 def test_a_short_step_is_silent() -> None:
-    """Most programs and waits end at once."""
     steps = Steps(quiet_seconds=60)
     steps.stream = log = io.StringIO()
     assert run("cat", ["cat"], stdin="given", steps=steps).stdout == "given"

@@ -14,7 +14,6 @@ FUNCTION_LINES: Final = 60
 
 
 def test_folders_stay_small() -> None:
-    """A folder of the product holds one subject."""
     files = Counter(
         source.package
         for source in sources("gpustack_delivery")
@@ -24,7 +23,6 @@ def test_folders_stay_small() -> None:
 
 
 def test_files_stay_small() -> None:
-    """No hand-written module is longer than the ceiling; a longer one has two subjects."""
     found = {
         str(source.path.relative_to(ROOT)): lines
         for source in [*sources(*PACKAGES), parse(ROOT / "conftest.py")]
@@ -34,7 +32,7 @@ def test_files_stay_small() -> None:
 
 
 def test_functions_stay_small() -> None:
-    """No function is longer than a screen, its docstring included."""
+    """A function's docstring counts towards its length."""
     found = {
         f"{source.path.relative_to(ROOT)}:{node.lineno} {node.name}": lines
         for source in sources(*PACKAGES)
@@ -46,7 +44,7 @@ def test_functions_stay_small() -> None:
 
 
 def test_the_minimal_plugin_stays_small() -> None:
-    """It has at most the 600 lines that docs/conformance.md says."""
+    """The manual says that the minimal plugin has at most 600 lines."""
     names = ("plugin", "delivery", "cluster", "clock")
     modules = [parse(ROOT / f"conformance/minimal/{name}.py") for name in names]
     assert sum(module.text.count("\n") for module in modules) <= 600

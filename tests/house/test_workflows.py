@@ -1,4 +1,4 @@
-"""What actionlint cannot know about the GitHub workflows and the action."""
+"""Checks the GitHub workflows and the action for mistakes that actionlint cannot find."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.house.tree import ROOT
 WORKFLOWS: Final = sorted((ROOT / ".github/workflows").glob("*.yml"))
 
 
-def test_they_call_targets_and_scripts_that_exist() -> None:
+def test_workflows_call_only_targets_and_scripts_that_exist() -> None:
     """A renamed target would otherwise fail only when a release is tagged."""
     text = "".join(file.read_text("utf-8") for file in (*WORKFLOWS, ROOT / "action.yml"))
     targets = set(re.findall(r"(?m)^([a-z-]+):", (ROOT / "Makefile").read_text("utf-8")))
@@ -51,7 +51,7 @@ def test_the_release_runs_every_part_of_the_gate_that_a_hosted_runner_can() -> N
 
 
 @pytest.mark.needs("git")
-def test_the_archive_of_a_commit_names_it(tmp_path: Path) -> None:
+def test_a_git_archive_records_its_commit(tmp_path: Path) -> None:
     """GitHub unpacks an action from such an archive, without `.git`."""
     script = 'git archive HEAD spec_tests/report | tar -xC "$0" && git rev-parse HEAD'
     head = subprocess.check_output(["sh", "-c", script, tmp_path], cwd=ROOT, text=True)  # noqa: S603, S607 - fixed words

@@ -1,4 +1,4 @@
-"""The repository's own source files, read once for the house tests."""
+"""Reads and parses the repository's source files once for all tests that inspect them."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class SourceFile:
 
     @property
     def package(self) -> str:
-        """Return the package that holds the module; a package holds itself."""
+        """Return the module's package, or the module itself if it is a package."""
         is_package = self.path.name == "__init__.py"
         return self.module if is_package else self.module.rpartition(".")[0]
 

@@ -47,18 +47,19 @@ TABLE = [
 @pytest.mark.parametrize(
     "row", TABLE, ids=[f"{repository}-{token}" for repository, token, *_ in TABLE]
 )
-def test_access_by_token(hub: HuggingFaceHub, row: tuple[str, str, int, str, int, str]) -> None:
-    """Each kind of repository answers each kind of caller as the real hub does."""
+def test_access_depends_on_the_repository_and_the_token(
+    hub: HuggingFaceHub, row: tuple[str, str, int, str, int, str]
+) -> None:
+    """Public, private and gated repositories respond to each caller as on the real hub."""
     repository, token, api_status, api_code, file_status, file_code = row
     for path in ("revision/main", "tree/main", ""):
         response = send(f"{hub.url}/api/models/{repository}/{path}".rstrip("/"), token=token)
-        assert (response.status, response.headers.get("x-error-code", "")) == (api_status, api_code)
+        assert response.status == api_status
+        assert response.headers.get("x-error-code", "") == api_code
     for method in ("GET", "HEAD"):
         response = send(f"{hub.url}/{repository}/resolve/main/config.json", method, token=token)
-        assert (response.status, response.headers.get("x-error-code", "")) == (
-            file_status,
-            file_code,
-        )
+        assert response.status == file_status
+        assert response.headers.get("x-error-code", "") == file_code
         assert ("x-error-message" in response.headers) == (file_status >= 400)
 
 

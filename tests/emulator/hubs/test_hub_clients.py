@@ -1,4 +1,4 @@
-"""The real `huggingface_hub` against the emulated hub: the same bytes, and its own exceptions."""
+"""Tests the real `huggingface_hub` library against the emulated hub."""
 
 from __future__ import annotations
 
@@ -60,7 +60,6 @@ def write(folder: Path, files: dict[str, bytes]) -> Path:
 
 
 def test_snapshot_has_the_same_bytes(hub: HuggingFaceHub, tmp_path: Path) -> None:
-    """A served folder is downloaded unchanged."""
     hub.add_repository("org/model", write(tmp_path / "source", FILES))
     snapshot = huggingface_hub.snapshot_download(
         "org/model", endpoint=hub.url, cache_dir=tmp_path / "cache", token=False
@@ -68,8 +67,9 @@ def test_snapshot_has_the_same_bytes(hub: HuggingFaceHub, tmp_path: Path) -> Non
     assert contents(Path(snapshot)) == FILES
 
 
-def test_one_file_of_a_revision(hub: HuggingFaceHub, tmp_path: Path) -> None:
-    """Branches, tags, pull requests and commits name what they named; a moved branch moves."""
+def test_a_file_is_downloaded_by_branch_tag_pull_request_or_commit(
+    hub: HuggingFaceHub, tmp_path: Path
+) -> None:
     repository = hub.add_repository("org/model", {"config.json": b"one"})
     one = repository.resolve("main")
     assert one is not None
@@ -96,8 +96,7 @@ def test_one_file_of_a_revision(hub: HuggingFaceHub, tmp_path: Path) -> None:
     assert fetch("refs/pr/1") == fetch("proposal") == b"pull"
 
 
-def test_names_without_an_owner(hub: HuggingFaceHub, tmp_path: Path) -> None:
-    """A repository may have no owner."""
+def test_a_repository_name_needs_no_owner(hub: HuggingFaceHub, tmp_path: Path) -> None:
     hub.add_repository("gpt2", {"config.json": b"{}"})
     path = huggingface_hub.hf_hub_download(
         "gpt2", "config.json", endpoint=hub.url, cache_dir=tmp_path, token=False
@@ -106,7 +105,7 @@ def test_names_without_an_owner(hub: HuggingFaceHub, tmp_path: Path) -> None:
 
 
 def test_library_understands_the_listing(hub: HuggingFaceHub) -> None:
-    """Sizes, ids and LFS facts arrive in the library's own records, also expanded."""
+    """The library parses sizes, object ids and LFS metadata, from an expanded listing too."""
     repository = hub.add_repository("org/model", FILES)
     commit = repository.resolve("main")
     assert commit is not None

@@ -36,14 +36,14 @@ def file_url(hub: HuggingFaceHub, request: pytest.FixtureRequest) -> str:
 def test_invalid_range_is_ignored(file_url: str, byte_range: str) -> None:
     """A malformed or multiple range gets the whole file, as the standard allows."""
     response = send(file_url, Range=byte_range)
-    assert (response.status, response.body) == (200, DATA)
+    assert response.status == 200
+    assert response.body == DATA
 
 
 @pytest.mark.parametrize(
     "byte_range", [f"bytes={SIZE}-", f"bytes={SIZE + 5}-{SIZE + 9}", "bytes=-0"]
 )
-def test_range_beyond_the_end(file_url: str, byte_range: str) -> None:
-    """A range without bytes is 416, which names the size."""
+def test_a_range_beyond_the_end_gets_416_with_the_file_size(file_url: str, byte_range: str) -> None:
     response = send(file_url, Range=byte_range)
     assert response.status == 416
     assert response.headers["content-range"] == f"bytes */{SIZE}"
@@ -83,7 +83,7 @@ def test_signed_url_expires(hub: HuggingFaceHub, clock: ManualClock) -> None:
 
 
 def test_dump_withholds_secrets(hub: HuggingFaceHub) -> None:
-    """Neither tokens nor signatures nor control characters leave the log as text."""
+    """The dumped request log contains no tokens, signatures or control characters."""
     hub.add_token("hf_canary", "ann")
     hub.add_repository("org/model", {"model.bin": DATA})
     url = send(f"{hub.url}/org/model/resolve/main/model.bin", token="hf_canary").headers["location"]
@@ -125,8 +125,7 @@ def test_stop_ends_blocked_responses(hub: HuggingFaceHub) -> None:
     assert hub.requests.in_flight == 0
 
 
-def test_hub_whose_port_is_taken(clock: ManualClock) -> None:
-    """A hub that cannot listen leaves its content host closed as well."""
+def test_a_hub_whose_port_is_taken_closes_its_content_host_too(clock: ManualClock) -> None:
     with HuggingFaceHub(clock=clock) as first:
         second = HuggingFaceHub(clock=clock, content_host="127.0.0.3")
         second.start()
@@ -139,10 +138,9 @@ def test_hub_whose_port_is_taken(clock: ManualClock) -> None:
         assert send(first.url).status == 404
 
 
-def test_file_that_vanished(
+def test_a_vanished_file_is_a_server_error_and_ends_its_request(
     hub: HuggingFaceHub, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """A served file that is gone is the hub's own failure, and no request is left open."""
     (tmp_path / "a.txt").write_bytes(b"a")
     hub.add_repository("org/model", tmp_path)
     (tmp_path / "a.txt").unlink()

@@ -61,8 +61,10 @@ def test_rule_matches_endpoint_path_method_and_count(hub: HuggingFaceHub) -> Non
         ("any", (418, 418, 418, 418, 418)),
     ],
 )
-def test_fault_endpoints(hub: HuggingFaceHub, at: str, statuses: tuple[int, ...]) -> None:
-    """Each place is the endpoint it says; `bytes` is wherever a file's content comes from."""
+def test_a_fault_applies_only_to_the_named_endpoint(
+    hub: HuggingFaceHub, at: str, statuses: tuple[int, ...]
+) -> None:
+    """The name `bytes` selects whichever endpoint sends a file's content."""
     content = content_url(hub)
     hub.faults.add(Status(418), at=at)
     urls = [
@@ -77,7 +79,7 @@ def test_fault_endpoints(hub: HuggingFaceHub, at: str, statuses: tuple[int, ...]
 
 
 def test_status_with_retry_after(hub: HuggingFaceHub) -> None:
-    """Retry-After comes as seconds, as a date, or as anything; other headers as they are."""
+    """An injected status carries Retry-After as seconds, a date or raw text, and other headers."""
     when = datetime(2026, 1, 1, 0, 2, tzinfo=UTC)
     for value in (120, when, "soon", None):
         hub.faults.add(
@@ -105,20 +107,23 @@ def test_fault_at_a_byte_affects_only_its_range(hub: HuggingFaceHub, fault: Faul
     rule = hub.faults.add(fault, times=1)
     for span in ("0-499999", "500001-600000", f"900000-{SIZE}"):
         response = send(url, Range=f"bytes={span}")
-        assert (response.status, response.error) == (206, "")
+        assert response.status == 206
+        assert response.error == ""
     assert send(url, "HEAD").status == 200
     assert rule.hits == 0
 
 
 @pytest.mark.parametrize("offset", [0, 1, 700_000, SIZE - 1])
-def test_connection_closed(hub: HuggingFaceHub, offset: int) -> None:
-    """The connection ends before the byte, and everything before it arrived."""
+def test_a_close_fault_sends_all_bytes_before_its_offset(hub: HuggingFaceHub, offset: int) -> None:
     url = content_url(hub)
     hub.faults.add(Close(offset=offset))
     response = send(url)
-    assert (response.status, response.error, response.body) == (200, "incomplete", DATA[:offset])
+    assert response.status == 200
+    assert response.error == "incomplete"
+    assert response.body == DATA[:offset]
     part = send(url, Range=f"bytes={offset}-")
-    assert (part.status, part.body) == (206, b"")
+    assert part.status == 206
+    assert part.body == b""
 
 
 def test_stall_ends_with_its_client(hub: HuggingFaceHub) -> None:
@@ -134,8 +139,7 @@ def test_stall_ends_with_its_client(hub: HuggingFaceHub) -> None:
     assert hub.requests.sent_bytes(host="cdn") == 1000
 
 
-def test_broken_chunks(hub: HuggingFaceHub) -> None:
-    """A chunked body breaks off where a size should stand."""
+def test_broken_chunks_send_garbage_instead_of_a_chunk_size(hub: HuggingFaceHub) -> None:
     url = content_url(hub)
     hub.faults.add(BrokenChunks(offset=300_000))
     response = send(url)
@@ -147,8 +151,9 @@ def test_broken_chunks(hub: HuggingFaceHub) -> None:
 def test_clearing_frees_a_response_that_has_not_blocked_yet(
     hub: HuggingFaceHub, fault: Fault, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Otherwise that response would hang for ever, and the suite would blame the client."""
-    url, apply = content_url(hub), type(fault).apply
+    """A response that blocked after `clear` would hang, and the suite would blame the client."""
+    url = content_url(hub)
+    apply = type(fault).apply
 
     def clear_and_apply(*arguments: object) -> object:
         hub.faults.clear()

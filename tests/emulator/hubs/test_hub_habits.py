@@ -1,4 +1,4 @@
-"""Where the hubs depart from tidy HTTP, as the real ones do."""
+"""The emulated hubs reproduce the HTTP quirks of the real ones."""
 
 from __future__ import annotations
 
@@ -19,7 +19,8 @@ def test_a_redirect_is_signed_for_the_range_that_was_asked(hub: HuggingFaceHub) 
     """Only a URL from a request without a range serves every range."""
     hub.add_repository("org/model", FILES)
     url = f"{hub.url}/org/model/resolve/main/model.bin"
-    bound, free = send(url, Range="bytes=0-9").headers["location"], send(url).headers["location"]
+    bound = send(url, Range="bytes=0-9").headers["location"]
+    free = send(url).headers["location"]
     assert send(bound, Range="bytes=0-9").status == 206
     assert send(bound, Range="bytes=10-19").status == send(bound).status == 403
     assert send(free, Range="bytes=10-19").status == 206
@@ -41,12 +42,13 @@ def test_model_scope_sends_a_range_with_200(
         hub.add_repository("org/model", FILES)
         url = f"{hub.url}/api/v1/models/org/model/repo?Revision=master&FilePath={path}"
         response = send(send(url, "HEAD").headers.get("location", url), Range="bytes=3-5")
-    assert (response.status, response.headers.get("content-range")) == (200, span)
+    assert response.status == 200
+    assert response.headers.get("content-range") == span
     assert response.body == (b"345" if span else DATA)
 
 
-def test_a_git_blob_behind_the_cache(tmp_path: Path) -> None:
-    """The redirect is relative, gzip wins over a range, and the hub's own client copes."""
+def test_a_git_blob_is_served_through_the_resolve_cache(tmp_path: Path) -> None:
+    """The redirect is relative, gzip overrides a range, and `huggingface_hub` handles both."""
     with HuggingFaceHub(quirks=HuggingFaceQuirks(resolve_cache=True, compresses=True)) as hub:
         hub.add_repository("org/model", FILES)
         moved = send(f"{hub.url}/org/model/resolve/main/config.json")

@@ -71,7 +71,8 @@ def test_refs_need_the_same_permissions(hub: ModelScopeHub) -> None:
     assert send(url, Authorization=basic("ms_bob")).status == 404
     assert send(url, Authorization="Basic %%%").status == 401
     response = send(url, Authorization=basic("ms_ann"))
-    assert (response.status, response.headers["content-type"]) == (200, ADVERTISEMENT)
+    assert response.status == 200
+    assert response.headers["content-type"] == ADVERTISEMENT
     dumb = send(f"{hub.url}/org/model.git/info/refs")
     assert dumb.status == 403
 

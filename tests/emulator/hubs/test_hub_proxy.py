@@ -39,12 +39,16 @@ def test_plain_requests_are_forwarded(
     hub.add_repository("org/model", {"model.bin": DATA})
     url = f"{hub.url}/org/model/resolve/main/model.bin"
     response = session.get(url, headers={"Range": "bytes=5-"}, timeout=TIMEOUT_SECONDS)
-    assert (response.status_code, response.content) == (206, DATA[5:])
+    assert response.status_code == 206
+    assert response.content == DATA[5:]
     assert session.head(url, timeout=TIMEOUT_SECONDS).headers["X-Linked-Size"] == str(len(DATA))
     first, second, third = proxy.requests.entries()
-    assert (first.method, first.path, first.status) == ("GET", url, 302)
+    assert first.method == "GET"
+    assert first.path == url
+    assert first.status == 302
     assert second.path.startswith(hub.content_url)
-    assert (second.range, second.status) == ("bytes=5-", 206)
+    assert second.range == "bytes=5-"
+    assert second.status == 206
     eventually(lambda: proxy.requests.in_flight == 0)
     assert second.sent_bytes == len(DATA) - 5
     assert third.method == "HEAD"
@@ -54,7 +58,6 @@ def test_plain_requests_are_forwarded(
 def test_truncated_response_stays_truncated(
     hub: HuggingFaceHub, proxy: Proxy, session: requests.Session
 ) -> None:
-    """A response that the origin truncates is still truncated behind the proxy."""
     hub.add_repository("org/model", {"a.txt": DATA})
     hub.faults.add(Reset(offset=500_000))
     with pytest.raises((requests.ConnectionError, requests.exceptions.ChunkedEncodingError)):
@@ -74,8 +77,8 @@ def test_unreachable_origins(proxy: Proxy, session: requests.Session) -> None:
     assert [entry.status for entry in proxy.requests.entries()] == [502, 502]
 
 
-def test_requests_that_are_not_for_a_proxy(proxy: Proxy) -> None:
-    """An origin-form target is 400, an invalid CONNECT port 502."""
+def test_malformed_proxy_requests_are_rejected(proxy: Proxy) -> None:
+    """A request without an absolute URL gets 400, and a CONNECT to an invalid port gets 502."""
     assert send(f"{proxy.url}/path").status == 400
     parts = urlsplit(proxy.url)
     with socket.create_connection((parts.hostname, parts.port), TIMEOUT_SECONDS) as sock:
@@ -96,13 +99,14 @@ def test_tunnels_end_with_the_proxy(hub: HuggingFaceHub, proxy: Proxy) -> None:
         proxy.stop()
         assert sock.recv(1000) == b""
     (entry,) = proxy.requests.entries()
-    assert (entry.path, entry.status) == (target, 200)
+    assert entry.path == target
+    assert entry.status == 200
     eventually(lambda: entry.ended is not None)
     assert entry.sent_bytes == len(response)
 
 
 def test_post_is_forwarded(hub: HuggingFaceHub, proxy: Proxy, session: requests.Session) -> None:
-    """A request with a body arrives with it, and the hub's own refusal comes back."""
+    """The proxy forwards a request with a body, and returns the hub's error response."""
     response = session.post(f"{hub.url}/api/models", data=b"body", timeout=TIMEOUT_SECONDS)
     assert response.status_code == 405
     assert proxy.requests.entries(method="POST")

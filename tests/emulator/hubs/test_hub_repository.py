@@ -84,7 +84,7 @@ def test_lfs_rule(path: str, size: int, *, lfs: bool) -> None:
 
 
 def test_custom_lfs_rule() -> None:
-    """A pattern with a slash is about the whole path, one without about the name."""
+    """A pattern with a slash matches the whole path. Any other matches the file name."""
     rule = LfsRule(patterns=("weights/*", "*.q4"), size_bytes=100)
     assert rule.covers("weights/config.json", 1)
     assert rule.covers("deep/model.q4", 1)
@@ -93,7 +93,7 @@ def test_custom_lfs_rule() -> None:
 
 
 def test_folder_is_read_whole(tmp_path: Path) -> None:
-    """Nested files, empty files, hidden files and links to files are served; bookkeeping is not."""
+    """Nested, empty, hidden and linked files are served, but the metadata of tools is not."""
     for name, data in FILES.items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_bytes(data)
@@ -163,8 +163,7 @@ def test_unreadable_files_and_folders(tmp_path: Path, monkeypatch: pytest.Monkey
 
 
 @pytest.mark.parametrize("size", [0, 1, 1024 * 1024, 3 * 1024 * 1024 + 17])
-def test_contents_agree(tmp_path: Path, size: int) -> None:
-    """Memory, file and virtual content of the same bytes have the same parts and digests."""
+def test_all_content_types_give_the_same_ranges_and_digests(tmp_path: Path, size: int) -> None:
     block = bytes(range(251))
     data = (block * (size // 251 + 1))[:size]
     path = tmp_path / "file"

@@ -1,4 +1,4 @@
-"""ModelScope's own SDK downloads from the emulated hub as it is."""
+"""The unmodified ModelScope SDK can download from the emulated hub."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def _download(hub: ModelScopeHub, folder: Path, token: str = "", revision: str =
 
 
 def test_repository_download(tmp_path: Path) -> None:
-    """Small files and weights arrive as they are; the weights from the content host."""
+    """All files arrive unchanged, and the weights come from the content host."""
     with ModelScopeHub() as hub:
         hub.add_repository("org/name", FILES)
         assert _downloaded(_download(hub, tmp_path / "model")) == FILES
@@ -64,7 +64,6 @@ def test_the_requested_revision_is_downloaded(tmp_path: Path) -> None:
 
 
 def test_private_repository_needs_a_token(tmp_path: Path) -> None:
-    """Without a reader's token there is no such repository."""
     with ModelScopeHub() as hub:
         hub.add_repository("org/name", FILES, private=True, readers=["ann"])
         hub.add_token("ms-ann", "ann")

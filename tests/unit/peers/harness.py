@@ -51,7 +51,7 @@ NAMES: Final = sorted((f"node-{n}" for n in range(4)), key=lambda n: rank(MANIFE
 
 
 def put_plugin(kube: EmulatedKube, node: str, port: int, address: str = "127.0.0.1") -> None:
-    """Give a node a plugin's Pod that is ready."""
+    """Create a ready plugin Pod on a node."""
     labels = {"app.kubernetes.io/component": "model-manager"}
     metadata = {"name": f"plugin-{node}", "namespace": NAMESPACE, "labels": labels}
     container = {"ports": [{"name": "peer-sync", "containerPort": port}]}
@@ -68,7 +68,7 @@ def put_status(kube: EmulatedKube, node: str, *models: Json, zone="", zone_aware
 
 
 class Node:
-    """A node that downloads as an attempt does.
+    """A node that runs the plugin's download code and serves its peers.
 
     Attributes:
         hub: what it gets from the hub; None for an artifact without one.
@@ -109,7 +109,7 @@ class Node:
 
     @property
     def url(self) -> str:
-        """Return where it serves."""
+        """Return the URL of the node's peer server."""
         return f"https://127.0.0.1:{self.port}"
 
     @property
@@ -124,7 +124,7 @@ class Node:
 
     @property
     def ended(self) -> bool:
-        """Say whether its attempt is over."""
+        """Return whether the node's download attempt has ended."""
         return self._thread is not None and not self._thread.is_alive()
 
     def start(self, files: dict[str, bytes] = FILES) -> None:
@@ -137,7 +137,7 @@ class Node:
         self._thread.start()
 
     def hold(self, files: dict[str, bytes] = FILES) -> None:
-        """Publish a tree that came from nowhere."""
+        """Publish a tree on the node without downloading it."""
         self.manifest = manifest_of(files)
         with self._ingest() as ingest:
             for path, content in files.items():
@@ -149,7 +149,7 @@ class Node:
             self._publish(ingest)
 
     def report(self, state: str) -> None:
-        """Write its status."""
+        """Write the node's NodeModelStore status."""
         if self.reports:
             manifest = self.manifest
             model = {"digest": manifest.digest, "state": state, "sizeBytes": manifest.size_bytes}
@@ -216,7 +216,7 @@ class _Listener:
 
 
 class Cluster(ExitStack):
-    """The nodes of one test; they stop when it is left."""
+    """A context manager that holds the nodes of one test and stops them on exit."""
 
     def __init__(self, folder: Path) -> None:
         super().__init__()
@@ -271,7 +271,7 @@ def resume_hub(nodes: list[Node]) -> None:
 
 
 def start_half(cluster: Cluster, nodes: list[Node]) -> None:
-    """Start nodes together, and let them have what a paused hub sends."""
+    """Start the nodes with the hub paused halfway through the large file."""
     pause_hub(nodes)
     for node in nodes:
         node.start()

@@ -37,7 +37,7 @@ ANSWERS = [
 
 @pytest.fixture
 def peers(tmp_path: Path) -> Iterator[PeerClient]:
-    """Give a client that sends no token."""
+    """Yield a peer client that sends no token."""
     options = PeerOptions(port=1, authentication="none", token_file=tmp_path / "token")
     peers = PeerClient(options)
     yield peers
@@ -45,15 +45,14 @@ def peers(tmp_path: Path) -> Iterator[PeerClient]:
 
 
 def test_a_valid_listing_is_accepted(peers: PeerClient) -> None:
-    """A listing that hashes to the digest is accepted."""
     body = json.dumps({"entries": [GOOD]}).encode()
     with Origin(lambda seen, wire: wire.respond(200, body)) as origin:
         assert peers.listing(origin.url, DIGEST)[0].digest == DIGEST
 
 
 @pytest.mark.parametrize("answer", ANSWERS)
-def test_any_other_listing_is_the_peers_fault(peers: PeerClient, answer: bytes) -> None:
-    """No response of a peer fails the attempt: the next source is tried instead."""
+def test_an_invalid_listing_is_a_peer_failure(peers: PeerClient, answer: bytes) -> None:
+    """A peer's bad response must not fail the download, which can try the next source."""
     with (
         Origin(lambda seen, wire: wire.respond(200, answer)) as origin,
         pytest.raises(AttemptFault),
@@ -65,8 +64,7 @@ def test_any_other_listing_is_the_peers_fault(peers: PeerClient, answer: bytes) 
     "answer",
     [NESTED, b"", b"[]", b'{"readable_bytes": "1", "urls": 1}', b'{"offsets":[1.5],"ready":7}'],
 )
-def test_unreadable_progress_or_roster_is_the_peers_fault(peers: PeerClient, answer: bytes) -> None:
-    """Neither reaches the rules."""
+def test_malformed_progress_or_roster_is_a_peer_failure(peers: PeerClient, answer: bytes) -> None:
     with Origin(lambda seen, wire: wire.respond(200, answer)) as origin:
         with pytest.raises(AttemptFault):
             peers.progress(origin.url, DIGEST, ProgressRequest(), peers.progress_seconds)

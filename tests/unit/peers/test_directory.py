@@ -1,4 +1,4 @@
-"""Finding the other nodes, and what that costs the API server."""
+"""Tests peer discovery and the load that it puts on the API server."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ READY = {"digest": DIGEST, "state": "Ready"}
 
 
 def directory_of(cluster: Cluster, node: str = "own") -> Directory:
-    """Return the directory of a node that does not serve."""
+    """Return the peer `Directory` of a node that runs no server."""
     client = cluster.enter_context(closing(PeerClient(PeerOptions(authentication="none"))))
     return Directory(cluster.kube, client, cluster.clock, node, NAMESPACE)
 
@@ -38,7 +38,7 @@ def fill(cluster: Cluster) -> None:
 
 
 def test_only_nodes_that_serve_and_can_be_read_are_listed(cluster: Cluster) -> None:
-    """A malformed status or Pod hides no other, and a failed download is none."""
+    """Nodes with a malformed status or Pod, or a failed download, are skipped individually."""
     kube = cluster.kube
     for node in ("ready", "odd", "failed", "busy", "deleted"):
         put_plugin(kube, node, 9, "fd00::1" if node == "ready" else "127.0.0.9")
@@ -52,12 +52,13 @@ def test_only_nodes_that_serve_and_can_be_read_are_listed(cluster: Cluster) -> N
     put_status(kube, "failed", {"digest": DIGEST, "state": "Failed"})
     put_status(kube, "busy", {"digest": DIGEST, "state": "Downloading", "downloadedBytes": 7})
     roster = directory_of(cluster).look_up(DIGEST)
-    assert (roster.ready, roster.downloading) == (("ready",), {"busy": 7})
+    assert roster.ready == ("ready",)
+    assert roster.downloading == {"busy": 7}
     assert roster.urls["ready"] == "https://[fd00::1]:9"
 
 
 @pytest.mark.parametrize(("state", "has_zones"), [("Ready", True), ("Downloading", False)])
-def test_zones_count_unless_an_older_plugin_downloads(cluster, state, has_zones):
+def test_zones_are_ignored_while_an_older_plugin_downloads(cluster, state, has_zones):
     for node in ("own", "older", "plain"):
         put_plugin(cluster.kube, node, 9)
     put_status(cluster.kube, "own", READY | {"state": "Downloading"}, zone="a")
@@ -77,8 +78,8 @@ def test_plugins_that_are_still_unready_after_an_outage_are_listed(cluster, node
     assert directory_of(cluster).look_up(DIGEST).ready == ("a",)
 
 
-def test_a_large_fleet_is_listed_once_for_all_that_ask(cluster: Cluster) -> None:
-    """The first to ask is served at once, and the others by one list a second later."""
+def test_lookups_in_a_large_fleet_share_one_list_request(cluster: Cluster) -> None:
+    """The first lookup is answered at once. The others share one list request a second later."""
     cluster.node("a")
     fill(cluster)
     directories = [directory_of(cluster, f"z{number}") for number in range(SMALL_FLEET)]
@@ -92,15 +93,15 @@ def test_a_large_fleet_is_listed_once_for_all_that_ask(cluster: Cluster) -> None
     assert cluster.kube.count(f"list {NODE_MODEL_STORES.plural}") == 2
 
 
-def test_a_node_lists_itself_if_the_first_plugins_do_not(cluster: Cluster) -> None:
-    """They may be gone, or of an earlier release."""
+def test_a_node_queries_the_api_server_if_no_plugin_lists_for_it(cluster: Cluster) -> None:
+    """The plugins that should list the fleet may be down, or from an earlier release."""
     fill(cluster)
     assert len(directory_of(cluster).look_up(DIGEST).ready) == SMALL_FLEET + 4
 
 
 @pytest.mark.slow
-def test_a_node_does_not_list_itself_while_the_listing_plugin_is_late(cluster):
-    """A thousand lists would make the overload worse."""
+def test_a_node_waits_for_a_slow_listing_plugin(cluster):
+    """If every node sent its own list request, an overloaded API server would get slower still."""
     fill(cluster)
     put_plugin(cluster.kube, "a", cluster.enter_context(SilentServer()).port)
     with pytest.raises(AttemptFault, match="no other plugin lists"):
@@ -115,8 +116,7 @@ def test_a_lister_without_the_api_server_is_replaced_by_the_next(cluster):
     assert len(directory_of(cluster).look_up(DIGEST).ready) == SMALL_FLEET + 4
 
 
-def test_an_api_server_that_fails_one_plugin_is_not_asked_by_all(cluster: Cluster) -> None:
-    """The lookup fails instead."""
+def test_a_lookup_fails_if_the_api_server_fails_the_listing_plugin(cluster: Cluster) -> None:
     cluster.node("a")
     fill(cluster)
     stores = f"list {NODE_MODEL_STORES.plural}"
@@ -127,10 +127,11 @@ def test_an_api_server_that_fails_one_plugin_is_not_asked_by_all(cluster: Cluste
 
 
 def test_a_cancelled_lookup_blames_no_lister(cluster: Cluster) -> None:
-    """It does not list the fleet itself, and the next lookup asks the same lister."""
+    """The node sends no list request of its own, and its next lookup asks the same plugin."""
     lister = cluster.node("a")
     fill(cluster)
-    directory, cancellation = directory_of(cluster), Cancellation()
+    directory = directory_of(cluster)
+    cancellation = Cancellation()
     cancellation.cancel()
     with cancellation.aborts_requests(), pytest.raises(AttemptFault) as caught:
         directory.look_up(DIGEST)
@@ -139,8 +140,8 @@ def test_a_cancelled_lookup_blames_no_lister(cluster: Cluster) -> None:
     assert cluster.kube.count(f"list {NODE_MODEL_STORES.plural}") == 0
 
 
-def test_a_roster_gives_away_no_digest(cluster: Cluster) -> None:
-    """A peer's token reads only the trees whose digests its holder knows."""
+def test_a_roster_reveals_no_digest(cluster: Cluster) -> None:
+    """Anyone with a peer token can read a tree once they know its digest."""
     node = cluster.node("a")
     node.hold()
     cluster.node("b")
@@ -149,10 +150,10 @@ def test_a_roster_gives_away_no_digest(cluster: Cluster) -> None:
     assert roster == Roster(roster.urls)
 
 
-def test_a_failed_peer_is_skipped_for_a_minute(cluster: Cluster) -> None:
-    """Only that one."""
+def test_only_the_failed_peer_is_skipped_for_a_minute(cluster: Cluster) -> None:
     directory = directory_of(cluster)
     directory.start_cooldown("a")
-    assert (directory.in_cooldown("a"), directory.in_cooldown("b")) == (True, False)
+    assert directory.in_cooldown("a") is True
+    assert directory.in_cooldown("b") is False
     cluster.clock.advance(FAILED_COOLDOWN_SECONDS)
     assert not directory.in_cooldown("a")

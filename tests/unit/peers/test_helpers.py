@@ -51,7 +51,7 @@ def test_the_share_of_a_dead_helper_is_resumed(cluster, line):
     assert hub_total(line) <= 1.1 * MANIFEST.size_bytes
 
 
-def test_a_helper_that_the_hub_fails_loses_only_its_share(cluster, line):
+def test_a_helper_with_hub_errors_loses_only_its_share(cluster, line):
     def fail(_):
         raise AttemptFault(FailureReason.SOURCE_UNAVAILABLE)
 
@@ -72,12 +72,13 @@ def test_helpers_do_not_hide_that_the_hub_refuses_the_head(cluster, line):
     assert line[0].fault.reason is FailureReason.ACCESS_DENIED
 
 
-def test_a_failure_of_the_hub_while_helping_is_not_held_against_it_later(cluster, line):
+def test_a_helper_that_had_hub_errors_can_still_replace_its_head(cluster, line):
     def fail(_):
         raise AttemptFault(FailureReason.SOURCE_UNAVAILABLE)
 
     head, helper = line[:2]
-    hub_of(helper).open, hub_of(helper).bytes_per_second = fail, 0
+    hub_of(helper).open = fail
+    hub_of(helper).bytes_per_second = 0
     start([head, helper])
     cluster.clock.advance(5)
     del hub_of(helper).open
@@ -99,7 +100,8 @@ def test_long_reports_slow_the_polls_of_a_head_and_its_helpers(
 ):
     """A report lists every file. The leases must still be renewed in time."""
     monkeypatch.setattr(served_downloads, "_FILES_PER_SECOND", len(SHARDS) / pace_seconds)
-    reports, progress = [], ServedDownload._progress
+    reports = []
+    progress = ServedDownload._progress
     monkeypatch.setattr(ServedDownload, "_progress", lambda s: reports.append(s) or progress(s))
     start(line)
     cluster.clock.advance(4)

@@ -1,4 +1,4 @@
-"""A revision costs the hub what changed, wherever in the cluster the one before it lies."""
+"""A new revision reuses the unchanged files of an earlier revision on another node."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ NEXT_SIZE = sum(map(len, NEXT.values()))
 
 
 def test_unchanged_files_come_from_the_node_with_the_earlier_revision(cluster: Cluster) -> None:
-    """Under another name too, and for all nodes that want the new one."""
+    """Renamed files are reused too, and by every node that downloads the new revision."""
     holder, *cold = cluster.nodes(3)
     holder.hold()
     for node in cold:
@@ -23,7 +23,7 @@ def test_unchanged_files_come_from_the_node_with_the_earlier_revision(cluster: C
     assert sum(node.from_hub for node in cold) == len(CHANGED)
 
 
-def test_nothing_is_lent_to_a_credential_that_the_hub_refuses(cluster: Cluster) -> None:
+def test_no_file_is_reused_if_the_hub_refuses_the_credential(cluster: Cluster) -> None:
     """A listing with a file's digest is no proof of access."""
     holder, cold = cluster.nodes(2)
     holder.hold()
@@ -33,22 +33,22 @@ def test_nothing_is_lent_to_a_credential_that_the_hub_refuses(cluster: Cluster) 
     assert cold.from_peers == 0
 
 
-def test_a_hub_that_lists_a_file_without_having_it_gets_nothing(cluster: Cluster) -> None:
-    """Its sample is not in the peer's file, so the attempt fails on the hub's own bytes."""
+def test_no_file_is_reused_if_the_hub_has_only_its_digest(cluster: Cluster) -> None:
+    """The hub's sample differs from the peer's file, so the hub's copy is fetched and rejected."""
     holder, cold = cluster.nodes(2)
     holder.hold()
     hub_of(cold).files = {path: bytes(len(content)) for path, content in NEXT.items()}
     cold.start(NEXT)
     cluster.wait(cold)
     assert cold.fault
-    assert (cold.fault.reason, cold.from_peers) == (FailureReason.INTEGRITY_MISMATCH, 0)
+    assert cold.fault.reason == FailureReason.INTEGRITY_MISMATCH
+    assert cold.from_peers == 0
 
 
 @pytest.mark.parametrize("trouble", ["rotten", "frozen", "slow"])
-def test_the_hub_sends_what_a_lender_does_not(
+def test_a_file_comes_from_the_hub_if_its_peer_is_corrupt_frozen_or_slow(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, trouble: str
 ) -> None:
-    """The attempt does not fail, and does not take the slow lender's five minutes."""
     cluster.piece_bytes = 2048
     holder, cold = cluster.nodes(2)
     holder.hold()

@@ -49,26 +49,24 @@ def jwt(claims: Any) -> Token:
 
 @pytest.fixture
 def clock() -> ManualClock:
-    """Give a clock."""
     return ManualClock()
 
 
 @pytest.fixture
 def kube() -> Reviewer:
-    """Give an API server that accepts tokens."""
+    """Return a fake API server that accepts tokens."""
     return Reviewer()
 
 
 @pytest.fixture
 def authenticator(kube: Reviewer, clock: ManualClock) -> TokenAuthenticator:
-    """Give an authenticator for one account."""
+    """Return an authenticator for one service account."""
     return TokenAuthenticator(kube, clock, USER)
 
 
 def test_a_success_is_cached_for_two_minutes(
     authenticator: TokenAuthenticator, kube: Reviewer, clock: ManualClock
 ) -> None:
-    """The review names the audience."""
     token = jwt({"exp": clock.now() + 3600})
     for _ in range(5):
         assert authenticator.admits(token)
@@ -81,7 +79,6 @@ def test_a_success_is_cached_for_two_minutes(
 def test_a_cached_success_expires_with_the_token(
     authenticator: TokenAuthenticator, kube: Reviewer, clock: ManualClock
 ) -> None:
-    """Even within the two minutes."""
     token = jwt({"exp": clock.now() + 10})
     assert authenticator.admits(token)
     clock.advance(9)
@@ -115,7 +112,6 @@ def test_setting_the_clock_back_does_not_extend_the_ttl(kube: Reviewer) -> None:
 def test_a_token_without_a_readable_expiry_is_not_cached(
     authenticator: TokenAuthenticator, kube: Reviewer, claims: object
 ) -> None:
-    """It is reviewed every time."""
     for _ in range(3):
         assert authenticator.admits(jwt(claims))
     assert len(kube.asked) == 3
@@ -136,8 +132,9 @@ def test_a_token_without_a_readable_expiry_is_not_cached(
 def test_a_rejection_is_never_cached(
     authenticator: TokenAuthenticator, kube: Reviewer, clock: ManualClock, change: Json
 ) -> None:
-    """Every field must be right; as soon as it is, the token is good."""
-    good, token = dict(kube.status), jwt({"exp": clock.now() + 3600})
+    """A token is accepted as soon as every field of its review is correct."""
+    good = dict(kube.status)
+    token = jwt({"exp": clock.now() + 3600})
     kube.status = good | change
     assert not authenticator.admits(token)
     assert not authenticator.admits(token)
@@ -150,7 +147,8 @@ def test_an_api_error_is_raised(
     authenticator: TokenAuthenticator, kube: Reviewer, clock: ManualClock
 ) -> None:
     """The ApiFault propagates, and cached tokens are still accepted."""
-    known, new = jwt({"exp": clock.now() + 3600}), jwt({"exp": clock.now() + 3601})
+    known = jwt({"exp": clock.now() + 3600})
+    new = jwt({"exp": clock.now() + 3601})
     assert authenticator.admits(known)
     kube.away = True
     assert authenticator.admits(known)
@@ -167,13 +165,13 @@ def test_a_malformed_token_is_not_reviewed(
     assert kube.asked == []
 
 
-def test_a_full_cache_takes_a_token_only_in_place_of_an_expired_one(
+def test_a_full_cache_evicts_only_expired_tokens(
     authenticator: TokenAuthenticator,
     kube: Reviewer,
     clock: ManualClock,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Until then the new token is admitted too, but reviewed every time."""
+    """A token that does not fit in the cache is still accepted, but is reviewed every time."""
     monkeypatch.setattr(tokens, "_MAX_CACHED_TOKENS", 2)
     short, long, new = (jwt({"exp": clock.now() + seconds}) for seconds in (10, 3600, 3601))
     assert all(map(authenticator.admits, (short, long, new, new, short, long)))

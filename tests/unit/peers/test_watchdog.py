@@ -1,4 +1,4 @@
-"""What broken peers may cost a node, through real servers and schedulers on the manual clock."""
+"""Tests that broken peers delay a download only briefly, with real servers on a manual clock."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def add_silent_peers(cluster, count, state="Ready", digest=MANIFEST.digest):
 
 
 def break_ranges(cluster, monkeypatch, way):
-    """Leave the listings and the progress of all peers intact, but not their files."""
+    """Make file requests fail on all peers, while listings and progress reports still work."""
     link = MemorySource(cluster.clock, FILES, bytes_per_second=SIZE / 2000)
     if way == "hang":
         link.silent_from = 0
@@ -56,8 +56,10 @@ def test_silent_peers_are_not_awaited_one_after_the_other(cluster, peers):
 
 @pytest.mark.parametrize("way", ["hang", "crawl"])
 @pytest.mark.parametrize("ready", [0, 5])
-def test_peers_that_respond_but_do_not_deliver(cluster, monkeypatch, way, ready):
-    """A line of six would take a minute if each node found the fault only in its turn."""
+def test_peers_that_respond_but_send_no_files_are_abandoned_quickly(
+    cluster, monkeypatch, way, ready
+):
+    """Six nodes would take a minute if they detected the failure one after another."""
     nodes = [cluster.node(f"node-{number}") for number in range(6)]
     break_ranges(cluster, monkeypatch, way)
     for node in nodes[:ready]:
@@ -67,7 +69,7 @@ def test_peers_that_respond_but_do_not_deliver(cluster, monkeypatch, way, ready)
     cluster.finish(*nodes[ready:], within_seconds=PROMISED_SECONDS)
 
 
-def test_peers_without_the_api_server_do_not_hold_a_node_that_has_it(cluster, monkeypatch):
+def test_a_node_does_not_wait_for_peers_that_have_lost_the_api_server(cluster, monkeypatch):
     def unreviewed(*_):
         raise server._ErrorResponse(503, "the token cannot be reviewed now, ask again")
 
@@ -79,7 +81,7 @@ def test_peers_without_the_api_server_do_not_hold_a_node_that_has_it(cluster, mo
     cluster.finish(cold, within_seconds=PROMISED_SECONDS)
 
 
-def test_only_the_next_node_replaces_a_head_that_gets_nothing(cluster):
+def test_only_the_next_node_replaces_a_stalled_head(cluster):
     head, *others = nodes = cluster.nodes(4)
     pause_hub([head])
     for node in nodes:
@@ -88,7 +90,7 @@ def test_only_the_next_node_replaces_a_head_that_gets_nothing(cluster):
     assert hub_total(nodes) == SIZE
 
 
-def test_an_outage_of_the_hub_costs_no_second_copy(cluster):
+def test_a_hub_outage_causes_no_second_hub_download(cluster):
     nodes = cluster.nodes(4)
     start_half(cluster, nodes)
     cluster.clock.advance(45)
@@ -106,7 +108,7 @@ def test_a_hub_that_is_slow_to_respond_sends_one_copy(cluster):
     assert hub_total(nodes) == SIZE
 
 
-def test_no_detour_begins_without_the_api_server(cluster, monkeypatch):
+def test_a_node_does_not_fall_back_to_the_hub_during_an_api_server_outage(cluster, monkeypatch):
     ready, cold = cluster.nodes(2)
     ready.hold()
     break_ranges(cluster, monkeypatch, "hang")
@@ -141,7 +143,7 @@ def test_a_node_that_cannot_start_its_watchdog_uses_the_hub(cluster, monkeypatch
     assert cold.from_hub == SIZE
 
 
-def test_a_hub_that_answers_slowly_is_not_held_against_the_peers(cluster):
+def test_a_slow_hub_is_not_blamed_on_peers(cluster):
     """The line pauses for five seconds after every few files."""
     files = {f"file-{number}": pattern(PIECE, number) for number in range(48)}
     nodes = cluster.nodes(4)

@@ -1,4 +1,4 @@
-"""A fleet that downloads one tree by the product's rules, over links that are limited and can fail.
+"""Simulates nodes that download one model with peer sync, over limited and failing links.
 
 A node has a prefix of each file, and the tree has one file or one for each share. A node reads what
 its sources had at the end of the last tick, so a hop takes one tick. Links are shared evenly among
@@ -48,11 +48,11 @@ _place = lru_cache(maxsize=2048)(order.place)
 
 
 class _Blocked(Exception):
-    """A node waits for a response, and continues its choice afterwards."""
+    """Raised when a node must wait for a response before it can choose its source."""
 
 
 class Fleet(Network):
-    """`nodes` is sorted by rank, and `zones` may give them zones before they start.
+    """The simulated nodes, sorted by rank in `nodes`. Set `zones` before they start.
 
     Args:
         seconds: how long the tree takes through one link.
@@ -78,7 +78,8 @@ class Fleet(Network):
         self.peer_sync = True
         self.token_seconds = CACHE_TTL_SECONDS
         self.now = 0.0
-        self.zones, self.crossed_bytes = {}, 0.0
+        self.zones = {}
+        self.crossed_bytes = 0.0
         names = [f"node-{number}" for number in range(count)]
         names.sort(key=lambda name: order.rank(self.digest, name))
         self.nodes = [
@@ -100,7 +101,7 @@ class Fleet(Network):
 
     @cached_property
     def _line(self) -> list[Node]:
-        """Return the nodes as a plugin that knows the zones sorts them."""
+        """Return the nodes in the order that a zone-aware plugin computes."""
         return sorted(self.nodes, key=lambda node: self._place(node, self._labels))
 
     def _place(self, node: Node, zones: dict[str, str]) -> order.Place:
@@ -116,11 +117,14 @@ class Fleet(Network):
 
     def make_ready(self, node: Node) -> None:
         """Give a node the tree before the others start."""
-        node.held, node.done, node.starts_at, node.status = self.size, True, -inf, "Ready"
+        node.held = self.size
+        node.done = True
+        node.starts_at = -inf
+        node.status = "Ready"
         node.offsets = self.sizes
 
     def run(self, awaited: list[Node], limit_seconds: float = 3600) -> float:
-        """Return when the last of these nodes that does not die has the tree."""
+        """Run until all of these nodes that survive have the tree, and return the time."""
         awaited = [node for node in awaited if node.dies_at == inf]
         while not all(node.done for node in awaited):
             assert self.now < limit_seconds, "the fleet is stuck"
@@ -154,7 +158,8 @@ class Fleet(Network):
 
     def _block(self, node: Node, seconds: float) -> None:
         if seconds:
-            node.blocked_until, node.must_choose = self.now + seconds, True
+            node.blocked_until = self.now + seconds
+            node.must_choose = True
             raise _Blocked
 
     def _answers(self, node: Node, other: Node) -> bool:
@@ -177,7 +182,7 @@ class Fleet(Network):
         return False
 
     def _is_silent(self, node: Node, other: Node, wait_seconds: float = 0) -> bool:
-        """Ask a peer, and return whether it is overdue and has not failed; see `peers.reports`."""
+        """Query a peer, and return whether its response is overdue; see `peers.reports`."""
         if node.skipped.get(other.name, 0) > self.now:
             return False
         if self._way_between(node, other) not in SILENT:
@@ -211,7 +216,8 @@ class Fleet(Network):
         if self.now < node.blocked_until:
             return
         if self.now >= node.period_ends_at:
-            node.period_ends_at, node.must_choose = self.now + PERIOD_SECONDS, True
+            node.period_ends_at = self.now + PERIOD_SECONDS
+            node.must_choose = True
             follows = node.state.sources.followed and not node.lookup_failed
             if self.now >= node.next_lookup and not follows:
                 self._look_up(node)
@@ -241,8 +247,10 @@ class Fleet(Network):
         node.lookup_failed = way not in {None, Way.CRAWLING}
         if node.lookup_failed:
             seconds = 0 if way in {Way.REFUSED, Way.ERROR} else _API_TIMEOUT_SECONDS
-            node.api_failed, node.next_lookup = True, self.now + seconds + RECHECK_SECONDS
-            node.confirmed_at, node.next_check = -inf, self.now + seconds + patience.TICK_SECONDS
+            node.api_failed = True
+            node.next_lookup = self.now + seconds + RECHECK_SECONDS
+            node.confirmed_at = -inf
+            node.next_check = self.now + seconds + patience.TICK_SECONDS
             self._block(node, seconds)
             return
         if node.api_failed:
@@ -264,10 +272,11 @@ class Fleet(Network):
         self._block(node, seconds)
 
     def _poll(self, node: Node) -> None:
-        """Hear from the followed node and the helpers, or choose again if one does not respond."""
+        """Poll a node's source and helpers, and choose new sources if one does not respond."""
         if node.state is None or node.must_choose:
             return
-        followed, helpers = node.state.sources.followed, node.state.sharing.helpers
+        followed = node.state.sources.followed
+        helpers = node.state.sharing.helpers
         for share, name in [(None, followed)] if followed else helpers.items():
             source = self._by_name[name]
             wait_seconds = max(node.period_ends_at - self.now, 0) if followed else 0
@@ -277,7 +286,8 @@ class Fleet(Network):
                 node.must_choose = True
                 return
             node.announced[name] = source.offsets
-            was_slow, node.source_is_slow = node.source_is_slow, source.state and source.state.slow
+            was_slow = node.source_is_slow
+            node.source_is_slow = source.state and source.state.slow
             node.must_choose |= bool(followed and node.source_is_slow and not was_slow)
             node.heard = self.now, source.stalled if followed else None
             node.stalled = patience.report(node.patience, source_stalled=node.heard[1])
@@ -288,7 +298,8 @@ class Fleet(Network):
                 self._follow(node, source)
 
     def _follow(self, node: Node, source: Node) -> None:
-        last, passed = self._line_of(node)[1] or node.name, frozenset(node.state.passed)
+        last = self._line_of(node)[1] or node.name
+        passed = frozenset(node.state.passed)
         passed |= node.failing & {self._line_of(source)[0]}
         wanted = Follower(node.name, last, node.held, passed, node.state.slow)
         known = source.follower if self._line_of(source)[0] else None
@@ -359,7 +370,8 @@ class Fleet(Network):
 
     def _use(self, node: Node, state: LineState) -> None:
         if not (node.patience.detour or (node.in_use[0].hub and state.sources == Sources())):
-            node.in_use, node.helpers = (state.sources, state.trial), state.sharing.helpers
+            node.in_use = (state.sources, state.trial)
+            node.helpers = state.sharing.helpers
             node.trial_share = state.trial_share
 
     def _watch(self, node: Node) -> None:
@@ -369,7 +381,9 @@ class Fleet(Network):
             node.patience = patience.observe(node.patience, seen)
             node.stalled = patience.report(node.patience, source_stalled=seen.source_stalled)
             if node.patience.detour:
-                node.in_use, node.helpers, node.trial_share = (Sources(hub=True),), {}, None
+                node.in_use = (Sources(hub=True),)
+                node.helpers = {}
+                node.trial_share = None
         stall = node.patience.stall
         if stall and node.confirmed_at < stall.noticed_at and self.now >= node.next_check:
             links = [Link.API] if stall.cause is Cause.NO_SOURCE else [Link.API, Link.HUB]

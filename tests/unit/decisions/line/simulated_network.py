@@ -113,7 +113,8 @@ class Network:
             return Way.REFUSED
         if not (client.faults or server.faults):
             return None
-        own, review = self._way(client, Link.PEER), self._way(server, Link.API)
+        own = self._way(client, Link.PEER)
+        review = self._way(server, Link.API)
         if self.now >= server.reviewed_until.get(client.name, 0):
             if review not in ANSWERS:
                 return Way.DROPPED if review in SILENT else Way.ERROR
@@ -147,7 +148,8 @@ class Network:
             rate = _rate(node.down, self._way_between(node, peer), fault)
             yield name, beyond(offsets, node.offsets), rate
         if any(missing := self._from_hub(node)):
-            way, fault = self._way(node, Link.HUB), node.faults.get(Link.HUB)
+            way = self._way(node, Link.HUB)
+            fault = node.faults.get(Link.HUB)
             rate = _rate(min(node.from_hub, node.down), way, fault)
             part = min(rate * self.tick / sum(missing), 1)
             yield HUB, [ceil(size * part) for size in missing], rate
@@ -171,7 +173,8 @@ class Network:
                 self.crossed_bytes += sum(sizes[name] for name in far)
 
     def _serve(self, asked: dict[Node, dict[str, float]]) -> dict[Node, dict[str, float]]:
-        readers, sent = defaultdict(dict), defaultdict(dict)
+        readers = defaultdict(dict)
+        sent = defaultdict(dict)
         for node, sizes in asked.items():
             for name in filter(sizes.get, sizes):
                 readers[name][node] = sizes[name]
@@ -182,8 +185,9 @@ class Network:
         return sent
 
     def _receive(self, node: Node, downloads: dict[str, tuple[float, list[int]]]) -> None:
-        """Advance each file by what its sources send, as far as the furthest of them reaches."""
-        gains, from_hub = [], 0.0
+        """Add the received bytes to each file, up to the largest offset that a source has."""
+        gains = []
+        from_hub = 0.0
         for file in range(len(self.sizes)):
             parts = {name: size * new[file] / sum(new) for name, (size, new) in downloads.items()}
             offered = sum(parts.values())
@@ -196,7 +200,9 @@ class Network:
         node.offsets = tuple(map(add, node.offsets, (round(gain * part) for gain in gains)))
         node.held = sum(node.offsets)
         if node.held == self.size:
-            node.done, node.done_at, node.stalled = True, self.now + self.tick, None
+            node.done = True
+            node.done_at = self.now + self.tick
+            node.stalled = None
 
 
 def _fair(capacity: float, wanted: dict) -> dict:

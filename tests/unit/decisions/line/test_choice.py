@@ -1,4 +1,4 @@
-"""The rules of the line: a fleet of 100 in a seeded simulation, and the cases that it cannot show.
+"""Tests how nodes choose their download sources, mostly in a seeded simulation of 100 nodes.
 
 Times are compared with 100 equal nodes that all start together, where a hop takes one tick.
 """
@@ -29,7 +29,7 @@ LINE = SECONDS + COUNT * TICK
 def slowed(
     fleet: Fleet, places: list[int], links: str = "up down", part: float = 0.1
 ) -> list[Node]:
-    """Give some nodes a part of the others' links; return the others."""
+    """Reduce the bandwidth of some nodes, and return the remaining nodes."""
     for place in places:
         for link in links.split():
             setattr(fleet.nodes[place], link, LINK * part)
@@ -37,8 +37,7 @@ def slowed(
 
 
 @pytest.mark.parametrize("hub_rate", [LINK, LINK / 3])
-def test_the_hub_sends_one_copy_and_each_node_asks_a_few(hub_rate: float) -> None:
-    """Whether the links or the hub set the pace."""
+def test_the_hub_sends_one_copy_and_each_node_queries_few_peers(hub_rate: float) -> None:
     fleet = Fleet(1, COUNT, SECONDS * hub_rate / LINK, hub_rate)
     assert fleet.run(fleet.nodes) <= 1.1 * LINE
     assert fleet.copies <= 1.03
@@ -58,8 +57,7 @@ def test_the_hub_sends_one_copy_and_each_node_asks_a_few(hub_rate: float) -> Non
     ],
     ids=str,
 )
-def test_slow_nodes_hold_nobody_back(places: list[int], links: str) -> None:
-    """Wherever they stand, and whichever of their links is slow."""
+def test_slow_nodes_do_not_delay_the_others(places: list[int], links: str) -> None:
     fleet = Fleet(2, COUNT, SECONDS, hub_rate=10 * LINK)
     assert fleet.run(slowed(fleet, places, links)) <= 1.2 * LINE
     assert fleet.copies <= 1.05
@@ -70,16 +68,14 @@ def test_slow_nodes_hold_nobody_back(places: list[int], links: str) -> None:
     [(0, 0.4, "up down"), (1, 0.4, "up down"), (4, 0.4, "up"), (4, 0.7, "down")],
 )
 @pytest.mark.parametrize("since_seconds", [0, 30])
-def test_a_somewhat_slow_node_costs_the_others_little(place, part, links, since_seconds):
-    """Also if it slows down in mid-download."""
+def test_a_moderately_slow_node_delays_the_others_only_a_little(place, part, links, since_seconds):
     fleet = Fleet(2, 10, 2 * SECONDS)
     fleet.run_until(since_seconds)
     assert fleet.run(slowed(fleet, [place], links, part)) <= 1.25 * 2 * SECONDS
     assert fleet.copies <= 1.05
 
 
-def test_a_head_that_is_faster_than_all_takes_nobody_to_the_hub():
-    """Its followers fall behind one after the other, and the line goes on."""
+def test_followers_of_a_faster_head_do_not_switch_to_the_hub():
     fleet = Fleet(2, 10, 2 * SECONDS, hub_rate=10 * LINK)
     for node in fleet.nodes:
         node.from_hub = node.down = 2 * LINK
@@ -88,8 +84,7 @@ def test_a_head_that_is_faster_than_all_takes_nobody_to_the_hub():
 
 
 @pytest.mark.parametrize("place", range(8))
-def test_a_slow_node_is_passed_in_a_short_download_too(place: int) -> None:
-    """Eight nodes, and a tree that takes one of them 24 seconds."""
+def test_a_slow_node_is_bypassed_in_a_short_download_too(place: int) -> None:
     fleet = Fleet(3, 8, 22)
     assert fleet.run(slowed(fleet, [place])) <= 1.6 * 24
     assert fleet.copies <= 1.05
@@ -102,7 +97,6 @@ def test_a_slow_node_is_passed_in_a_short_download_too(place: int) -> None:
 def test_ready_nodes_replace_the_hub_unless_they_are_far_slower(
     ready: int, rate: float, copies: float
 ) -> None:
-    """One of them is enough for all."""
     fleet = Fleet(4, COUNT, SECONDS)
     for node in fleet.random.sample(fleet.nodes, ready):
         fleet.make_ready(node)
@@ -123,15 +117,15 @@ def with_late_joins(fleet: Fleet, count: int) -> None:
         node.starts_at = fleet.random.uniform(0, 30)
 
 
-def test_each_silent_death_costs_a_few_seconds() -> None:
+def test_each_node_that_dies_silently_adds_a_few_seconds() -> None:
     fleet = Fleet(5, COUNT, SECONDS)
     with_deaths(fleet)
     assert fleet.run(fleet.nodes) <= LINE + 12 * 3.5
     assert fleet.copies <= 1.2
 
 
-def test_nodes_that_trickle_in_form_one_line() -> None:
-    """A node with two followers would halve the speed of all below it."""
+def test_nodes_that_start_one_by_one_form_one_line() -> None:
+    """A node with two followers would halve the speed of all nodes downstream."""
     fleet = Fleet(6, COUNT, SECONDS)
     with_late_joins(fleet, COUNT)
     assert fleet.run(fleet.nodes) <= 30 + 1.1 * LINE
@@ -139,8 +133,7 @@ def test_nodes_that_trickle_in_form_one_line() -> None:
 
 
 @pytest.mark.parametrize("seed", [5, 7, 9])
-def test_everything_at_once(seed: int) -> None:
-    """Twelve deaths, twenty late nodes and five slow ones."""
+def test_a_fleet_copes_with_dead_late_and_slow_nodes_at_once(seed: int) -> None:
     fleet = Fleet(seed, COUNT, SECONDS)
     with_deaths(fleet)
     with_late_joins(fleet, 20)
@@ -152,8 +145,7 @@ def test_everything_at_once(seed: int) -> None:
 
 
 @pytest.mark.parametrize("down", [(0, 60), (10, 60)])
-def test_an_outage_of_the_api_server_costs_no_copy(down: tuple[float, float]) -> None:
-    """Also if the head dies meanwhile."""
+def test_an_api_server_outage_causes_no_second_hub_download(down: tuple[float, float]) -> None:
     fleet = Fleet(10, COUNT, 30)
     fleet.nodes[0].dies_at = 20
     for node in fleet.nodes:
@@ -200,7 +192,7 @@ def test_cold_nodes_share_the_download_from_the_hub(count, seconds):
     [("starts_at", 20), ("dies_at", 20), ("from_hub", LINK / 200), ("up", LINK / 200)],
     ids=["late", "dead", "slow from the hub", "slow to its peers"],
 )
-def test_one_of_four_nodes_does_not_hold_up_the_others(place, trouble):
+def test_one_impaired_node_of_four_does_not_stall_a_shared_download(place, trouble):
     fleet = limited_by_the_hub(4)
     setattr(fleet.nodes[place], *trouble)
     others = [node for node in fleet.nodes if node.place != place]
@@ -210,15 +202,14 @@ def test_one_of_four_nodes_does_not_hold_up_the_others(place, trouble):
 
 @pytest.mark.parametrize("hub_rate", [LINK / 3, LINK, 100 * LINK])
 @pytest.mark.parametrize("count", [4, 16])
-def test_sharing_costs_little_where_it_cannot_help(count, hub_rate):
-    """The limit is the hub's link or the nodes' own."""
+def test_sharing_adds_little_time_when_bandwidth_is_the_limit(count, hub_rate):
     plain, shared = (Fleet(12, count, SECONDS, hub_rate, sharded=on) for on in (False, True))
     assert shared.run(shared.nodes) <= 1.15 * plain.run(plain.nodes)
     assert shared.copies <= 1.1
 
 
 @pytest.mark.parametrize("place", [4, 6])
-def test_sharing_goes_on_when_the_helpers_have_passed_a_slow_node(place):
+def test_sharing_continues_after_the_helpers_bypass_a_slow_node(place):
     fleet = limited_by_the_hub(8)
     assert fleet.run(slowed(fleet, [place], "down", 1 / 200)) <= 200 / 2
 
@@ -256,7 +247,7 @@ def test_what_a_helper_has_read_ahead_counts_as_progress(read_ahead_mib, stays):
     assert bool(state.sharing.helpers) == stays
 
 
-def test_a_head_takes_over_the_helpers_of_the_head_that_it_has_passed_over():
+def test_a_new_head_takes_over_the_helpers_of_the_one_it_replaces():
     helper = Neighbour("b", precedes=False, held_bytes=30 << 20, can_help=True, helps=True)
     missing = [2 << 30, 2 << 30, 0, 0]
     seen = view(replace(helper, has_new_bytes=True), size_bytes=4 << 30, missing=missing)
@@ -281,7 +272,7 @@ def test_a_head_is_replaced_for_its_speed_and_not_for_a_burst(own_bytes, heads_b
 
 @pytest.mark.parametrize(("its_source", "stays"), [("own", True), ("", False)])
 def test_a_former_helper_that_is_ahead_does_not_displace_its_head(its_source, stays):
-    """The head would otherwise follow a node of its own line, and nobody would read the hub."""
+    """If the head followed one of its own followers, no node would download from the hub."""
     second = Neighbour("b", precedes=False, held_bytes=100, source=its_source)
     ahead = Neighbour("c", precedes=False, held_bytes=300, has_new_bytes=True, source="b")
     state = choose(LineState(0, sources=Sources(hub=True)), view(ahead, second))
@@ -289,8 +280,8 @@ def test_a_former_helper_that_is_ahead_does_not_displace_its_head(its_source, st
 
 
 @pytest.mark.parametrize(("end_bytes", "followed"), [(95, "end"), (10, "second")])
-def test_a_node_waits_at_the_end_of_a_line_unless_that_is_far_behind(end_bytes, followed):
-    """This node has got its 100 bytes in ten seconds, and the head has another follower."""
+def test_a_node_joins_the_end_of_a_line_unless_the_end_is_far_behind(end_bytes, followed):
+    """The node has received 100 bytes in ten seconds, and the head already has a follower."""
     ahead = {"precedes": True, "held_bytes": 110, "has_new_bytes": True}
     line = view(
         Neighbour("head", **ahead, head=True, follower="second", last="end"),
@@ -301,8 +292,8 @@ def test_a_node_waits_at_the_end_of_a_line_unless_that_is_far_behind(end_bytes, 
     assert choose(LineState(0), line).sources == Sources(followed)
 
 
-def test_the_order_is_the_same_for_all_and_ready_nodes_are_shared_evenly() -> None:
-    """Each node is the nearest of one other, and no ready node is the first choice of most."""
+def test_nodes_spread_evenly_over_neighbours_and_ready_nodes() -> None:
+    """No two nodes query the same neighbour first, and no ready node is preferred by most."""
     nodes = [f"node-{number}" for number in range(40)]
     assert len({search_order("sha256:1", node, nodes, {})[0][0] for node in nodes}) == len(nodes)
     assert (
@@ -324,29 +315,28 @@ def test_the_order_is_the_same_for_all_and_ready_nodes_are_shared_evenly() -> No
     ],
     ids=["earlier", "later", "head", "behind", "preparing", "no hub", "ahead", "whole only"],
 )
-def test_who_leads(other: Neighbour, sources: Sources) -> None:
-    """Of two nodes, one goes to the hub."""
+def test_one_of_two_nodes_downloads_from_the_hub(other: Neighbour, sources: Sources) -> None:
     assert choose(LineState(0), view(other)).sources == sources
 
 
 @pytest.mark.parametrize("position", [0, 1, 3])
 @pytest.mark.parametrize("why", ["a stuck head", "no API server"])
-def test_nodes_open_the_hub_in_turn_when_nothing_comes(position: int, why: str) -> None:
-    """The stuck head, which comes earlier, does not make the new one step down."""
+def test_stalled_nodes_fall_back_to_the_hub_one_after_another(position: int, why: str) -> None:
+    """A node that has fallen back stays at the hub, although the stalled head precedes it."""
     stuck = Neighbour("a", precedes=True, has_lower_rank=True, held_bytes=100, head=True)
     seen = (
         view(stuck, position=position)
         if "head" in why
         else view(position=position, knows_line=lambda: False)
     )
-    state, due = choose(LineState(0), seen), STALL_SECONDS * max(position, 1)
+    state = choose(LineState(0), seen)
+    due = STALL_SECONDS * max(position, 1)
     assert not choose(state, replace(seen, now=due - 1)).sources.hub
     state = choose(state, replace(seen, now=due))
     assert choose(state, replace(seen, now=due + 1, held_bytes=101)).sources.hub
 
 
-def test_a_slow_ready_node_is_better_than_none() -> None:
-    """For an artifact without a hub, after the faster node has gone."""
+def test_a_slow_ready_node_is_used_if_no_other_source_is_left() -> None:
     state = LineState(0, passed=Cooldowns({"a": STALL_SECONDS}))
     assert choose(state, view(ready=["a"], has_hub=False)).sources == Sources(ready=("a",))
     assert choose(state, view(has_hub=False)).stranded

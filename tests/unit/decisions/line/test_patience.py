@@ -1,4 +1,4 @@
-"""How lost time is counted, where bytes arrive less evenly than in the simulator."""
+"""Tests how a node measures time lost to slow peers when bytes arrive unevenly."""
 
 from __future__ import annotations
 
@@ -7,9 +7,10 @@ from gpustack_delivery.decisions.line.patience import Observation, Patience, obs
 SIZE = 100_000_000
 
 
-def test_no_second_counts_twice_while_a_line_recovers():
-    """The head has left its crawling peer, but its first bytes from the hub are out of order."""
-    patience, received = Patience(), 0
+def test_lost_time_is_not_counted_twice_while_a_line_recovers():
+    """The head has left its slow peer, but its first bytes from the hub arrive out of order."""
+    patience = Patience()
+    received = 0
     for now, speed in enumerate([20e3] * 14 + [12e6] * 5):
         received += int(speed)
         seen = Observation(
