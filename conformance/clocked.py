@@ -27,7 +27,8 @@ def main(arguments: list[str]) -> int:
     parser = Parser(prog="clocked.py", description="Run it on a served clock.")
     parser.add_argument("socket", type=Path, help="where the clock is served")
     parser.add_argument("program", choices=PROGRAMS)
-    args, flags = parser.parse_args(arguments[:2]), arguments[2:]
+    args = parser.parse_args(arguments[:2])
+    flags = arguments[2:]
     program = importlib.import_module(PROGRAMS[args.program])
     flag_parser = Parser(prog=f"clocked.py SOCKET {args.program}")
     program.add_arguments(flag_parser)

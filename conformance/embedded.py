@@ -220,7 +220,8 @@ class Embedded:
         )
         kube = connect(str(kubeconfig))
         # The emulator has its own types for mounts and usage, with the same fields.
-        mounts, disk = cast(Mounts, node.mounts), cast(Disk, node.disk)
+        mounts = cast(Mounts, node.mounts)
+        disk = cast(Disk, node.disk)
         plugin = Plugin(options, clock=self._cluster.clock, kube=kube, mounts=mounts, disk=disk)
         plugin.start()
         registrar = Registrar(node.csi_socket, node.plugins_registry)
@@ -295,7 +296,9 @@ class Embedded:
             streams_per_source=limits.get("streamsPerSource", OFF.streams_per_source),
         )
         simulated = isinstance(self._cluster.clock, ManualClock)
-        return options.in_simulated_time() if simulated else options
+        if simulated:
+            return options.in_simulated_time()
+        return options
 
     def project_peer_token(self, node: str) -> Path:
         """Write a new peer token for a node's plugin, and return its file. Nothing renews it."""

@@ -76,7 +76,9 @@ def main(argv: Sequence[str] | None = None) -> int:
 def _message(error: Exception) -> str:
     """Return an error's message without the errno prefix."""
     if isinstance(error, OSError) and error.strerror:
-        return f"{error.filename}: {error.strerror}" if error.filename else error.strerror
+        if error.filename:
+            return f"{error.filename}: {error.strerror}"
+        return error.strerror
     return str(error)
 
 
@@ -204,7 +206,8 @@ def _fault(arguments: argparse.Namespace, _: ExitStack) -> None:
     try:
         control = json.loads(arguments.file.read_text(encoding="utf-8"))
         address = urlsplit(control["url"])
-        host, port = address.hostname or "", address.port or 0
+        host = address.hostname or ""
+        port = address.port or 0
         headers = {"Authorization": "Bearer {token}".format_map(control)}
     except OSError as error:
         raise UsageError(

@@ -70,8 +70,10 @@ class ApiServer:
         connectors: Mapping[tuple[str, str, str], Connector] | None = None,
     ) -> None:
         """Omitted parts are not served; without an authenticator every request is anonymous."""
-        self._api, self._authenticator = api, authenticator
-        self._discovery, self._aggregation = discovery, aggregation
+        self._api = api
+        self._authenticator = authenticator
+        self._discovery = discovery
+        self._aggregation = aggregation
         self._connectors = connectors or {}
         self._common_headers = [
             ("Cache-Control", "no-cache, private"),
@@ -180,7 +182,9 @@ class _ResponseEncoder:
     """Encodes results in the format that the request accepts."""
 
     def __init__(self, api: Api, target: Target, route: Route, form: tables.ResponseFormat) -> None:
-        self._api, self._target, self._form = api, target, form
+        self._api = api
+        self._target = target
+        self._form = form
         self._pretty = route.flag("pretty") is True
         self._tabulator: tables.TableBuilder | None = None
         if form.shape == "Table" and not target.subresource:

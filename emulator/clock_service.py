@@ -104,11 +104,14 @@ class _Follower:
         except OSError:
             self.gone.set()
             return False
-        before, self._cpu_time = self._cpu_time, cpu_time
+        before = self._cpu_time
+        self._cpu_time = cpu_time
         return before != cpu_time or runnable(self._tasks)
 
     def next_deadline(self) -> float:
-        return math.inf if self.gone.is_set() else float(self._times.numbers[1])
+        if self.gone.is_set():
+            return math.inf
+        return float(self._times.numbers[1])
 
     def set_time(self, elapsed: float) -> None:
         self._times.numbers[0] = elapsed
@@ -127,7 +130,8 @@ class ClockService:
     """Serves a clock on a unix socket, from `start` to `stop`."""
 
     def __init__(self, clock: ManualClock, path: Path) -> None:
-        self._clock, self._path = clock, path
+        self._clock = clock
+        self._path = path
         self._listener: socket.socket | None = None
         self._lock = threading.Lock()
         self._connections: dict[_JsonConnection, threading.Thread] = {}
@@ -204,7 +208,8 @@ class ClockService:
 
     def _follow(self, connection: _JsonConnection) -> None:
         """Register a follower until it disconnects."""
-        now, elapsed = self._clock.now(), self._clock.monotonic()
+        now = self._clock.now()
+        elapsed = self._clock.monotonic()
         with self._lock:
             self._served += 1
             file = self._path.with_name(f"{self._path.name}.{self._served}")

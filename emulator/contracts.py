@@ -102,7 +102,9 @@ class Resource:
     @property
     def api_version(self) -> str:
         """Return what objects of this resource carry as apiVersion."""
-        return f"{self.group}/{self.version}" if self.group else self.version
+        if self.group:
+            return f"{self.group}/{self.version}"
+        return self.version
 
     @property
     def collection(self) -> tuple[str, str]:
@@ -112,7 +114,9 @@ class Resource:
     @property
     def qualified(self) -> str:
         """Return `plural.group` as messages name it; the bare plural in the core group."""
-        return f"{self.plural}.{self.group}" if self.group else self.plural
+        if self.group:
+            return f"{self.plural}.{self.group}"
+        return self.plural
 
 
 @dataclass(frozen=True, slots=True)

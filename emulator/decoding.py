@@ -83,7 +83,9 @@ def decode_patch(body: bytes, content_type: str) -> Any:
 
 def _yaml(body: bytes) -> Any:
     try:
-        return json.loads(body) if body.lstrip()[:1] == b"{" else _yaml_without_times(body)
+        if body.lstrip()[:1] == b"{":
+            return json.loads(body)
+        return _yaml_without_times(body)
     except (yaml.YAMLError, ValueError) as error:
         raise bad_request(f"error decoding YAML: {error}") from None
 
@@ -246,7 +248,9 @@ def read_delete_options(sent: Json) -> DeleteOptions:
 def _parameter(name: str, value: str) -> Any:
     if name == "gracePeriodSeconds":
         return _integer(value)
-    return value.lower() in ("true", "1") if name == "orphanDependents" else value
+    if name == "orphanDependents":
+        return value.lower() in ("true", "1")
+    return value
 
 
 def _integer(value: str) -> int:

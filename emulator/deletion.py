@@ -101,25 +101,27 @@ class Deletion:
         self, kind: Kind, options: DeleteOptions, stored: Json, review: Review
     ) -> Json | None:
         """Mark a stored object as terminating, or remove it. Return None after a conflict."""
-        store, key = self._state.store, collection_of(kind.resource)
+        store = self._state.store
+        key = collection_of(kind.resource)
         marked = copied(stored)
         self._mark(kind, options, marked)
         delayed = kind.prepare_for_delete(marked, self._state.now())
         if options.dry_run:
-            return (
-                kind.convert(marked)
-                if delayed or not kind.can_be_removed(marked)
-                else _response_body(kind, stored)
-            )
+            if delayed or not kind.can_be_removed(marked):
+                return kind.convert(marked)
+            return _response_body(kind, stored)
         if not delayed and kind.can_be_removed(marked):
             return self._removed(kind, stored, marked, review)
         if marked == stored:
             return kind.convert(stored)
         put = store.put(key, marked, stored)
-        return None if put is None else kind.convert(put)
+        if put is None:
+            return None
+        return kind.convert(put)
 
     def _removed(self, kind: Kind, stored: Json, marked: Json, review: Review) -> Json | None:
-        store, key = self._state.store, collection_of(kind.resource)
+        store = self._state.store
+        key = collection_of(kind.resource)
         if kind.resource.kind == "Pod":
             # A Pod gets a MODIFIED event and a second admission call before it is removed.
             put = store.put(key, marked, stored)
@@ -132,7 +134,9 @@ class Deletion:
             metadata = stored["metadata"]
             if store.get(key, metadata["namespace"], metadata["name"]) is None:
                 gone = stored  # its kubelet deleted it first
-        return None if gone is None else _response_body(kind, gone)
+        if gone is None:
+            return None
+        return _response_body(kind, gone)
 
     def _mark(self, kind: Kind, options: DeleteOptions, object_: Json) -> None:
         """Mark a copy as terminating. A repeated delete can only shorten the grace period."""
@@ -171,7 +175,8 @@ def _set_finalizers(metadata: Json, policy: str) -> None:
 def _response_body(kind: Kind, gone: Json) -> Json:
     if kind.returns_deleted:
         return kind.convert(gone)
-    metadata, resource = gone["metadata"], kind.resource
+    metadata = gone["metadata"]
+    resource = kind.resource
     details = details_of(resource.group, resource.plural, metadata["name"]) | {
         "uid": metadata["uid"]
     }
@@ -192,7 +197,8 @@ def _check_policy(options: DeleteOptions) -> None:
 
 
 def check_preconditions(kind: Kind, options: DeleteOptions, metadata: Json) -> None:
-    group, name = kind.resource.group, metadata["name"]
+    group = kind.resource.group
+    name = metadata["name"]
     if options.uid and options.uid != metadata["uid"]:
         text = (
             f"the UID in the precondition ({options.uid}) does not match the UID in record "

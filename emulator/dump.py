@@ -64,11 +64,14 @@ def _node(node: Node, registered: Json | None) -> Iterator[str]:
 
 def _ready(node: Json) -> str:
     status = condition_of(node, "Ready")["status"] or "Unknown"
-    return "Ready" if status == "True" else f"Ready={status}"
+    if status == "True":
+        return "Ready"
+    return f"Ready={status}"
 
 
 def _pod(pod: Json) -> str:
-    metadata, status = pod["metadata"], pod.get("status") or {}
+    metadata = pod["metadata"]
+    status = pod.get("status") or {}
     place = pod["spec"].get("nodeName") or "no node"
     phase = "Terminating" if "deletionTimestamp" in metadata else status.get("phase")
     not_true = [

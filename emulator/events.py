@@ -113,7 +113,8 @@ class Recorder:
     def _allowed(self, subject: str, now: float) -> bool:
         bucket = self._buckets.setdefault(subject, _TokenBucket(_BURST, now))
         refilled = bucket.left + (now - bucket.since) * _REFILL_PER_SECOND
-        bucket.left, bucket.since = min(refilled, _BURST), now
+        bucket.left = min(refilled, _BURST)
+        bucket.since = now
         if bucket.left < 1:
             return False
         bucket.left -= 1

@@ -69,7 +69,8 @@ def _translated(pattern: str) -> str:
     parts: list[str] = []
     scopes: list[list[str]] = [[]]  # for each open group, the flags that were set in it
     for token in _TOKEN.finditer(pattern):
-        text, ends = token[0], ")" * len(scopes[-1])
+        text = token[0]
+        ends = ")" * len(scopes[-1])
         if token["flags"]:
             text = f"(?{token['flags']}:"
             scopes[-1].append(text)

@@ -139,7 +139,8 @@ def _exactly(reader: BinaryIO, size: int) -> bytes:
 
 def send_response(connection: socket.socket, request: Request, response: Response) -> Iterator[int]:
     """Send a response; yield the size of each piece of the body once it is sent."""
-    body, fields = response.body, list(response.headers)
+    body = response.body
+    fields = list(response.headers)
     if callable(body):
         body(connection)
         return

@@ -49,8 +49,11 @@ class Server:
         port: int = 0,
         tls: ssl.SSLContext | None = None,
     ) -> None:
-        self._handler, self._name, self._tls = handler, name, tls
-        self._host, self.port = host, port
+        self._handler = handler
+        self._name = name
+        self._tls = tls
+        self._host = host
+        self.port = port
         self._acceptor: threading.Thread | None = None
         self._connections: dict[socket.socket, threading.Thread] = {}
         self._live: dict[int, Callable[[], object]] = {}  # bodies to close, by their descriptors

@@ -175,8 +175,13 @@ def enter_new_namespace() -> None:
 
 
 _LIBC = ctypes.CDLL(None, use_errno=True)
-_MS_RDONLY, _MS_NOSUID, _MS_NODEV, _MS_REMOUNT = 0x1, 0x2, 0x4, 0x20
-_MS_BIND, _MS_REC, _MS_PRIVATE = 0x1000, 0x4000, 0x40000
+_MS_RDONLY = 0x1
+_MS_NOSUID = 0x2
+_MS_NODEV = 0x4
+_MS_REMOUNT = 0x20
+_MS_BIND = 0x1000
+_MS_REC = 0x4000
+_MS_PRIVATE = 0x40000
 _CLONE_NEWNS = 0x20000
 _OWN_NAMESPACE = Path("/proc/thread-self/ns/mnt")
 _MADE_NAMESPACES: set[Path] = set()
@@ -200,7 +205,8 @@ def _checked(result: int, what: str) -> None:
 def parse_mountinfo(line: str) -> Mount:
     """Read one line of mountinfo: id, parent, device, root, target, options, ..."""
     fields = line.split(" ")
-    root, target = _unescape(fields[3]), _unescape(fields[4])
+    root = _unescape(fields[3])
+    target = _unescape(fields[4])
     return Mount(Path(target), root, fields[2], "ro" in fields[5].split(","))
 
 

@@ -122,11 +122,15 @@ class Node:
     @property
     def drivers(self) -> frozenset[str]:
         """Return the names of the CSI drivers that kubelet has registered now."""
-        return self._kubelet.drivers if self._kubelet is not None else frozenset()
+        if self._kubelet is not None:
+            return self._kubelet.drivers
+        return frozenset()
 
     def configz(self) -> Json | None:
         """Return what the configz endpoint shows; None while no kubelet runs."""
-        return configuration(self.configuration) if self._kubelet is not None else None
+        if self._kubelet is None:
+            return None
+        return configuration(self.configuration)
 
     def start_kubelet(self) -> None:
         """Start kubelet unless it is running; this also brings back a removed node."""

@@ -22,7 +22,8 @@ from emulator.timestamps import seconds_of, time
 
 _GRACE_HEARTBEATS = 4
 _MISSING_SECONDS = 40.0
-_NOT_READY, _UNREACHABLE = "node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"
+_NOT_READY = "node.kubernetes.io/not-ready"
+_UNREACHABLE = "node.kubernetes.io/unreachable"
 _MANAGED_TAINTS = {_NOT_READY, _UNREACHABLE}
 
 
@@ -95,7 +96,8 @@ class NodeLifecycle(InformerController):
 
     def _reconcile(self) -> float | None:
         with self._condition:
-            nodes, pods = dict(self._nodes), list(self._pods.values())
+            nodes = dict(self._nodes)
+            pods = list(self._pods.values())
         times = [self._reconcile_node(node, pods, nodes) for node in nodes.values()]
         times += [self._collect(pod, nodes) for pod in pods]
         return min((t for t in times if t is not None), default=None)
@@ -107,7 +109,8 @@ class NodeLifecycle(InformerController):
             p for p in pods if p["spec"].get("nodeName") == name and not predicates.finished(p)
         ]
         with self._condition:
-            expired, registered = self._is_expired(name), name in self._leased
+            expired = self._is_expired(name)
+            registered = name in self._leased
             expires_at = self._last_heartbeat.get(name, 0.0) + self._grace_seconds
         if expired and _ready(node) != "Unknown":
             self._mark_unknown(node, node_pods)
@@ -200,8 +203,9 @@ class NodeLifecycle(InformerController):
         return None
 
     def _collect(self, pod: Json, nodes: dict[str, Json]) -> float | None:
-        """Force-delete a Pod whose node has been missing long enough, or return when that is due."""
-        uid, name = pod["metadata"]["uid"], pod["spec"].get("nodeName")
+        """Force-delete a Pod whose node is missing for too long, or return when that is due."""
+        uid = pod["metadata"]["uid"]
+        name = pod["spec"].get("nodeName")
         if not name or name in nodes:
             self._missing.pop(uid, None)
             return None
@@ -241,7 +245,8 @@ class NodeLifecycle(InformerController):
 
     def _edit(self, obj: Json, change: Callable[[Json], None], *, status: bool) -> None:
         """Update an object if it exists, and cache the result ahead of the watch event."""
-        metadata, part = obj["metadata"], "status" if status else ""
+        metadata = obj["metadata"]
+        part = "status" if status else ""
         place = {"namespace": metadata.get("namespace", ""), "subresource": part}
         try:
             self._remember(

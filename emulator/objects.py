@@ -194,7 +194,9 @@ class ObjectStore:
 
     def get(self, key: CollectionKey, namespace: str, name: str) -> Json | None:
         collection = self._collections.get(key)
-        return collection.objects.get(f"{namespace}/{name}") if collection else None
+        if not collection:
+            return None
+        return collection.objects.get(f"{namespace}/{name}")
 
     def all(self, key: CollectionKey, namespace: str = "") -> list[Json]:
         """Return every object of a collection, or of one namespace in it, in order."""

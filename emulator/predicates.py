@@ -64,7 +64,9 @@ def unsupported(pod: Json) -> str:
     constraints = spec.get("topologySpreadConstraints") or ()
     if any(c.get("whenUnsatisfiable") == "DoNotSchedule" for c in constraints):
         return "spec.topologySpreadConstraints"
-    return "spec.resourceClaims" if spec.get("resourceClaims") else ""
+    if not spec.get("resourceClaims"):
+        return ""
+    return "spec.resourceClaims"
 
 
 def unavailable(reasons: Mapping[str, Sequence[str]]) -> str:
@@ -130,7 +132,10 @@ def holds(expression: Json, labels: Mapping[str, str]) -> bool:
 def _compared(operator: str, value: str | None, bound: str) -> bool:
     """Evaluate Gt and Lt, which are false for non-integers."""
     try:
-        number, limit = int(value or ""), int(bound)
+        number = int(value or "")
+        limit = int(bound)
     except ValueError:
         return False
-    return number > limit if operator == "Gt" else operator == "Lt" and number < limit
+    if operator == "Gt":
+        return number > limit
+    return operator == "Lt" and number < limit

@@ -58,7 +58,8 @@ class Reads:
 
     def list(self, target: Target, options: ListOptions) -> ListResult:
         """Return one page. Raises ApiError 400, 410, 422, 504."""
-        state, kind = self._state, self._state.kind(target.resource)
+        state = self._state
+        kind = self._state.kind(target.resource)
         check_list_options(options, watch=False)
         chosen = selection(kind, options.label_selector, options.field_selector)
         page = self._page(target, options)
@@ -159,7 +160,8 @@ def _read_token(token: str) -> tuple[int, str]:
         raw = base64.urlsafe_b64decode(token + "=" * (-len(token) % 4))
         text = raw.decode("utf-8", "replace")
         fields = json.loads(text)
-        version, start = int(fields["rv"]), str(fields["start"])
+        version = int(fields["rv"])
+        start = str(fields["start"])
     except json.JSONDecodeError as error:
         at = error.doc[error.pos : error.pos + 1]
         reason = (
@@ -194,7 +196,8 @@ def check_list_options(options: ListOptions, *, watch: bool) -> None:
 
 
 def _option_errors(options: ListOptions) -> list[Cause]:
-    field, match = "resourceVersionMatch", options.resource_version_match
+    field = "resourceVersionMatch"
+    match = options.resource_version_match
     if options.send_initial_events is not None:
         return [refused_field("sendInitialEvents", "sendInitialEvents is forbidden for list")]
     if not match:
@@ -208,14 +211,19 @@ def _option_errors(options: ListOptions) -> list[Cause]:
         return [not_supported(field, match, ("Exact", "NotOlderThan", ""))]
     elif match == "Exact" and options.resource_version == "0":
         error = f'{field} "exact" is forbidden for resourceVersion "0"'
-    return [refused_field(field, error)] if error else []
+    if not error:
+        return []
+    return [refused_field(field, error)]
 
 
 def _watch_option_errors(options: ListOptions) -> list[Cause]:
-    field, initial = "resourceVersionMatch", options.send_initial_events
+    field = "resourceVersionMatch"
+    initial = options.send_initial_events
     error = ""
     if options.resource_version_match and initial is None:
         error = f"{field} is forbidden for watch unless sendInitialEvents is provided"
     elif initial is not None and options.resource_version_match != "NotOlderThan":
         error = f"sendInitialEvents requires setting {field} to NotOlderThan"
-    return [refused_field(field, error)] if error else []
+    if not error:
+        return []
+    return [refused_field(field, error)]

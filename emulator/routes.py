@@ -57,7 +57,9 @@ class Route:
 
     def flag(self, name: str) -> bool | None:
         """Return a boolean query parameter, None when it is not there."""
-        return self.parameter(name).lower() in _TRUE if name in self.query else None
+        if name not in self.query:
+            return None
+        return self.parameter(name).lower() in _TRUE
 
 
 def parse(method: str, path: str, query: str) -> Route:
@@ -70,9 +72,13 @@ def parse(method: str, path: str, query: str) -> Route:
     parts = [unquote(part) for part in path.strip("/").split("/") if part]
     outside = Route(method.lower(), "/" + "/".join(parts) if parts else "/", parameters)
     if len(parts) > 2 and parts[0] == "api":
-        group, version, rest = "", parts[1], parts[2:]
+        group = ""
+        version = parts[1]
+        rest = parts[2:]
     elif len(parts) > 3 and parts[0] == "apis":
-        group, version, rest = parts[1], parts[2], parts[3:]
+        group = parts[1]
+        version = parts[2]
+        rest = parts[3:]
     else:
         return outside
     legacy_watch = rest[0] == "watch" and len(rest) > 1
@@ -84,7 +90,8 @@ def parse(method: str, path: str, query: str) -> Route:
         and len(rest) > 2
         and not (len(rest) == 3 and rest[2] in _NAMESPACE_PARTS)
     ):
-        namespace, rest = rest[1], rest[2:]
+        namespace = rest[1]
+        rest = rest[2:]
     plural, name, subresource, *below = (*rest[:3], *[""] * (3 - len(rest)), *rest[3:])
     return Route(
         verb=_request_verb(verb, name, parameters, legacy_watch=legacy_watch),
@@ -108,7 +115,9 @@ def _request_verb(
     if verb == "get" and not name:
         watched = parameters.get("watch", ("false",))[0].lower() in _TRUE
         return "watch" if watched else "list"
-    return "deletecollection" if verb == "delete" and not name else verb
+    if verb == "delete" and not name:
+        return "deletecollection"
+    return verb
 
 
 def _selected_name(verb: str, parameters: Mapping[str, tuple[str, ...]]) -> str:

@@ -50,7 +50,8 @@ class Scheduler(InformerController):
 
     def _reconcile(self) -> None:
         with self._condition:
-            pods, nodes = list(self._pods.values()), list(self._nodes.values())
+            pods = list(self._pods.values())
+            nodes = list(self._nodes.values())
         for pod in sorted(pods, key=_waiting_since):
             if _is_pending(pod):
                 self._schedule(pod, nodes, pods)

@@ -72,7 +72,9 @@ def _field_terms(kind: Kind, text: str) -> list[tuple[str, str, bool]]:
         found = re.fullmatch(r"((?:[^=!\\]|\\.)*)(!=|==|=)(.*)", part, re.DOTALL)
         if found is None:
             raise bad_request(f"invalid selector: '{text}'; can't understand '{part}'")
-        name, operator, value = found[1], found[2], re.sub(r"\\(.)", r"\1", found[3])
+        name = found[1]
+        operator = found[2]
+        value = re.sub(r"\\(.)", r"\1", found[3])
         if name not in allowed:
             raise bad_request(f"field label not supported: {name}")
         terms.append((name, value, operator != "!="))
@@ -87,7 +89,9 @@ class _Labels:
         self._index = 0
 
     def _peek(self) -> str:
-        return self._words[self._index] if self._index < len(self._words) else ""
+        if self._index < len(self._words):
+            return self._words[self._index]
+        return ""
 
     def _next(self) -> str:
         word = self._peek()
@@ -173,6 +177,8 @@ def _compared(key: str, operator: str, value: str) -> Test:
         held = labels.get(key, "")
         if not re.fullmatch(r"[+-]?\d+", held):
             return False
-        return int(held) > bound if operator == ">" else int(held) < bound
+        if operator == ">":
+            return int(held) > bound
+        return int(held) < bound
 
     return test

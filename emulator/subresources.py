@@ -31,7 +31,8 @@ def check_verb(state: State, target: Target, verb: str) -> None:
     """Raise ApiError 404, 405 or 501 for a subresource or verb that is not served."""
     if not target.subresource:
         return
-    resource, verbs = target.resource, _verbs(state, target)
+    resource = target.resource
+    verbs = _verbs(state, target)
     if verb in verbs:
         return
     if verbs:
@@ -45,7 +46,8 @@ def check_verb(state: State, target: Target, verb: str) -> None:
 
 def _verbs(state: State, target: Target) -> tuple[str, ...]:
     """Return the verbs of a subresource; none when it is not there."""
-    resource, subresource = target.resource, target.subresource
+    resource = target.resource
+    subresource = target.subresource
     posted = (resource.plural, subresource) in _POSTED
     if posted or (resource.group, resource.plural, subresource) in state.virtuals:
         return ("create",)
@@ -53,7 +55,9 @@ def _verbs(state: State, target: Target) -> tuple[str, ...]:
         return ("get", "update", "patch")
     if subresource not in resource.subresources:
         return ()
-    return ("update",) if subresource == "finalize" else ("get", "update", "patch")
+    if subresource == "finalize":
+        return ("update",)
+    return ("get", "update", "patch")
 
 
 class Scales:
@@ -105,7 +109,9 @@ def scale_paths(kind: Kind) -> Mapping[str, tuple[str, ...]]:
     """Return the paths of a kind's replica fields, or none if it has no scale subresource."""
     if isinstance(kind, Custom):
         return kind.scale_paths
-    return _BUILTIN_SCALE if kind.resource.plural in _SCALED else {}
+    if kind.resource.plural not in _SCALED:
+        return {}
+    return _BUILTIN_SCALE
 
 
 def _at(object_: Any, path: tuple[str, ...] | None) -> Any:
@@ -115,7 +121,8 @@ def _at(object_: Any, path: tuple[str, ...] | None) -> Any:
 
 
 def _scale(kind: Kind, object_: Json) -> Json:
-    paths, metadata = scale_paths(kind), object_["metadata"]
+    paths = scale_paths(kind)
+    metadata = object_["metadata"]
     kept = ("name", "namespace", "uid", "resourceVersion", "creationTimestamp")
     status: Json = {"replicas": _at(object_, paths.get("statusReplicasPath")) or 0}
     selector = _at(object_, paths.get("labelSelectorPath"))
@@ -135,7 +142,9 @@ class PodSubresources:
     """The binding and eviction subresources of Pods."""
 
     def __init__(self, state: State, writes: Writes, deletion: Deletion) -> None:
-        self._state, self._writes, self._deletion = state, writes, deletion
+        self._state = state
+        self._writes = writes
+        self._deletion = deletion
 
     def bind(self, caller: Caller, target: Target, body: Json, options: WriteOptions) -> Outcome:
         """Bind a Pod to the node that a Binding names. Raises ApiError 404, 409."""

@@ -44,4 +44,6 @@ def one_line(message: str) -> str:
     """Return a message as one printable line, shortened in the middle if it is huge."""
     text = plain(message)
     half = _LONGEST_LINE // 2
-    return text if len(text) <= _LONGEST_LINE else f"{text[:half]} […] {text[-half:]}"
+    if len(text) <= _LONGEST_LINE:
+        return text
+    return f"{text[:half]} […] {text[-half:]}"

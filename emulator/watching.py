@@ -35,7 +35,9 @@ class ServerWatch:
         on_close: Callable[[ServerWatch], None] = lambda _: None,
     ) -> None:
         check_list_options(options, watch=True)
-        self._state, self._target, self._options = state, target, options
+        self._state = state
+        self._target = target
+        self._options = options
         self._kind = state.kind(target.resource)
         self._selection = selection(self._kind, options.label_selector, options.field_selector)
         self._interest = self._selection.interest
@@ -97,7 +99,8 @@ class ServerWatch:
         if self._target.namespace and change.namespace != self._target.namespace:
             return
         if not self._selection:
-            type_, deleted_object = change.type, False
+            type_ = change.type
+            deleted_object = False
         else:
             now, before = _selected(self._selection, self._kind, change)
             if not now and not before:

@@ -90,7 +90,8 @@ class WriteSteps:
         errors = write.kind.validate(object_, old, write.target.subresource)
         write.warnings.extend(write.kind.warnings(object_))
         if errors:
-            resource, name = write.target.resource, object_["metadata"].get("name", "")
+            resource = write.target.resource
+            name = object_["metadata"].get("name", "")
             raise invalid(_group_in_messages(resource.group), resource.kind, name, errors)
 
     def validate(self, write: Write, old: Json | None, object_: Json) -> None:
@@ -118,7 +119,8 @@ class WriteSteps:
         if not field_errors or write.options.field_validation == "Ignore":
             return
         if write.options.field_validation == "Strict":
-            kind, version = write.target.resource.kind, write.target.resource.version
+            kind = write.target.resource.kind
+            version = write.target.resource.version
             text = (
                 f'{kind} in version "{version}" cannot be handled as a {kind}: strict decoding '
                 f"error: "
@@ -141,4 +143,6 @@ def preserve_metadata(metadata: Json, old: Json) -> None:
 
 def _group_in_messages(group: str) -> str:
     # The real server validates events.k8s.io Events as core ones, so messages name no group.
-    return "" if group == "events.k8s.io" else group
+    if group == "events.k8s.io":
+        return ""
+    return group

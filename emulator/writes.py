@@ -71,7 +71,8 @@ class Writes:
 
     def patch(self, caller: Caller, target: Target, patch: Patch, options: WriteOptions) -> Outcome:
         """Patch an object or its status; an apply creates what is not there. Raises ApiError."""
-        state, kind = self._state, self._state.kind(target.resource)
+        state = self._state
+        kind = self._state.kind(target.resource)
         applies = patch.type == APPLY
         if applies and not options.field_manager:
             cause = required("fieldManager", "is required for apply patch")
@@ -152,7 +153,9 @@ class Writes:
         raise AssertionError  # unreachable: the last attempt returns or raises
 
     def _created(self, write: Write, object_: Json) -> Json:
-        state, kind, metadata = self._state, write.kind, object_["metadata"]
+        state = self._state
+        kind = write.kind
+        metadata = object_["metadata"]
         sent_version = metadata.pop("resourceVersion", "")
         for part in ("deletionTimestamp", "deletionGracePeriodSeconds", "selfLink", "generation"):
             metadata.pop(part, None)
@@ -206,7 +209,8 @@ class Writes:
         self, write: Write, stored: Json, object_: Json, *, replaces: bool = False
     ) -> Json | None:
         """Validate and store a decoded copy; return None when another write came first."""
-        kind, target = write.kind, write.target
+        kind = write.kind
+        target = write.target
         old = kind.convert(stored)
         kind.set_defaults(object_)
         if replaces:
@@ -222,7 +226,8 @@ class Writes:
         return self._replaced(write, stored, object_)
 
     def _replaced(self, write: Write, stored: Json, object_: Json) -> Json | None:
-        kind, store = write.kind, self._state.store
+        kind = write.kind
+        store = self._state.store
         old = kind.convert(stored)
         object_["metadata"]["resourceVersion"] = old["metadata"]["resourceVersion"]
         key = collection_of(write.target.resource)
@@ -237,7 +242,9 @@ class Writes:
             return object_
         _check_size(object_)
         put = store.put(key, kind.store_form(object_), stored)
-        return None if put is None else kind.convert(put)
+        if put is None:
+            return None
+        return kind.convert(put)
 
 
 def _check_identity(target: Target, object_: Json) -> None:

@@ -28,7 +28,8 @@ def choose_folder(size_bytes: int) -> Path:
     folders = [Path(tempfile.gettempdir())]
     if not os.environ.get("TMPDIR") and os.access(_LARGE_TEMPORARY, os.W_OK):
         folders.append(_LARGE_TEMPORARY)
-    needed_bytes, reasons = size_bytes + _SPARE_BYTES, []
+    needed_bytes = size_bytes + _SPARE_BYTES
+    reasons = []
     for folder in folders:
         if size_bytes > IN_MEMORY_BYTES and _is_in_memory(folder):
             reasons.append(f"{folder} is in memory")

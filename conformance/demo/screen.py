@@ -114,4 +114,6 @@ def format_size(size_bytes: int) -> str:
 
 
 def _cell(value: object) -> str:
-    return "<none>" if value is None or value == "" else str(value)
+    if value is None or value == "":
+        return "<none>"
+    return str(value)

@@ -68,7 +68,8 @@ class _Steps:
     # steps
 
     def _open_cluster(self) -> None:
-        demo, screen = self._demo, self._screen
+        demo = self._demo
+        screen = self._screen
         screen.heading("An emulated Kubernetes of two nodes, with the chart installed")
         with screen.waiting("starting the worker and the plugins"):
             self._outcome.hub = demo.install(self._model)
@@ -80,7 +81,9 @@ class _Steps:
         screen.say(f"mounts by {how if demo.kernel_mounts else 'an emulated table (not root)'}")
 
     def _resolve(self) -> None:
-        model, screen, outcome = self._model, self._screen, self._outcome
+        model = self._model
+        screen = self._screen
+        outcome = self._outcome
         screen.heading(f"A ModelArtifact names {model.selection}")
         artifact = new_object(API, "ModelArtifact", ARTIFACT, OWNER)
         artifact["spec"] = model.selection.to_spec(self._store_token())
@@ -93,8 +96,10 @@ class _Steps:
         with screen.waiting(f"the worker asks {outcome.hub}"):
             found = self._demo.until(self._resolved, "the artifact is resolved", RESOLVE_SECONDS)
         resolved = found["status"]["resolved"]
-        outcome.commit, outcome.digest = resolved["revision"], resolved["manifestDigest"]
-        outcome.file_count, outcome.model_bytes = resolved["fileCount"], resolved["sizeBytes"]
+        outcome.commit = resolved["revision"]
+        outcome.digest = resolved["manifestDigest"]
+        outcome.file_count = resolved["fileCount"]
+        outcome.model_bytes = resolved["sizeBytes"]
         screen.say(f"commit {outcome.commit}")
         screen.say(outcome.digest)
         self._check(
@@ -132,7 +137,8 @@ class _Steps:
         self._client.delete("v1", "Pod", "stranger", namespace=STRANGER)
 
     def _summarize(self) -> None:
-        screen, outcome = self._screen, self._outcome
+        screen = self._screen
+        outcome = self._outcome
         self._until_reported("node-b")
         stores = self._demo.table(f"/apis/{GROUP}/v1/nodemodelstores")
         outcome.received = {node: self._demo.received(node) for node in NODES}
@@ -189,8 +195,11 @@ class _Steps:
 
     def _run_pod(self, name: str, node: str, result: str, show: Callable[[int], None]) -> Json:
         """Create a Pod and wait until it runs; `result` is how its mount should be counted."""
-        clock, before = self._demo.cluster.clock, self._demo.mounts(node)
-        began, pod, done_bytes = clock.monotonic(), self._create_pod(name, node), 0
+        clock = self._demo.cluster.clock
+        before = self._demo.mounts(node)
+        began = clock.monotonic()
+        pod = self._create_pod(name, node)
+        done_bytes = 0
 
         def moved() -> bool:
             nonlocal done_bytes
@@ -212,7 +221,8 @@ class _Steps:
 
     def _read_mount(self, pod: Json) -> None:
         mount = self._demo.nodes[pod["spec"]["nodeName"]].pod_mount(pod)
-        manifest, read_bytes = self._model.manifest, 0
+        manifest = self._model.manifest
+        read_bytes = 0
         with self._screen.progress_bar("reading", transient=True) as bar:
 
             def on_read(count: int) -> None:

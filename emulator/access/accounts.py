@@ -55,8 +55,10 @@ class ServiceAccounts:
     """Issues and verifies tokens."""
 
     def __init__(self, signer: Signer, state: State, features: Features) -> None:
-        self._signer, self._features = signer, features
-        self._clock, self._objects = state.clock, state.store
+        self._signer = signer
+        self._features = features
+        self._clock = state.clock
+        self._objects = state.store
 
     def issue(self, token_request: TokenRequest) -> tuple[str, float]:
         """Return a signed token and when it expires, in seconds since the epoch."""
@@ -100,7 +102,8 @@ class ServiceAccounts:
         return VerifiedToken(_caller(claims, private), matching)
 
     def _check(self, private: Json) -> None:
-        namespace, account = private["namespace"], private["serviceaccount"]
+        namespace = private["namespace"]
+        account = private["serviceaccount"]
         self._require(("", "serviceaccounts"), namespace, account)
         if "pod" in private:
             self._require(("", "pods"), namespace, private["pod"])
@@ -128,7 +131,8 @@ def _caller(claims: Json, private: Json) -> Caller:
             extra[f"{_EXTRA}{kind}-name"] = (private[kind]["name"],)
             if private[kind]["uid"]:
                 extra[f"{_EXTRA}{kind}-uid"] = (private[kind]["uid"],)
-    namespace, account = private["namespace"], private["serviceaccount"]
+    namespace = private["namespace"]
+    account = private["serviceaccount"]
     return Caller(
         f"{PREFIX}{namespace}:{account['name']}",
         (*account_groups(namespace), AUTHENTICATED),

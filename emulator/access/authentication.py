@@ -74,7 +74,8 @@ class RequestAuthenticator:
         self, credentials: Credentials, authorizer: Authorizer, features: Features
     ) -> None:
         """The authorizer decides whether a caller may impersonate."""
-        self._credentials, self._authorizer = credentials, authorizer
+        self._credentials = credentials
+        self._authorizer = authorizer
         self._features = features
 
     def authenticate(self, request: Request) -> Caller:

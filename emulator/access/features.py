@@ -62,4 +62,6 @@ class Features:
 def full_version(kubernetes: str) -> str:
     """Expand a version: 1.30 becomes v1.30.0."""
     version = kubernetes.removeprefix("v")
-    return f"v{version}" if version.count(".") > 1 else f"v{version}.0"
+    if version.count(".") > 1:
+        return f"v{version}"
+    return f"v{version}.0"

@@ -40,7 +40,8 @@ class NodeAuthorizer:
     """Authorizes kubelets; other users and denied requests go on to RBAC."""
 
     def __init__(self, objects: ObjectStore, rbac: Rbac) -> None:
-        self._objects, self._rbac = objects, rbac
+        self._objects = objects
+        self._rbac = rbac
 
     def decide(self, access: Access) -> Decision:
         node = node_name(access.caller)
@@ -80,9 +81,9 @@ class NodeAuthorizer:
     def _gets(self, node: str, access: Access) -> Decision:
         if access.verb != "get":
             return _deny("can only get individual resources of this type")
-        return (
-            _deny("cannot get subresource") if access.subresource else self._related(node, access)
-        )
+        if access.subresource:
+            return _deny("cannot get subresource")
+        return self._related(node, access)
 
     def _tokens(self, node: str, access: Access) -> Decision:
         if access.verb != "create" or access.subresource != "token":

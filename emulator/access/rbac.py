@@ -123,7 +123,8 @@ def _path_matches(pattern: str, path: str) -> bool:
 
 def _matching(subjects: Sequence[Json], caller: Caller, namespace: str) -> Json | None:
     for subject in subjects:
-        kind, name = subject.get("kind"), subject.get("name")
+        kind = subject.get("kind")
+        name = subject.get("name")
         if kind == "User" and name == caller.name:
             return subject
         if kind == "Group" and name in caller.groups:

@@ -43,7 +43,8 @@ class FieldTracker:
     """Adds managedFields to responses that are not stored, as the real server does."""
 
     def __init__(self, patcher: FieldPatcher, clock: Clock) -> None:
-        self._patcher, self._clock = patcher, clock
+        self._patcher = patcher
+        self._clock = clock
 
     @property
     def now(self) -> float:

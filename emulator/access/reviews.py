@@ -34,8 +34,10 @@ class Reviews:
         self, credentials: Credentials, authorizer: Authorizer, rbac: Rbac, tracker: FieldTracker
     ) -> None:
         """`rbac` lists a caller's rules; `authorizer` also covers node identities."""
-        self._credentials, self._authorizer = credentials, authorizer
-        self._rbac, self._tracker = rbac, tracker
+        self._credentials = credentials
+        self._authorizer = authorizer
+        self._rbac = rbac
+        self._tracker = tracker
 
     def virtuals(self) -> dict[tuple[str, str], Virtual]:
         """Return the handler of each resource, by (group, plural)."""
@@ -165,7 +167,8 @@ class Reviews:
 
 def _attribute_causes(spec: Json) -> list[Cause]:
     """Validate that a review has exactly one of resource and non-resource attributes."""
-    resource, path = spec.get("resourceAttributes"), spec.get("nonResourceAttributes")
+    resource = spec.get("resourceAttributes")
+    path = spec.get("nonResourceAttributes")
     if resource and path:
         detail = "cannot be specified in combination with resourceAttributes"
         return [invalid_value("spec.nonResourceAttributes", path, detail)]

@@ -52,8 +52,12 @@ class TokenRequests:
         admission: Admission | None = None,
     ) -> None:
         """`audiences` is the default for requests that name none."""
-        self._accounts, self._objects, self._tracker = accounts, objects, tracker
-        self._audiences, self._features, self._admission = audiences, features, admission
+        self._accounts = accounts
+        self._objects = objects
+        self._tracker = tracker
+        self._audiences = audiences
+        self._features = features
+        self._admission = admission
 
     def __call__(
         self, caller: Caller, target: Target, body: Json, options: WriteOptions
@@ -124,7 +128,8 @@ class TokenRequests:
     def _bound(self, reference: Any, target: Target) -> dict[str, BoundObject]:
         if not reference:
             return {}
-        kind, version = reference.get("kind", ""), reference.get("apiVersion", "")
+        kind = reference.get("kind", "")
+        version = reference.get("apiVersion", "")
         resource = _BINDABLE.get(kind) if version == "v1" else None
         if resource is None or (kind == "Node" and not self._features.token_binds_node):
             group, _, bare = version.rpartition("/")

@@ -47,7 +47,8 @@ class KeptConnection:
         """Send a request, reusing the open connection if it has the same destination."""
         now = self._clock.monotonic()
         with self._lock:
-            kept, self._idle = self._idle, None
+            kept = self._idle
+            self._idle = None
         if kept and kept.destination == destination and kept.is_usable(now):
             return self._use(kept, exchange)
         if kept:
@@ -57,7 +58,8 @@ class KeptConnection:
     def close(self) -> None:
         """Close the kept connection, and those in use when their calls end."""
         with self._lock:
-            kept, self._idle = self._idle, None
+            kept = self._idle
+            self._idle = None
             self._times_closed += 1
         if kept:
             kept.connection.close()
@@ -70,7 +72,8 @@ class KeptConnection:
             with self._lock:
                 # `Connection: close` leaves no socket, and the next request would not use TLS.
                 if kept.connection.sock and times_closed == self._times_closed:
-                    unwanted, self._idle = self._idle, kept
+                    unwanted = self._idle
+                    self._idle = kept
             return result
         finally:
             if unwanted:

@@ -72,7 +72,9 @@ class Policies:
             found = matching([configuration], attributes, self._state)
             if not found:
                 return None
-        return found[0] if conditions_match(found[0], attributes) else None
+        if not conditions_match(found[0], attributes):
+            return None
+        return found[0]
 
     def _evaluate(
         self,
@@ -144,7 +146,8 @@ class Policies:
 
     def _check_policy(self, attributes: Attributes) -> None:
         """Reject a policy that uses unsupported features or does not compile."""
-        policy, resource = attributes.object, attributes.target.resource
+        policy = attributes.object
+        resource = attributes.target.resource
         if resource.collection != _POLICIES or policy is None or attributes.target.subresource:
             return
         spec = policy.get("spec") or {}

@@ -58,7 +58,8 @@ class NodeRestriction:
     def _node(self, node: str, attributes: Attributes) -> str:
         if _name(attributes) != node:
             return f'node "{node}" is not allowed to modify node "{_name(attributes)}"'
-        old, new = attributes.old_object, attributes.object
+        old = attributes.old_object
+        new = attributes.object
         if attributes.operation != "UPDATE" or old is None or new is None:
             return ""
         forbidden_labels = sorted(filter(_is_restricted, _changed_labels(old, new)))
@@ -71,7 +72,8 @@ class NodeRestriction:
     def _pod(self, node: str, attributes: Attributes) -> str:
         pod = attributes.old_object or attributes.object or {}
         bound = (pod.get("spec") or {}).get("nodeName") == node
-        who, own = f'node "{node}"', "pods with spec.nodeName set to itself"
+        who = f'node "{node}"'
+        own = "pods with spec.nodeName set to itself"
         if attributes.operation == "DELETE" and not bound:
             return f"{who} can only delete {own}"
         if attributes.target.subresource == "status" and not bound:
@@ -135,7 +137,8 @@ def _name(attributes: Attributes) -> str:
 
 
 def _changed_labels(old: Json, new: Json) -> set[str]:
-    before, after = old["metadata"].get("labels") or {}, new["metadata"].get("labels") or {}
+    before = old["metadata"].get("labels") or {}
+    after = new["metadata"].get("labels") or {}
     return {key for key in before.keys() | after.keys() if before.get(key) != after.get(key)}
 
 

@@ -91,7 +91,8 @@ def denial(webhook: str, status: Json | None) -> ApiError:
 
 
 def _patch(response: Json, *, mutating: bool) -> Any:
-    encoded, kind = response.get("patch"), response.get("patchType")
+    encoded = response.get("patch")
+    kind = response.get("patchType")
     if not mutating:
         for name, value in (("patch", encoded), ("patchType", kind)):
             if value:
@@ -117,9 +118,11 @@ def _invalid(reason: str) -> WebhookError:
 
 def _kind(content: Json | None, resource: Resource) -> Json:
     """Return the kind of the request body; that of a subresource may differ from its parent's."""
-    version, kind = resource.api_version, resource.kind
+    version = resource.api_version
+    kind = resource.kind
     if content is not None:
-        version, kind = content.get("apiVersion", version), content.get("kind", kind)
+        version = content.get("apiVersion", version)
+        kind = content.get("kind", kind)
     group, _, bare = version.rpartition("/")
     return {"group": group, "version": bare, "kind": kind}
 

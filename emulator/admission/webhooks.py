@@ -46,14 +46,17 @@ class Webhooks:
             patched = self._mutated(match, attributes, warn)
             if patched is not None:
                 attributes = replace(attributes, object=patched)
-                again, changed_after = changed_after, []
+                again = changed_after
+                changed_after = []
                 for earlier in again:
                     repeated = self._mutated(earlier, attributes, warn)
                     if repeated is not None:
                         attributes = replace(attributes, object=repeated)
             if match.webhook.get("reinvocationPolicy") == "IfNeeded":
                 changed_after.append(match)
-        return None if attributes.object is before else attributes.object
+        if attributes.object is before:
+            return None
+        return attributes.object
 
     def validate(self, attributes: Attributes, warn: Callable[[str], None]) -> None:
         """Call every validating webhook and raise the first denial as an ApiError.
@@ -74,7 +77,9 @@ class Webhooks:
 
     def _matching(self, key: tuple[str, str], attributes: Attributes) -> list[Match]:
         configurations = self._state.store.all(key)
-        return matching(configurations, attributes, self._state) if configurations else []
+        if not configurations:
+            return []
+        return matching(configurations, attributes, self._state)
 
     def _mutated(
         self, match: Match, attributes: Attributes, warn: Callable[[str], None]
@@ -86,7 +91,9 @@ class Webhooks:
             patched = json_patch(attributes.object, response.patch)
         except ApiError as error:
             raise _internal(error.message) from None
-        return None if patched == attributes.object else patched
+        if patched == attributes.object:
+            return None
+        return patched
 
     def _invoke(
         self, match: Match, attributes: Attributes, warn: Callable[[str], None], *, mutating: bool

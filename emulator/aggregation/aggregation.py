@@ -31,7 +31,8 @@ class Aggregation:
 
     def __init__(self, client: Client, clock: Clock, proxy: FrontProxy, routes: Routes) -> None:
         """`client` acts as the API server itself; `routes` stand in for Services."""
-        self._client, self._proxy = client, proxy
+        self._client = client
+        self._proxy = proxy
         self._store = client.api.store
         self._backends = Backends(self._store, routes, proxy, clock)
         self._local = LocalServices(client)

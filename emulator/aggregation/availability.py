@@ -39,8 +39,10 @@ class AvailabilityController:
         routes: Routes,
     ) -> None:
         """`client` acts as the API server itself."""
-        self._client, self._clock = client, clock
-        self._backends, self._local = backends, local
+        self._client = client
+        self._clock = clock
+        self._backends = backends
+        self._local = local
         self._store: ObjectStore = client.api.store
         self._routes = routes
         self._wake = threading.Condition()
@@ -172,7 +174,8 @@ class AvailabilityController:
 
     def _network_error(self, spec: Json) -> tuple[str, str] | None:
         """Return reason and message if the Service, its port or its endpoints are missing."""
-        namespace, name = spec["service"]["namespace"], spec["service"]["name"]
+        namespace = spec["service"]["namespace"]
+        name = spec["service"]["name"]
         what = f'service/{name} in "{namespace}"'
         service = self._store.get(("", "services"), namespace, name)
         if service is None:
@@ -213,7 +216,9 @@ _WAITING = frozenset(("ServiceNotFound", "ServicePortError", "EndpointsNotFound"
 
 def _service_of(api_service: Json) -> tuple[str, str] | None:
     service = api_service["spec"].get("service")
-    return (service["namespace"], service["name"]) if service else None
+    if not service:
+        return None
+    return (service["namespace"], service["name"])
 
 
 def _ready(endpoints: Json | None, port_name: str) -> bool:

@@ -8,7 +8,8 @@ from emulator.discovery.lists import GROUP_PRIORITIES
 from emulator.objects import ObjectStore
 
 DEFINITIONS = ("apiextensions.k8s.io", "customresourcedefinitions")
-CUSTOM_GROUP_PRIORITY, CUSTOM_VERSION_PRIORITY = 1000, 100
+CUSTOM_GROUP_PRIORITY = 1000
+CUSTOM_VERSION_PRIORITY = 100
 _MANAGED = "kube-aggregator.kubernetes.io/automanaged"
 
 

@@ -28,7 +28,8 @@ class OpenApiAggregator:
         self, backends: Backends, services: Callable[[], Iterable[tuple[Json, bool]]]
     ) -> None:
         """`services` yields every APIService of another server, and whether it is available."""
-        self._backends, self._services = backends, services
+        self._backends = backends
+        self._services = services
         self._lock = threading.Lock()
         self._last_good: dict[tuple[str, str], Json] = {}  # by APIService and path
         self._fetching = threading.Lock()
@@ -83,7 +84,9 @@ class OpenApiAggregator:
             found = json.loads(body) if status == 200 else {} if status == 404 else None
         except (BackendError, ServiceError, ValueError):
             return None
-        return found if isinstance(found, dict) else None
+        if not isinstance(found, dict):
+            return None
+        return found
 
 
 def merge(document: Json, others: Iterable[Mapping[str, Any]]) -> None:
@@ -92,7 +95,8 @@ def merge(document: Json, others: Iterable[Mapping[str, Any]]) -> None:
     for other in others:
         names = {}
         for name, definition in other["definitions"].items():
-            free, number = name, 1
+            free = name
+            number = 1
             while free in definitions and definitions[free] != definition:
                 number += 1
                 free = f"{name}_v{number}"

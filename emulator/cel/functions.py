@@ -35,7 +35,8 @@ def indexed(operand: Eval, index: Eval) -> Eval:
     """Return a function that evaluates `operand[index]`."""
 
     def evaluate(scope: Scope) -> Any:
-        value, key = operand(scope), index(scope)
+        value = operand(scope)
+        key = index(scope)
         try:
             if isinstance(value, list) and isinstance(key, int) and key < 0:
                 raise EvaluationError(f"index out of bounds: {key}")
@@ -55,7 +56,9 @@ def _short_circuit(left: Eval, right: Eval, decides: bool) -> Eval:  # noqa: FBT
             if as_bool(right(scope)) == decides:
                 return decides
             raise
-        return first if first == decides else as_bool(right(scope))
+        if first == decides:
+            return first
+        return as_bool(right(scope))
 
     return evaluate
 
@@ -67,7 +70,8 @@ def combine(operator: str, left: Eval, right: Eval) -> Eval:
     function = _OPERATORS[operator]
 
     def evaluate(scope: Scope) -> Any:
-        first, second = left(scope), right(scope)
+        first = left(scope)
+        second = right(scope)
         try:
             return function(first, second)
         except (TypeError, ValueError, ZeroDivisionError):
@@ -94,7 +98,9 @@ def _ordered(compare: Callable[[Any, Any], bool]) -> Callable[[Any, Any], bool]:
 def _divide(first: Any, second: Any) -> Any:
     if isinstance(first, int) and isinstance(second, int):
         quotient = abs(first) // abs(second)
-        return quotient if (first < 0) == (second < 0) else -quotient
+        if (first < 0) == (second < 0):
+            return quotient
+        return -quotient
     return first / second
 
 

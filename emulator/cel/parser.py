@@ -121,7 +121,9 @@ class _CelParser:
     def advance(self) -> None:
         rest = self.source[self.position :]
         if not rest.strip():
-            self.start, self.kind, self.text = len(self.source), "end", "<EOF>"
+            self.start = len(self.source)
+            self.kind = "end"
+            self.text = "<EOF>"
             return
         found = _TOKEN.match(self.source, self.position)
         if found is None:
@@ -159,7 +161,9 @@ class _CelParser:
         yes = self.ternary()
         self.expect(":")
         no = self.ternary()
-        test, then, otherwise = condition.eval, yes.eval, no.eval
+        test = condition.eval
+        then = yes.eval
+        otherwise = no.eval
         return CompiledNode(lambda scope: then(scope) if as_bool(test(scope)) else otherwise(scope))
 
     def binary(self, level: int) -> CompiledNode:
@@ -272,7 +276,8 @@ class _CelParser:
 
     def primary(self) -> CompiledNode:
         """Parse a literal, a name, a call, or an expression in parentheses."""
-        kind, text = self.kind, self.text
+        kind = self.kind
+        text = self.text
         if self.take("("):
             node = self.ternary()
             self.expect(")")

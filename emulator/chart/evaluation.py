@@ -115,7 +115,9 @@ class Renderer:
             return expression.value
         if isinstance(expression, FieldReference):
             value = self._referred(expression, scope)
-            return value() if callable(value) else value
+            if callable(value):
+                return value()
+            return value
         return self._call(expression, scope)
 
     def _referred(self, reference: FieldReference, scope: _Scope) -> Value:

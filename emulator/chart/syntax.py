@@ -123,7 +123,8 @@ class _TemplateParser:
     """One pass over the pieces of a template, with the open blocks on a stack."""
 
     def __init__(self, name: str, source: str) -> None:
-        self._name, self._source = name, source
+        self._name = name
+        self._source = source
         self._line = 1
         self._top: list[Node] = []
         self._defines: dict[str, list[Node]] = {}
@@ -215,7 +216,8 @@ class _TemplateParser:
         self._lists[-1].append(node)
 
     def _tokens(self, body: str) -> Iterator[_Token]:
-        position, end = 0, len(body.rstrip())
+        position = 0
+        end = len(body.rstrip())
         while position < end:
             match = _TOKEN.match(body, position)
             if match is None or match.lastgroup is None:
@@ -240,7 +242,8 @@ class _TemplateParser:
         return result
 
     def _command(self, operands: tuple[Expression, ...], piped: Expression | None) -> Expression:
-        head, arguments = operands[0], operands[1:] + (() if piped is None else (piped,))
+        head = operands[0]
+        arguments = operands[1:] + (() if piped is None else (piped,))
         if isinstance(head, Call) and isinstance(head.function, str) and not head.arguments:
             return Call(head.function, arguments)
         if not arguments:
@@ -298,12 +301,14 @@ def _pieces(source: str) -> Iterator[tuple[str, re.Match[str] | None]]:
 
     The text after the last action comes last.
     """
-    position, trim = 0, False
+    position = 0
+    trim = False
     for action in _ACTION.finditer(source):
         text = source[position : action.start()]
         text = text.lstrip() if trim else text
         yield text.rstrip() if action[1] else text, action
-        position, trim = action.end(), bool(action[3])
+        position = action.end()
+        trim = bool(action[3])
     rest = source[position:]
     yield rest.lstrip() if trim else rest, None
 
@@ -320,7 +325,8 @@ def _declared(tokens: Sequence[_Token]) -> tuple[tuple[str, ...], Sequence[_Toke
 
 def _split(tokens: Sequence[_Token], separator: str) -> Iterator[Sequence[_Token]]:
     """Split at a separator outside parentheses."""
-    depth, begin = 0, 0
+    depth = 0
+    begin = 0
     for index, token in enumerate(tokens):
         depth += {"(": 1, ")": -1}.get(token.text, 0) if token.kind == "symbol" else 0
         if token.kind == "symbol" and token.text == separator and not depth:
@@ -338,4 +344,6 @@ def _adjacent_fields(rest: list[_Token]) -> Path:
 
 
 def _unquoted(text: str) -> str:
-    return text[1:-1] if text.startswith("`") else str(json.loads(text))
+    if text.startswith("`"):
+        return text[1:-1]
+    return str(json.loads(text))

@@ -28,7 +28,9 @@ class DefinitionController:
     """Establishes and finalizes CRDs."""
 
     def __init__(self, state: State, writes: Writes, deletion: Deletion) -> None:
-        self._state, self._writes, self._deletion = state, writes, deletion
+        self._state = state
+        self._writes = writes
+        self._deletion = deletion
         self._resource = state.registry.find(*_COLLECTION[:1], "v1", _COLLECTION[1]).resource
         self.work = WorkQueue("definitions")
 

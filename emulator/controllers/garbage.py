@@ -36,7 +36,9 @@ class GarbageCollector:
     """Keeps the owner graph by uid and deletes dependents."""
 
     def __init__(self, state: State, writes: Writes, deletion: Deletion) -> None:
-        self._state, self._writes, self._deletion = state, writes, deletion
+        self._state = state
+        self._writes = writes
+        self._deletion = deletion
         self._keys: dict[str, ObjectKey] = {}  # uid -> where it is
         self._dependents: dict[str, set[str]] = {}  # owner's uid -> uids
         self.work = WorkQueue("garbage")  # uids
@@ -77,7 +79,9 @@ class GarbageCollector:
         if object_ is None or object_["metadata"]["uid"] != uid:
             return None
         kind = self._state.registry.find_kind(object_["apiVersion"], object_["kind"])
-        return (Target(kind.resource, namespace, name), object_) if kind else None
+        if not kind:
+            return None
+        return (Target(kind.resource, namespace, name), object_)
 
     def _collect(self, target: Target, object_: Json) -> None:
         metadata = object_["metadata"]
@@ -167,7 +171,8 @@ class GarbageCollector:
 
     def _report(self, target: Target, object_: Json, reference: Json) -> None:
         """Record the OwnerRefInvalidNamespace event."""
-        metadata, now = object_["metadata"], self._state.now()
+        metadata = object_["metadata"]
+        now = self._state.now()
         events = self._state.registry.find("", "v1", "events").resource
         owner = (
             f"[{reference['apiVersion']}/{reference['kind']}, namespace: {target.namespace}, "

@@ -83,7 +83,8 @@ class Loop:
                     return
                 batch = list(self._changes)
                 self._changes.clear()
-                self._due, self._busy = False, True
+                self._due = False
+                self._busy = True
             for controller in self._controllers:
                 for change in batch:
                     controller.on_change(change)

@@ -59,7 +59,9 @@ class NamespaceController:
     """Populates new namespaces and empties terminating ones."""
 
     def __init__(self, state: State, writes: Writes, deletion: Deletion) -> None:
-        self._state, self._writes, self._deletion = state, writes, deletion
+        self._state = state
+        self._writes = writes
+        self._deletion = deletion
         self.work = WorkQueue("namespaces")
         self._resource = state.registry.find("", "v1", "namespaces").resource
 

@@ -49,8 +49,11 @@ class Discovery:
         aggregation: Aggregation | None = None,
     ) -> None:
         """`address` is the server's host:port; `aggregation` adds the extension servers."""
-        self._api, self._keys, self._aggregation = api, keys, aggregation
-        self._kubernetes, self._address = kubernetes, address
+        self._api = api
+        self._keys = keys
+        self._aggregation = aggregation
+        self._kubernetes = kubernetes
+        self._address = address
         self._documents = Documents(api, full_version(kubernetes))
         self._lock = threading.Lock()
         self._index = b""
@@ -73,7 +76,9 @@ class Discovery:
             "readyz": self._health,
             "version": self._version,
         }.get(head)
-        return handler(rest, request) if handler is not None else None
+        if handler is None:
+            return None
+        return handler(rest, request)
 
     def _root(self, rest: Sequence[str], request: Request) -> Response | None:
         paths = {"/.well-known/openid-configuration", "/api", "/api/v1", "/apis", "/apis/"}
@@ -108,7 +113,8 @@ class Discovery:
         return _json(version)
 
     def _health(self, rest: Sequence[str], request: Request) -> Response | None:
-        kind, check = request.path.strip("/").split("/")[0], "/".join(rest)
+        kind = request.path.strip("/").split("/")[0]
+        check = "/".join(rest)
         if check and check not in _HEALTH_CHECKS:
             return None
         text = "ok"

@@ -93,14 +93,18 @@ class RequestFaults(FaultRules[RequestRule]):
         """Handle a request, applying the first matching rule."""
         if not self._rules:  # the usual case costs nothing
             response = handle(request)
-            return self._track(response, _route(request)) if response.live else response
+            if response.live:
+                return self._track(response, _route(request))
+            return response
         route = _route(request)
         rule, gate = self.pick(lambda rule: rule.matches(route, lambda: self._user_of(request)))
         if rule is None:
             response = handle(request)
         else:
             response = rule.effect.apply(route, lambda: handle(request), gate)
-        return self._track(response, route) if response.live else response
+        if response.live:
+            return self._track(response, route)
+        return response
 
     def _track(self, response: Response, route: Route) -> Response:
         """Track a watch, so that it can be silenced or dropped."""
@@ -154,7 +158,8 @@ class _TrackedWatch:
 
     def end(self, *, reset: bool = False) -> None:
         """End the watch from the server's side."""
-        self.silenced, self._reset = False, reset
+        self.silenced = False
+        self._reset = reset
         self.close()
 
     def close(self) -> None:

@@ -69,7 +69,8 @@ class ContentHost:
     def _signature_error(self, request: Request) -> tuple[str, str] | None:
         """Return the error code and message for an invalid or expired signature."""
         query = parse_qs(request.query)
-        expires, signature = query.get("Expires", [""])[0], query.get("Signature", [""])[0]
+        expires = query.get("Expires", [""])[0]
+        signature = query.get("Signature", [""])[0]
         if not re.fullmatch(r"[0-9]{1,12}", expires):
             return "AccessDenied", "The URL is not signed"
         only_range = query.get("ByteRange", [""])[0]

@@ -71,7 +71,9 @@ class Hub(ABC):
     @property
     def ca_pem(self) -> str:
         """The CA certificate that clients must trust; "" for plain HTTP."""
-        return self._authority.certificate_pem if self._authority else ""
+        if not self._authority:
+            return ""
+        return self._authority.certificate_pem
 
     def add_repository(
         self,

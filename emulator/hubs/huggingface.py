@@ -95,7 +95,9 @@ class HuggingFaceHub(Hub):
             return _Caller()
         scheme, _, token = authorization.partition(" ")
         user = self.find_user(token.strip()) if scheme.lower() == "bearer" else None
-        return _Caller(user) if user is not None else _Caller(unknown_token=True)
+        if user is not None:
+            return _Caller(user)
+        return _Caller(unknown_token=True)
 
     def _repository(self, route: HubPath, caller: _Caller) -> Repository:
         repository = self.find_repository(route.repository)

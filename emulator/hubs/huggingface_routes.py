@@ -54,13 +54,16 @@ def split(path: str) -> list[str]:
 def parse(segments: list[str]) -> HubPath:
     """Parse a path. Raises Problem 404 for an unknown one."""
     if segments[:3] == ["api", "resolve-cache", "models"] and len(segments) > 6:
-        name, commit, path = "/".join(segments[3:5]), segments[5], "/".join(segments[6:])
+        name = "/".join(segments[3:5])
+        commit = segments[5]
+        path = "/".join(segments[6:])
         return HubPath(name, "resolve", commit, path, cached=True)
     in_api = segments[:2] == API
     segments = segments[2:] if in_api else segments
     verbs = {"revision", "tree"} if in_api else {"resolve"}
     for size in (2, 1):  # owner and name, or only a name
-        name, rest = "/".join(segments[:size]), segments[size:]
+        name = "/".join(segments[:size])
+        rest = segments[size:]
         if rest and rest[0] in verbs:
             revision, path = _revision(rest[1:])
             verb = "info" if rest[0] == "revision" else rest[0]

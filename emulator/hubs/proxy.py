@@ -88,7 +88,8 @@ class Proxy:
             ValueError: the authority is malformed.
         """
         parts = urlsplit(f"//{authority}")
-        host, port = parts.hostname or "", parts.port or default_port
+        host = parts.hostname or ""
+        port = parts.port or default_port
         return self._routes.get(f"{host}:{port}", (host, port))
 
     def _tunnel(self, request: Request, entry: LoggedRequest) -> Response:

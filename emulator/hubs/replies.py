@@ -97,12 +97,15 @@ def content_reply(
     condition = request.headers.get("If-Range")
     if request.method != "GET" or match is None or condition not in {None, f'"{etag}"'}:
         return HubReply(200, headers, content, 0, size)
-    first, last = match[1], match[2]
+    first = match[1]
+    last = match[2]
     if first:
-        start, end = int(first), min(int(last) + 1, size) if last else size
+        start = int(first)
+        end = min(int(last) + 1, size) if last else size
         reversed_range = bool(last) and int(last) < int(first)
     else:
-        start, end = max(size - int(last or 0), 0), size
+        start = max(size - int(last or 0), 0)
+        end = size
         reversed_range = not last
     if reversed_range:
         return HubReply(200, headers, content, 0, size)

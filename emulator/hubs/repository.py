@@ -67,12 +67,16 @@ class CommittedFile:
     @cached_property
     def oid(self) -> str:
         """The git blob id of the content or, for an LFS file, of its pointer."""
-        return git_objects.object_id("blob", self.pointer) if self.lfs else self.content.git_sha1
+        if self.lfs:
+            return git_objects.object_id("blob", self.pointer)
+        return self.content.git_sha1
 
     @property
     def etag(self) -> str:
         """What identifies the content: SHA-256 for an LFS file, git's blob id otherwise."""
-        return self.content.sha256 if self.lfs else self.oid
+        if self.lfs:
+            return self.content.sha256
+        return self.oid
 
 
 @dataclass(frozen=True)

@@ -67,7 +67,9 @@ _WITHHELD = "(withheld)"
 
 
 def _printable(character: str) -> str:
-    return character if character.isprintable() else f"\\u{ord(character):04x}"
+    if character.isprintable():
+        return character
+    return f"\\u{ord(character):04x}"
 
 
 class RequestLog:

@@ -91,7 +91,9 @@ class IgnoreRange:
         return reply.status in {200, 206} and bool(reply.header("Content-Range"))
 
     def apply(self, request: Request, reply: HubReply, gate: Gate) -> Response:
-        reply.status, reply.start, reply.length = 200, 0, reply.content.size_bytes
+        reply.status = 200
+        reply.start = 0
+        reply.length = reply.content.size_bytes
         reply.set_header("Content-Range", "")
         return reply.response()
 
@@ -109,7 +111,8 @@ class WrongRange(IgnoreRange):
     total_by: int = 0
 
     def apply(self, request: Request, reply: HubReply, gate: Gate) -> Response:
-        start, total = reply.start + self.start_by, reply.content.size_bytes + self.total_by
+        start = reply.start + self.start_by
+        total = reply.content.size_bytes + self.total_by
         reply.set_header("Content-Range", f"bytes {start}-{start + reply.length - 1}/{total}")
         return reply.response()
 

@@ -32,7 +32,8 @@ def decode(body: bytes) -> Json:
         raise bad_request("the body is not Kubernetes protobuf: it does not start with k8s\\x00")
     try:
         envelope = _parse(schema.ENVELOPE, body[len(schema.MAGIC) :])
-        api_version, kind = envelope.get("apiVersion", ""), envelope.get("kind", "")
+        api_version = envelope.get("apiVersion", "")
+        kind = envelope.get("kind", "")
         message = schema.message_of(api_version, kind)
         if message is None:
             text = f"{kind!r} of {api_version!r} is not a built-in kind, so it must be sent as JSON"
@@ -60,7 +61,9 @@ def _value(type_: str, value: Any) -> Any:
         case "bytes":
             return base64.b64encode(value).decode()
         case "bool" | "float64" | "int32" | "int64":
-            return int(value) if family == "float64" and value.is_integer() else value
+            if family == "float64" and value.is_integer():
+                return int(value)
+            return value
         case _:
             return _message(type_, value)
 
@@ -77,7 +80,9 @@ def _message(name: str, message: Any) -> Any:
             found.update(content)
         elif content is not None and (content or field.form != "omitempty"):
             found[field.name] = content
-    return _OWN_JSON[name](found) if name in _OWN_JSON else found
+    if name in _OWN_JSON:
+        return _OWN_JSON[name](found)
+    return found
 
 
 def _time(parts: Json, fraction: str = "") -> str | None:

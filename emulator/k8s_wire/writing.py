@@ -21,7 +21,8 @@ _FIELDS_OF: Final[Mapping[str, Callable[[Any], Json]]] = {
 
 def encode(object_: Json) -> bytes:
     """Return a PartialObjectMetadata, a list of them, or a Status as a body."""
-    api_version, kind = object_["apiVersion"], object_["kind"]
+    api_version = object_["apiVersion"]
+    kind = object_["kind"]
     message = schema.message_of(api_version, kind)
     if message is None:
         raise LookupError(f"{kind} of {api_version} has no protobuf form")

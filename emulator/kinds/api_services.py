@@ -30,7 +30,9 @@ class ApiServices(Builtin):
 
 def _service(api_service: Json, _: float) -> str:
     service = api_service["spec"].get("service")
-    return f"{service['namespace']}/{service['name']}" if service else "Local"
+    if service:
+        return f"{service['namespace']}/{service['name']}"
+    return "Local"
 
 
 def _available(api_service: Json, _: float) -> str:

@@ -48,7 +48,8 @@ class Builtin(Kind):
 
     def decode(self, body: Json) -> tuple[Json, list[str]]:
         """Return a cleaned copy of a body. Raises ApiError 400 with the message of Go's decoder."""
-        kind, version = self.resource.kind, self.resource.version
+        kind = self.resource.kind
+        version = self.resource.version
         given = (body.get("apiVersion") or self.resource.api_version, body.get("kind") or kind)
         if given != (self.resource.api_version, kind):
             raise bad_request(

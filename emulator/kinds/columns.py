@@ -37,7 +37,9 @@ def age(since: str | None, now: float) -> str:
 
 def _short(seconds: int) -> str:
     """Format a duration in one unit, or in two if one would be too imprecise."""
-    minutes, hours, days = seconds // 60, seconds // 3600, seconds // 86400
+    minutes = seconds // 60
+    hours = seconds // 3600
+    days = seconds // 86400
     years = days // 365
     steps = (
         (seconds < 120, seconds, "s", 0, ""),
@@ -98,7 +100,9 @@ def _pod_status(pod: Json) -> str:
             if state.get(kind, {}).get("reason"):
                 reason = state[kind]["reason"]
     if pod["metadata"].get("deletionTimestamp"):
-        return "Unknown" if status.get("reason") == "NodeLost" else "Terminating"
+        if status.get("reason") == "NodeLost":
+            return "Unknown"
+        return "Terminating"
     return str(reason)
 
 

@@ -42,7 +42,8 @@ class Custom(Kind):
 
     def __init__(self, definition: Json, version: Json, *, terminating: bool = False) -> None:
         spec = definition["spec"]
-        names, subresources = spec["names"], version.get("subresources", {})
+        names = spec["names"]
+        subresources = version.get("subresources", {})
         super().__init__(
             Resource(
                 group=spec["group"],
@@ -177,7 +178,9 @@ class Custom(Kind):
         shown = copied(object_)
         structural.prune(self._schema, shown)
         structural.default(self._schema, shown)
-        return object_ if shown == object_ else shown
+        if shown == object_:
+            return object_
+        return shown
 
     def selectable(self, object_: Json) -> Mapping[str, str]:
         return {name: _selected(path.first(object_)) for name, path in self._fields.items()}
@@ -259,7 +262,9 @@ def _column(declared: Json) -> PrinterColumn:
 def _cell(path: JsonPath, format_: Callable[[Any, float], Any]) -> Callable[[Json, float], Any]:
     def cell(object_: Json, now: float) -> Any:
         value = path.first(object_)
-        return None if value is None else format_(value, now)
+        if value is None:
+            return None
+        return format_(value, now)
 
     return cell
 
@@ -267,15 +272,21 @@ def _cell(path: JsonPath, format_: Callable[[Any, float], Any]) -> Callable[[Jso
 def _as_text(value: Any, _: float) -> Any:
     if isinstance(value, bool):
         return "true" if value else "false"
-    return value if isinstance(value, str) else shown(value)
+    if isinstance(value, str):
+        return value
+    return shown(value)
 
 
 def _as_number(value: Any, _: float) -> Any:
-    return value if isinstance(value, int | float) and not isinstance(value, bool) else None
+    if isinstance(value, int | float) and not isinstance(value, bool):
+        return value
+    return None
 
 
 def _as_integer(value: Any, _: float) -> Any:
-    return int(value) if isinstance(value, int | float) and not isinstance(value, bool) else None
+    if isinstance(value, int | float) and not isinstance(value, bool):
+        return int(value)
+    return None
 
 
 def _as_age(value: Any, now: float) -> Any:

@@ -225,7 +225,8 @@ def _relevant(class_name: str) -> tuple[tuple[str, str], ...]:
 
 @cache
 def _defaulted(class_name: str) -> bool:
-    seen, waiting = set(), [class_name]
+    seen = set()
+    waiting = [class_name]
     while waiting:
         name = waiting.pop()
         if name in CONSTANTS or name in COMPUTED:

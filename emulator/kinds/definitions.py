@@ -58,7 +58,9 @@ class Definitions(Builtin):
         self, object_: Json, old: Json | None, subresource: str
     ) -> Iterator[Cause] | Sequence[Cause]:
         """Validate a CRD, except on status updates."""
-        return () if subresource == "status" else _errors(object_)
+        if subresource == "status":
+            return ()
+        return _errors(object_)
 
 
 def terminate(object_: Json, now: str, reason: str, message: str) -> None:
@@ -75,8 +77,10 @@ def terminate(object_: Json, now: str, reason: str, message: str) -> None:
 
 
 def _errors(object_: Json) -> Iterator[Cause]:
-    spec, name = object_.get("spec", {}), object_["metadata"].get("name", "")
-    names, versions = spec.get("names", {}), spec.get("versions", [])
+    spec = object_.get("spec", {})
+    name = object_["metadata"].get("name", "")
+    names = spec.get("names", {})
+    versions = spec.get("versions", [])
     if name != f"{names.get('plural')}.{spec.get('group')}":
         yield invalid_value("metadata.name", name, 'must be spec.names.plural+"."+spec.group')
     annotations = object_["metadata"].get("annotations", {})

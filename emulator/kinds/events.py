@@ -96,9 +96,7 @@ class Events(Builtin):
             yield invalid_value("type", kind, f"has invalid value: {kind}")
         if len(object_.get("note", "")) > 1024:
             yield invalid_value("note", "", "can have at most 1024 characters")
-        namespace, about = (
-            object_["metadata"].get("namespace", ""),
-            object_["regarding"].get("namespace", ""),
-        )
+        namespace = object_["metadata"].get("namespace", "")
+        about = object_["regarding"].get("namespace", "")
         if about != namespace and (about or namespace not in ("default", "kube-system")):
             yield invalid_value("regarding.namespace", about, "does not match event.namespace")

@@ -43,17 +43,23 @@ _ANNOTATION_BYTES = 256 * 1024
 
 def subdomain_errors(name: str) -> list[str]:
     errors = ["must be no more than 253 characters"] if len(name) > 253 else []
-    return errors if re.fullmatch(_SUBDOMAIN, name) else [*errors, SUBDOMAIN_TEXT]
+    if re.fullmatch(_SUBDOMAIN, name):
+        return errors
+    return [*errors, SUBDOMAIN_TEXT]
 
 
 def label_errors(name: str) -> list[str]:
     errors = ["must be no more than 63 characters"] if len(name) > 63 else []
-    return errors if re.fullmatch(_LABEL, name) else [*errors, LABEL_TEXT]
+    if re.fullmatch(_LABEL, name):
+        return errors
+    return [*errors, LABEL_TEXT]
 
 
 def dns1035_errors(name: str) -> list[str]:
     errors = ["must be no more than 63 characters"] if len(name) > 63 else []
-    return errors if re.fullmatch(r"[a-z]([-a-z0-9]*[a-z0-9])?", name) else [*errors, DNS1035_TEXT]
+    if re.fullmatch(r"[a-z]([-a-z0-9]*[a-z0-9])?", name):
+        return errors
+    return [*errors, DNS1035_TEXT]
 
 
 def path_segment_errors(name: str) -> list[str]:
@@ -76,12 +82,16 @@ def qualified_errors(name: str) -> list[str]:
         errors.append("name part must be non-empty")
     elif len(local) > 63:
         errors.append("name part must be no more than 63 characters")
-    return errors if re.fullmatch(_QUALIFIED, local) else [*errors, _QUALIFIED_TEXT]
+    if re.fullmatch(_QUALIFIED, local):
+        return errors
+    return [*errors, _QUALIFIED_TEXT]
 
 
 def label_value_errors(value: str) -> list[str]:
     errors = ["must be no more than 63 characters"] if len(value) > 63 else []
-    return errors if re.fullmatch(_VALUE, value) else [*errors, _VALUE_TEXT]
+    if re.fullmatch(_VALUE, value):
+        return errors
+    return [*errors, _VALUE_TEXT]
 
 
 def labels(found: Json, field: str) -> Iterator[Cause]:

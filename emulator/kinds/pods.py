@@ -85,7 +85,9 @@ class Pods(Builtin):
         if not object_["spec"].get("nodeName") or phase in ("Succeeded", "Failed"):
             return 0
         own = int(object_["spec"].get("terminationGracePeriodSeconds", 30))
-        return own if requested is None else max(requested, 0)
+        if requested is None:
+            return own
+        return max(requested, 0)
 
     def validate_fields(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
         spec = object_["spec"]
@@ -103,7 +105,8 @@ class Pods(Builtin):
 
 
 def _account(resource: Resource, object_: Json, given: AdmissionContext) -> None:
-    spec, metadata = object_["spec"], object_["metadata"]
+    spec = object_["spec"]
+    metadata = object_["metadata"]
     name = spec.get("serviceAccountName") or "default"
     spec["serviceAccountName"] = spec["serviceAccount"] = name
     namespace = metadata.get("namespace", "")
@@ -174,7 +177,9 @@ def _qos_class(spec: Json) -> str:
     full = all(
         {"cpu", "memory"} <= limits.keys() and requests == limits for requests, limits in amounts
     )
-    return "Guaranteed" if full else "Burstable"
+    if full:
+        return "Guaranteed"
+    return "Burstable"
 
 
 def _immutable_part(spec: Json) -> Json:
@@ -240,7 +245,8 @@ def spec_errors(spec: Json, field: str) -> Iterator[Cause]:
 def _mount_errors(container: Json, where: str, volumes: set[str]) -> Iterator[Cause]:
     paths: set[str] = set()
     for index, mount in enumerate(container.get("volumeMounts", [])):
-        name, path = mount.get("name", ""), mount.get("mountPath", "")
+        name = mount.get("name", "")
+        path = mount.get("mountPath", "")
         if name not in volumes:
             yield Cause(
                 f"{where}.volumeMounts[{index}].name", "FieldValueNotFound", f'Not found: "{name}"'
@@ -269,7 +275,8 @@ def _volume_errors(volume: Json, where: str) -> Iterator[Cause]:
 
 def bound(pod: Json, node: str, annotations: Json, now: str) -> Json:
     """Return a Pod as it is once it is bound to a node. Raises ApiError 409 when it already is."""
-    name, taken = pod["metadata"]["name"], pod["spec"].get("nodeName")
+    name = pod["metadata"]["name"]
+    taken = pod["spec"].get("nodeName")
     if taken or pod["metadata"].get("deletionTimestamp"):
         text = (
             f'pod {name} is already assigned to node "{taken}"'

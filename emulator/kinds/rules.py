@@ -121,7 +121,8 @@ def _level(schema: Json) -> _Level | None:
     )
     below = {name: _level(part) for name, part in schema.get("properties", {}).items()}
     properties = {name: level for name, level in below.items() if level is not None}
-    items, additional = schema.get("items"), schema.get("additionalProperties")
+    items = schema.get("items")
+    additional = schema.get("additionalProperties")
     item_level = _level(items) if isinstance(items, dict) else None
     additional_level = _level(additional) if isinstance(additional, dict) else None
     if not (rules or properties or item_level or additional_level):

@@ -84,7 +84,8 @@ def decode(class_name: str, value: Json) -> tuple[Json, list[str]]:
 
 
 def _object(class_name: str, value: Json, path: str, field_errors: list[str]) -> Json:
-    types, needed = fields(class_name), required(class_name)
+    types = fields(class_name)
+    needed = required(class_name)
     cleaned: Json = {}
     for name, given in value.items():
         where = f"{path}.{name}" if path else name
@@ -165,7 +166,9 @@ def _special(family: str, value: Any, at: tuple[str, str]) -> Any:
         raise _mismatch(value, at, "string")
     if family == "bytes":
         return _checked_base64(value)
-    return normalize_time(value, micro=family == "micro") if value else ""
+    if not value:
+        return ""
+    return normalize_time(value, micro=family == "micro")
 
 
 def _checked_base64(value: str) -> str:
@@ -208,7 +211,9 @@ def _bad_time(value: str, layout: str, rest: str, piece: str) -> UndecodableErro
 def _go_type(type_: str) -> str:
     if type_ in _SIMPLE:
         return _SIMPLE[type_][1]
-    return f"v1.{_base_name(type_)}" if type_[0].isupper() else "string"
+    if type_[0].isupper():
+        return f"v1.{_base_name(type_)}"
+    return "string"
 
 
 def _base_name(class_name: str) -> str:

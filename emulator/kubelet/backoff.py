@@ -26,13 +26,18 @@ class Backoff:
         """Note that an operation failed now."""
         again = operation == self._operation and self._wait_seconds
         doubled = min(2 * self._wait_seconds, LONGEST_SECONDS) if again else FIRST_SECONDS
-        self._operation, self._wait_seconds = operation, doubled
+        self._operation = operation
+        self._wait_seconds = doubled
         ticks = math.floor((now + doubled - self.started) / self.tick_seconds + 1e-6) + 1
         self._not_before = self.started + ticks * self.tick_seconds
 
     def succeeded(self) -> None:
-        self._operation, self._wait_seconds, self._not_before = "", 0.0, -math.inf
+        self._operation = ""
+        self._wait_seconds = 0.0
+        self._not_before = -math.inf
 
     def seconds_left(self, operation: str, now: float) -> float:
         """Return the remaining backoff; 0 for an operation other than the failed one."""
-        return max(0.0, self._not_before - now) if operation == self._operation else 0.0
+        if operation == self._operation:
+            return max(0.0, self._not_before - now)
+        return 0.0

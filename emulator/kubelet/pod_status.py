@@ -58,13 +58,17 @@ def status(pod: Json, times: ContainerTimes, context: StatusContext, now: float)
 def _phase(times: ContainerTimes) -> str:
     if times.finished is not None:
         return "Succeeded"
-    return "Pending" if times.started is None else "Running"
+    if times.started is None:
+        return "Pending"
+    return "Running"
 
 
 def _observed(pod: Json, context: StatusContext) -> Json:
     """Return the observedGeneration field, which exists from Kubernetes 1.34 on."""
     generation = pod["metadata"].get("generation")
-    return {"observedGeneration": generation} if context.minor >= 34 and generation else {}
+    if context.minor >= 34 and generation:
+        return {"observedGeneration": generation}
+    return {}
 
 
 def _conditions(pod: Json, times: ContainerTimes, context: StatusContext, now: float) -> list[Json]:

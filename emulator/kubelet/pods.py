@@ -184,7 +184,8 @@ class PodWorker:
     def _record_start(self, container: Json) -> None:
         """Record the Pulled, Created and Started events."""
         new_wording = self._minor >= 35
-        image, name = container["image"], container["name"]
+        image = container["image"]
+        name = container["name"]
         pulled = f'Container image "{image}" already present on machine'
         messages = {
             "Pulled": pulled + (" and can be accessed by the pod" if new_wording else ""),

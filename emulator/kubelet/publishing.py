@@ -190,7 +190,8 @@ class Publisher:
         reference = source.get("nodePublishSecretRef")
         if not reference:
             return {}
-        namespace, name = pod["metadata"]["namespace"], reference["name"]
+        namespace = pod["metadata"]["namespace"]
+        name = reference["name"]
         try:
             data = self._client.get("v1", "Secret", name, namespace=namespace).get("data") or {}
             return {key: base64.b64decode(value).decode() for key, value in data.items()}

@@ -130,7 +130,8 @@ class Plugins:
         """Sync the known sockets with the folder."""
         found = dict(_sockets_in(self._registry))
         with self._changed:
-            forget, self._forget = self._forget, False
+            forget = self._forget
+            self._forget = False
         for path, socket in list(self._sockets.items()):
             if forget or found.get(path) != socket.identity:
                 del self._sockets[path]
@@ -221,4 +222,6 @@ def _version_error(versions: list[str]) -> str | None:
     if not numbers:
         return "could not find any versions"
     (major, *_), highest = max(numbers)
-    return None if major == 1 else f"highest supported version reported is {highest}, must be v1.x"
+    if major == 1:
+        return None
+    return f"highest supported version reported is {highest}, must be v1.x"

@@ -121,7 +121,9 @@ class Volume:
         operation = "set up" if self._wanted is not None else "take down"
         wait = self._backoff.seconds_left(operation, now)
         if self._wanted is None:
-            return ("", 0.0) if self._state is VolumeState.ABSENT else (operation, wait)
+            if self._state is VolumeState.ABSENT:
+                return ("", 0.0)
+            return (operation, wait)
         if self._state is not VolumeState.PUBLISHED:
             return operation, wait
         if self._republish_at is None:
@@ -130,7 +132,8 @@ class Volume:
 
     def _attempt(self, operation: str) -> None:
         with self._condition:
-            wanted, before = self._wanted, self._state
+            wanted = self._wanted
+            before = self._state
         failure: VolumeError | None = None
         try:
             if operation == "take down":

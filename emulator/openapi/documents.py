@@ -37,7 +37,8 @@ class Documents:
 
     def __init__(self, api: Api, version: str) -> None:
         """`version` is the server's gitVersion, for the info of the documents."""
-        self._api, self._version = api, version
+        self._api = api
+        self._version = version
         self._lock = threading.Lock()
         self._made: dict[str, Document] = {}
 

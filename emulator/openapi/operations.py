@@ -147,4 +147,6 @@ def _operation(resource: Resource, method: str, verb: str, part: str) -> Json:
 
 
 def _patch_types(resource: Resource) -> tuple[str, ...]:
-    return _PATCHES if resource.custom else (*_PATCHES, _STRATEGIC)
+    if resource.custom:
+        return _PATCHES
+    return (*_PATCHES, _STRATEGIC)

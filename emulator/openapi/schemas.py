@@ -168,7 +168,9 @@ def _field_schema(name: str, kind: str, class_name: str) -> Json:
         return dict(_SIMPLE[form])
     # A property wraps its reference in allOf; list items and map values do not.
     target = reference(_class_schema_name(form))
-    return {"allOf": [target]} if name else target
+    if name:
+        return {"allOf": [target]}
+    return target
 
 
 def _merging(name: str, class_name: str) -> Json:

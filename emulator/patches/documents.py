@@ -74,7 +74,8 @@ def _merge(target: Any, patch: Any) -> Any:
 
 def _operate(root: list[Any], operation: Json) -> None:
     # `root` wraps the document, so that the empty path needs no special case.
-    kind, path = operation.get("op"), operation.get("path")
+    kind = operation.get("op")
+    path = operation.get("path")
     if not isinstance(path, str):
         raise rejected()
     if kind == "remove":

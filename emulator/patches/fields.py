@@ -98,7 +98,8 @@ class FieldSet:
 
     def without(self, path: Path) -> FieldSet:
         """Return the set without a path and without everything below it."""
-        head, rest = path[0], path[1:]
+        head = path[0]
+        rest = path[1:]
         result = FieldSet(set(self.members), dict(self.children))
         if not rest:
             result.members.discard(head)
@@ -140,7 +141,8 @@ def text(path: Path) -> str:
 
 
 def _element_text(element: str) -> str:
-    kind, content = element[0], element[2:]
+    kind = element[0]
+    content = element[2:]
     if kind == "f":
         return f".{content}"
     if kind == "k":

@@ -16,7 +16,8 @@ from emulator.patches import fields
 from emulator.patches.fields import FieldSet, Path
 from emulator.patches.typed import Comparison
 
-UPDATE, APPLY = "Update", "Apply"
+UPDATE = "Update"
+APPLY = "Apply"
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,7 +34,9 @@ class FieldOwner:
         text = f'"{self.manager}"'
         if self.subresource:
             text += f' with subresource "{self.subresource}"'
-        return f"{text} using {self.api_version}" if self.operation == UPDATE else text
+        if self.operation == UPDATE:
+            return f"{text} using {self.api_version}"
+        return text
 
 
 @dataclass(frozen=True, slots=True)

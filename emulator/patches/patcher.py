@@ -219,7 +219,9 @@ def _starting_point(current: Json | None, sent: Any, subresource: str) -> Manage
         entries = {}
     else:
         entries = managed.read(sent) or live
-    return entries if entries or current is None else None
+    if entries or current is None:
+        return entries
+    return None
 
 
 def _empty(resource: Resource) -> Json:
@@ -240,8 +242,12 @@ def _writable(target: Target, paths: FieldSet) -> FieldSet:
     """Return the paths that a write to this resource or subresource can own."""
     paths = paths.difference(_SERVER_OWNED)
     if target.subresource == "status":
-        return paths.only("f:status") if target.resource.custom else paths.without(("f:spec",))
-    return paths.without(("f:status",)) if "status" in target.resource.subresources else paths
+        if target.resource.custom:
+            return paths.only("f:status")
+        return paths.without(("f:spec",))
+    if "status" in target.resource.subresources:
+        return paths.without(("f:status",))
+    return paths
 
 
 def _all_owned(entries: Managed) -> FieldSet:

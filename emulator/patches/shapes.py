@@ -11,7 +11,10 @@ from emulator.contracts import Json
 from emulator.kinds import typed
 from emulator.patches import builtin
 
-LEAF, MAP, KEYED, SET = "leaf", "map", "keyed", "set"
+LEAF = "leaf"
+MAP = "map"
+KEYED = "keyed"
+SET = "set"
 
 
 class BuiltinShape:
@@ -23,16 +26,22 @@ class BuiltinShape:
     __slots__ = ("_kind", "_name", "_parent")
 
     def __init__(self, name: str = "", parent: str = "", kind: str = "") -> None:
-        self._name, self._parent, self._kind = name, parent, kind
+        self._name = name
+        self._parent = parent
+        self._kind = kind
 
     def form(self, value: Any) -> str:
         """Return LEAF, MAP, KEYED or SET for a value found here."""
         if isinstance(value, dict):
-            return LEAF if self._name in builtin.LEAVES else MAP
+            if self._name in builtin.LEAVES:
+                return LEAF
+            return MAP
         if isinstance(value, list):
             if self.keys() and all(isinstance(item, dict) for item in value):
                 return KEYED
-            return SET if self._name in builtin.SET_LISTS else LEAF
+            if self._name in builtin.SET_LISTS:
+                return SET
+            return LEAF
         return LEAF
 
     def member(self, name: str) -> MergeShape | None:
@@ -42,7 +51,9 @@ class BuiltinShape:
         if not self._is_class():
             return BuiltinShape(name, self._name)
         kind = typed.fields(self._kind).get(name)
-        return None if kind is None else BuiltinShape(name, self._name, kind)
+        if kind is None:
+            return None
+        return BuiltinShape(name, self._name, kind)
 
     def declares(self, name: str) -> bool:
         """Return whether a member is a declared field, rather than a key that the writer chose."""
@@ -76,7 +87,9 @@ class SchemalessShape(BuiltinShape):
     __slots__ = ()
 
     def form(self, value: Any) -> str:
-        return MAP if isinstance(value, dict) else LEAF
+        if isinstance(value, dict):
+            return MAP
+        return LEAF
 
     def member(self, name: str) -> MergeShape | None:
         return self
@@ -131,7 +144,9 @@ class SchemaShape:
     def form(self, value: Any) -> str:
         schema = self._schema
         if isinstance(value, dict):
-            return LEAF if schema.get("x-kubernetes-map-type") == "atomic" else MAP
+            if schema.get("x-kubernetes-map-type") == "atomic":
+                return LEAF
+            return MAP
         if isinstance(value, list):
             return {"map": KEYED, "set": SET}.get(schema.get("x-kubernetes-list-type", ""), LEAF)
         return LEAF
@@ -143,7 +158,9 @@ class SchemaShape:
 
     def _member(self, name: str) -> MergeShape | None:
         if self._object and name in {"apiVersion", "kind", "metadata"}:
-            return _METADATA if name == "metadata" else _DEDUCED
+            if name == "metadata":
+                return _METADATA
+            return _DEDUCED
         properties = self._schema.get("properties") or {}
         if name in properties:
             return SchemaShape(properties[name])
@@ -182,7 +199,9 @@ def _mismatch(kind: str, value: Any) -> str:
     if kind in {"object", "array"}:
         noun = "map" if kind == "object" else "list"
         fits = isinstance(value, dict if kind == "object" else list)
-        return "" if fits else f"expected {noun}, got &{{{value}}}"
+        if fits:
+            return ""
+        return f"expected {noun}, got &{{{value}}}"
     if isinstance(value, _SCALAR_TYPES[kind]) and (kind == "boolean") == isinstance(value, bool):
         return ""
     if kind == "string":

@@ -116,7 +116,9 @@ def _ordered(items: list[Any], order: list[Any], key: str) -> list[Any]:
 
 
 def _identity(item: Any, key: str) -> Any:
-    return item.get(key) if key and isinstance(item, dict) else item
+    if key and isinstance(item, dict):
+        return item.get(key)
+    return item
 
 
 def _without_directives(value: Any) -> Any:

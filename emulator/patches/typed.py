@@ -23,7 +23,8 @@ def field_errors(document: Any, shape: MergeShape, path: Path = ()) -> list[str]
     found: list[str] = []
     if form == MAP:
         for name in sorted(document):
-            here, below = (*path, fields.member(name)), shape.member(name)
+            here = (*path, fields.member(name))
+            below = shape.member(name)
             if below is None:
                 found.append(f"{fields.text(here)}: field not declared in schema")
             else:
@@ -74,7 +75,7 @@ class Comparison:
 
 
 def compare(before: Any, after: Any, shape: MergeShape) -> Comparison:
-    """Return the paths that differ between two documents, including added and removed containers."""
+    """Return the paths that differ between two documents, with added and removed containers."""
     result = Comparison()
     _compare(before, after, shape, (), result)
     return result
@@ -136,7 +137,9 @@ def merge(live: Any, config: Any, shape: MergeShape) -> Any:
         return copied(live)  # null does not clear a container; omitting the field does
     if live is ABSENT or shape.form(live) != form or form == LEAF:
         return copied(config)
-    return _merge_maps(live, config, shape) if form == MAP else _merge_lists(live, config, shape)
+    if form == MAP:
+        return _merge_maps(live, config, shape)
+    return _merge_lists(live, config, shape)
 
 
 def _merge_maps(live: Json, config: Json, shape: MergeShape) -> Json:
@@ -152,7 +155,8 @@ def _merge_maps(live: Json, config: Json, shape: MergeShape) -> Json:
 
 def _merge_lists(live: list[Any], config: list[Any], shape: MergeShape) -> list[Any]:
     """Merge two lists; items that only `live` has come as early as its order allows."""
-    old, new = _parts(live, shape) or {}, _parts(config, shape) or {}
+    old = _parts(live, shape) or {}
+    new = _parts(config, shape) or {}
     merged: dict[str, Any] = {}
     waiting = list(old)
     for element, (content, below) in new.items():
@@ -221,4 +225,6 @@ def _element(content: Any, shape: MergeShape) -> str | None:
         return None
     named = {name: content.get(name, shape.key_default(name)) for name in keys}
     named = {name: content for name, content in named.items() if content is not None}
-    return fields.item(named) if named else None
+    if not named:
+        return None
+    return fields.item(named)
