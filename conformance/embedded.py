@@ -94,7 +94,7 @@ class _EmbeddedPorts:
 
     def read(self, address: str, port: int, *, timeout_seconds: float) -> bytes:
         """Return the running downloads of the plugin whose Pod has an address."""
-        if address == "127.0.0.1":  # no emulated kubelet gives this out: a test listens there
+        if address == "127.0.0.1":  # never a Pod's address, but a test's own server
             return self._port.read(address, port, timeout_seconds=timeout_seconds)
         nodes = {
             pod.get("status", {}).get("podIP"): pod["spec"].get("nodeName")
@@ -165,8 +165,17 @@ class Embedded:
     def start_worker(self) -> None:
         """Start the worker and route its Service to it. Its webhooks are ready on return."""
         kubeconfig = self._cluster.kubeconfig(self._account(WORKER_ACCOUNT))
-        served = self._served(PUBLIC_API)
-        flags = dict(arg.partition("=")[::2] for arg in self._worker_container()["args"])
+        public_api_service = ""
+        if self._served(PUBLIC_API):
+            public_api_service = PUBLIC_API
+        container = self._worker_container()
+        public_api_port = None
+        if len(container["ports"]) > 1:
+            public_api_port = 0  # any free port
+        flags = {}
+        for argument in container["args"]:
+            flag, _, value = argument.partition("=")
+            flags[flag] = value
         options = WorkerOptions(
             namespace=self.namespace,
             model_manager_service_account=PLUGIN_ACCOUNT,
@@ -175,8 +184,8 @@ class Embedded:
             webhook_service=WORKER_ACCOUNT,
             webhook_configuration=RELEASE,
             pod_webhook_configuration=flags.get("--pod-webhook-configuration", ""),
-            public_api_service=PUBLIC_API if served else "",
-            public_api_port=0 if len(self._worker_container()["ports"]) > 1 else None,
+            public_api_service=public_api_service,
+            public_api_port=public_api_port,
             runs_consumers="--run-consumers" in flags,
             watches_own_secrets="--watch-own-secrets" in flags,
             warm_ups=self._warm_up_options(),
@@ -194,12 +203,14 @@ class Embedded:
         self._worker = worker
         routes = self._cluster.webhooks.routes
         routes[self.namespace, WORKER_ACCOUNT] = ("127.0.0.1", int(worker.url.rpartition(":")[2]))
-        if served:
+        if public_api_service:
             self.route_public_api()
 
     def route_public_api(self) -> None:
         """Route the public API's Service to the worker's current port."""
-        port = self._worker.public_api_port if self._worker else 0
+        port = 0
+        if self._worker:
+            port = self._worker.public_api_port
         self._cluster.webhooks.routes[self.namespace, PUBLIC_API] = ("127.0.0.1", port)
 
     def start_plugin(self, node: Node) -> EmbeddedPlugin:
@@ -275,7 +286,8 @@ class Embedded:
         while True:
             self._cluster.settle()
             status = self._cluster.client.get("v1", "Pod", name, namespace=self.namespace)["status"]
-            if address := status.get("podIP"):
+            address = status.get("podIP")
+            if address:
                 return str(address)
             if time.monotonic() > deadline:
                 raise TimeoutError(f"the emulated kubelet gave Pod {name} no address: {status}")

@@ -129,11 +129,12 @@ def _declare_up(up: argparse.ArgumentParser) -> None:
         ),
         ("--fault", "COMMAND", "inject a fault at startup, as `fault` does"),
     ):
+        value_type = _path if metavar == "FILE" else str
         up.add_argument(
             flag,
             action="append",
             default=[],
-            type=_path if metavar == "FILE" else str,
+            type=value_type,
             metavar=metavar,
             help=f"{text}; may be repeated",
         )
@@ -166,7 +167,9 @@ def _up(arguments: argparse.Namespace, stack: ExitStack) -> None:
             kubernetes=arguments.kubernetes,
         )
     routes = dict(map(_route, arguments.route))
-    clock = ManualClock() if arguments.clock is not None else None
+    clock = None
+    if arguments.clock is not None:
+        clock = ManualClock()
     cluster = stack.enter_context(Cluster(kubernetes=arguments.kubernetes, clock=clock))
     cluster.webhooks.routes.update(routes)
     if clock is not None:
@@ -260,7 +263,8 @@ def _path(text: str) -> Path:
 
 
 def _label(text: str) -> str:
-    if errors := label_errors(text):
+    errors = label_errors(text)
+    if errors:
         raise argparse.ArgumentTypeError(f"{text!r}: {errors[0]}")
     return text
 

@@ -82,8 +82,10 @@ class Api:
         self._namespaces = NamespaceController(self._state, self._writes, self._deletion)
         self._definitions = DefinitionController(self._state, self._writes, self._deletion)
         garbage = GarbageCollector(self._state, self._writes, self._deletion)
-        background = (garbage, self._namespaces, self._definitions) if controllers else ()
-        self._loop = Loop(self._state, background)
+        if controllers:
+            self._loop = Loop(self._state, (garbage, self._namespaces, self._definitions))
+        else:
+            self._loop = Loop(self._state, ())
         self._create_defaults()
         self._loop.start()
 

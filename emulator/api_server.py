@@ -106,12 +106,14 @@ class ApiServer:
             listener(f"{request.method} {request.path}: {message}")
 
     def _dispatch(self, request: Request, audit: str) -> Response:
-        authenticator = self._authenticator
-        caller = authenticator.authenticate(request) if authenticator else ANONYMOUS
+        caller = ANONYMOUS
+        if self._authenticator:
+            caller = self._authenticator.authenticate(request)
         route = parse(request.method, request.path, request.query)
         self._api.authorize(route.access(caller))
-        aggregation = self._aggregation
-        forwarded = aggregation.forward(caller, request, audit) if aggregation else None
+        forwarded = None
+        if self._aggregation:
+            forwarded = self._aggregation.forward(caller, request, audit)
         if forwarded is not None:
             if _is_waiting_for_policies(forwarded):
                 self._report_gap(request, _NO_MUTATING_POLICIES)
@@ -120,7 +122,9 @@ class ApiServer:
             return self._non_resource(request)
         resource = self._api.resource(route.group, route.version, route.plural)
         namespace = route.namespace if resource.namespaced else ""
-        name = route.name if route.verb not in ("list", "watch") else ""
+        name = ""
+        if route.verb not in ("list", "watch"):
+            name = route.name
         target = Target(resource, namespace, name, route.subresource)
         connector = self._connectors.get((route.group, route.plural, route.subresource))
         if connector is not None:
@@ -128,9 +132,10 @@ class ApiServer:
         return self._resource(caller, target, route, request)
 
     def _non_resource(self, request: Request) -> Response:
-        response = self._discovery.handle(request) if self._discovery else None
-        if response is not None:
-            return response
+        if self._discovery:
+            response = self._discovery.handle(request)
+            if response is not None:
+                return response
         first = request.path.split("/")[1]
         if first in _UNSERVED_PATHS:
             raise not_emulated(f"/{first}")
@@ -174,8 +179,9 @@ class ApiServer:
         write_options(route, kind)
         body, field_errors = decode_object(request.body, content_type, target.resource)
         options = write_options(route, kind, field_errors)
-        verb = self._api.create if route.verb == "create" else self._api.update
-        return verb(caller, target, body, options)
+        if route.verb == "create":
+            return self._api.create(caller, target, body, options)
+        return self._api.update(caller, target, body, options)
 
 
 class _ResponseEncoder:

@@ -86,7 +86,9 @@ class Client:
     ) -> Json:
         """Create an object, or POST to the subresource of a named object."""
         target = self._target_of(object_, namespace)
-        target = Target(target.resource, target.namespace, name if subresource else "", subresource)
+        if not subresource:
+            name = ""
+        target = Target(target.resource, target.namespace, name, subresource)
         self._authorize("create", target)
         outcome = self.api.create(self.caller, target, copied(object_), options or WriteOptions())
         return copied(outcome.object)
@@ -139,8 +141,9 @@ class Client:
         """Patch an object; a mapping is a JSON merge patch."""
         target = self._target(api_version, kind, namespace, name, subresource)
         self._authorize("patch", target)
-        sent = patch if isinstance(patch, Patch) else Patch(MERGE, copied(dict(patch)))
-        return copied(self.api.patch(self.caller, target, sent).object)
+        if not isinstance(patch, Patch):
+            patch = Patch(MERGE, copied(dict(patch)))
+        return copied(self.api.patch(self.caller, target, patch).object)
 
     def apply(
         self,
@@ -188,7 +191,9 @@ class Client:
     def _target_of(self, object_: Json, namespace: str = "") -> Target:
         resource = self.api.resource_of(object_["apiVersion"], object_["kind"])
         given = object_["metadata"].get("namespace", "") or namespace
-        return Target(resource, given if resource.namespaced else "")
+        if not resource.namespaced:
+            return Target(resource, "")
+        return Target(resource, given)
 
     def _authorize(self, verb: str, target: Target, field_selector: str = "") -> None:
         self.api.authorize(Access.to(target, self.caller, verb, field_selector))

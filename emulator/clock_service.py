@@ -91,8 +91,10 @@ class _Follower:
         self._connection = connection
         self._times = times
         self._tasks = f"/proc/{pid}/task"
-        # Linux' name for the CPU time of all threads of a process: clock_getcpuclockid(3).
-        self._cpu_clock = None if pid in {0, os.getpid()} else (~pid << 3) | 2
+        self._cpu_clock: int | None = None
+        if pid not in {0, os.getpid()}:
+            # Linux's clock id for the CPU time of a whole process; see clock_getcpuclockid(3).
+            self._cpu_clock = (~pid << 3) | 2
         self._cpu_time = 0
         self.gone = threading.Event()
 

@@ -36,8 +36,12 @@ def new_condition(kind: str, status: str, reason: str, message: str, since: str)
 
 def condition_of(object_: Json, kind: str) -> Json:
     """Return a condition from an object's status. A missing one has the status ""."""
-    conditions = (object_.get("status") or {}).get("conditions") or ()
-    return next((one for one in conditions if one["type"] == kind), {"status": ""})
+    status = object_.get("status") or {}
+    conditions: list[Json] = status.get("conditions") or []
+    for condition in conditions:
+        if condition["type"] == kind:
+            return condition
+    return {"status": ""}
 
 
 class Clock(Protocol):

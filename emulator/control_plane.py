@@ -168,9 +168,12 @@ class ControlPlane:
         name = target.name.split(":")[0]
         self.api.get(Target(target.resource, name=name))
         node = self._nodes.get(name) or self.fake_nodes.get(name)
-        configuration = node.configz() if node is not None else None
+        configuration = None
+        address = name
+        if node is not None:
+            configuration = node.configz()
+            address = node.address
         if configuration is None:
-            address = node.address if node is not None else name
             text = f"dial tcp {address}:10250: connect: connection refused"
             raise failure(503, "ServiceUnavailable", f"error trying to reach service: {text}")
         if request.method not in {"GET", "HEAD"} or route.rest not in _KUBELET_PATHS:

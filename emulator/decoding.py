@@ -106,7 +106,9 @@ _YamlLoader.yaml_implicit_resolvers = {
 
 def _unrecognized(resource: Resource, body: bytes, reason: str) -> str:
     text = body.decode("utf-8", "replace")
-    short = (f"{text[:30]} ..." if len(text) > 30 else text) if text else "<empty>"
+    short = text or "<empty>"
+    if len(text) > 30:
+        short = f"{text[:30]} ..."
     return (
         f"the object provided is unrecognized (must be of type {resource.kind}): couldn't get "
         f"version/kind; json parse error: {reason} ({short})"
@@ -262,19 +264,20 @@ def _integer(value: str) -> int:
 
 def list_options(route: Route) -> ListOptions:
     """Return list and watch parameters. Raises ApiError 400."""
-    timeout = route.parameter("timeoutSeconds")
-    limit = route.parameter("limit")
+    limit = _integer(route.parameter("limit") or "0")
+    timeout = _integer(route.parameter("timeoutSeconds") or "0")
+    timeout_seconds = float(timeout) if timeout > 0 else None
     selectors = [route.parameter("fieldSelector")]
     if route.name and route.verb == "watch":  # the legacy /watch/ path names the object
         selectors.append(f"metadata.name={route.name}")
     return ListOptions(
         label_selector=route.parameter("labelSelector"),
         field_selector=",".join(filter(None, selectors)),
-        limit=_integer(limit) if limit else 0,
+        limit=limit,
         continue_token=route.parameter("continue"),
         resource_version=route.parameter("resourceVersion"),
         resource_version_match=route.parameter("resourceVersionMatch"),
-        timeout_seconds=float(_integer(timeout)) if timeout and _integer(timeout) > 0 else None,
+        timeout_seconds=timeout_seconds,
         allow_watch_bookmarks=bool(route.flag("allowWatchBookmarks")),
         send_initial_events=route.flag("sendInitialEvents"),
     )

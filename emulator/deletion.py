@@ -42,9 +42,10 @@ class Deletion:
         """
         _check_policy(options)
         warnings: dict[str, None] = {}  # each once, in order
-        review = (
-            self._review(caller, target, options, warnings.setdefault) if admit else _skip_admission
-        )
+        if admit:
+            review = self._review(caller, target, options, warnings.setdefault)
+        else:
+            review = _skip_admission
         ended = self._delete(target, options, review)
         return Outcome(ended, warnings=tuple(warnings))
 

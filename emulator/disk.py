@@ -75,7 +75,7 @@ class EmulatedDisk:
         Args:
             root: the node's folder.
             cache_root: the folder whose real bytes count as taken.
-            translate: turns an OSError into what the thing under test expects of its port.
+            translate: turns an OSError into the exception that the tested code expects.
         """
         self.syncs: list[Sync] = []
         self._cache_root = cache_root
@@ -88,7 +88,8 @@ class EmulatedDisk:
 
     def usage(self, path: Path) -> EmulatedUsage:
         """Return the usage of the filesystem that holds a path."""
-        if (failure := self._injected_failure("usage", path)) is not None:
+        failure = self._injected_failure("usage", path)
+        if failure is not None:
             raise self._translate(failure) from failure
         with self._lock:
             filesystem = self._filesystem_of(path)
@@ -119,7 +120,8 @@ class EmulatedDisk:
         with self._lock:
             filesystem = self._filesystem_of(path or self._cache_root)
             wanted_bytes = round(filesystem.total_bytes * percent / 100)
-            if (other_bytes := wanted_bytes - self._stored_bytes(filesystem)) < 0:
+            other_bytes = wanted_bytes - self._stored_bytes(filesystem)
+            if other_bytes < 0:
                 raise ValueError(
                     f"the cache takes more than {percent}% already; resize() its filesystem first"
                 )
@@ -168,16 +170,17 @@ class EmulatedDisk:
     def _stored_bytes(self, filesystem: _Filesystem) -> int:
         if self._filesystem_of(self._cache_root) is not filesystem:
             return 0
-        taken = dict(
-            _file_usage(f"{folder}/{name}")
-            for folder, _, files in os.walk(self._cache_root)
-            for name in files
-        )
-        return sum(taken.values())
+        by_inode = {}  # hard links to one file count once
+        for folder, _, files in os.walk(self._cache_root):
+            for name in files:
+                inode, used_bytes = _file_usage(f"{folder}/{name}")
+                by_inode[inode] = used_bytes
+        return sum(by_inode.values())
 
     def _sync(self, operation: str, path: Path, flags: int) -> None:
         try:
-            if (failure := self._injected_failure(operation, path)) is not None:
+            failure = self._injected_failure(operation, path)
+            if failure is not None:
                 raise failure
             descriptor = os.open(path, flags)
             try:
@@ -220,4 +223,6 @@ def _file_usage(path: str) -> tuple[int, int]:
         return 0, 0
     allocated_bytes = facts.st_blocks * 512
     only_rounded_up = 0 <= allocated_bytes - facts.st_size < facts.st_blksize
-    return facts.st_ino, facts.st_size if only_rounded_up else allocated_bytes
+    if only_rounded_up:
+        return facts.st_ino, facts.st_size
+    return facts.st_ino, allocated_bytes

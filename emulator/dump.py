@@ -54,7 +54,10 @@ def dump_lines(
 
 
 def _node(node: Node, registered: Json | None) -> Iterator[str]:
-    state = "not registered" if registered is None else _ready(registered)
+    if registered is None:
+        state = "not registered"
+    else:
+        state = _ready(registered)
     drivers = ", ".join(sorted(node.drivers)) or "none"
     yield f"node {node.name} {state} {node.address}, drivers {drivers}"
     for mount in node.mounts.table():
@@ -73,21 +76,30 @@ def _pod(pod: Json) -> str:
     metadata = pod["metadata"]
     status = pod.get("status") or {}
     place = pod["spec"].get("nodeName") or "no node"
-    phase = "Terminating" if "deletionTimestamp" in metadata else status.get("phase")
-    not_true = [
-        f"{one['type']}={one['status']}" + (f" ({one['reason']})" if one.get("reason") else "")
-        for one in status.get("conditions") or ()
-        if one["status"] != "True"
-    ]
-    conditions = f": {', '.join(not_true)}" if not_true else ""
-    return f"pod {metadata['namespace']}/{metadata['name']} {phase} on {place}{conditions}"
+    phase = status.get("phase")
+    if "deletionTimestamp" in metadata:
+        phase = "Terminating"
+    line = f"pod {metadata['namespace']}/{metadata['name']} {phase} on {place}"
+    conditions = status.get("conditions") or ()
+    not_true = [_condition(one) for one in conditions if one["status"] != "True"]
+    if not_true:
+        line += ": " + ", ".join(not_true)
+    return line
+
+
+def _condition(condition: Json) -> str:
+    text = f"{condition['type']}={condition['status']}"
+    if condition.get("reason"):
+        text += f" ({condition['reason']})"
+    return text
 
 
 def _event(event: Json) -> str:
     about = event.get("involvedObject") or {}
     count = (event.get("series") or {}).get("count") or event.get("count") or 1
-    times = f" x{count}" if count > 1 else ""
-    what = f"{about.get('kind')}/{about.get('name')} {event.get('reason')}{times}"
+    what = f"{about.get('kind')}/{about.get('name')} {event.get('reason')}"
+    if count > 1:
+        what += f" x{count}"
     return f"event {event['metadata']['namespace']} {what}: {event.get('message', '')}"
 
 

@@ -83,7 +83,10 @@ def shown(value: Any) -> str:
 
 
 def required(field: str, detail: str = "") -> Cause:
-    return Cause(field, "FieldValueRequired", "Required value" + (f": {detail}" if detail else ""))
+    message = "Required value"
+    if detail:
+        message += f": {detail}"
+    return Cause(field, "FieldValueRequired", message)
 
 
 def invalid_value(field: str, value: Any, detail: str) -> Cause:
@@ -157,9 +160,14 @@ def already_exists(resource: Resource, name: str) -> ApiError:
     return failure(409, "AlreadyExists", f"{_named(resource, name)} already exists", details)
 
 
+def _qualified(name: str, group: str) -> str:
+    """Return `name.group`, or only the name in the core group."""
+    return f"{name}.{group}" if group else name
+
+
 def conflict(group: str, kind: str, name: str, text: str) -> ApiError:
     """409: a conflict. `kind` is a plural, or a Kind for preconditions."""
-    qualified = f"{kind}.{group}" if group else kind
+    qualified = _qualified(kind, group)
     message = f"Operation cannot be fulfilled on {qualified} {shown(name)}: {text}"
     return failure(409, "Conflict", message, details_of(group, kind, name))
 
@@ -176,8 +184,10 @@ def modified(resource: Resource, name: str) -> ApiError:
 def invalid(group: str, kind: str, name: str, causes: Sequence[Cause]) -> ApiError:
     """422: validation failed."""
     sentences = list(dict.fromkeys(cause.sentence() for cause in causes))
-    listed = sentences[0] if len(sentences) == 1 else "[" + ", ".join(sentences) + "]"
-    qualified = f"{kind}.{group}" if group else kind
+    listed = ", ".join(sentences)
+    if len(sentences) != 1:
+        listed = f"[{listed}]"
+    qualified = _qualified(kind, group)
     details = details_of(group, kind, name) | {"causes": [cause.to_wire() for cause in causes]}
     return failure(422, "Invalid", f"{qualified} {shown(name)} is invalid: {listed}", details)
 
@@ -192,7 +202,10 @@ def forbidden(resource: Resource, name: str, text: str, causes: Sequence[Json] =
     details = details_of(resource.group, resource.plural, name)
     if causes:
         details["causes"] = list(causes)
-    subject = _named(resource, name) if name else resource.qualified
+    if name:
+        subject = _named(resource, name)
+    else:
+        subject = resource.qualified
     return failure(403, "Forbidden", f"{subject} is forbidden: {text}", details)
 
 
@@ -202,14 +215,16 @@ def access_denied(access: Access, reason: str = "") -> ApiError:
     tail = f": {reason}" if reason else ""
     if access.path:
         return failure(403, "Forbidden", f"forbidden: {user} path {shown(access.path)}{tail}", {})
-    named = f"{access.plural}.{access.group}" if access.group else access.plural
-    subject = f"{named} {shown(access.name)}" if access.name else named
-    resource = f"{access.plural}/{access.subresource}" if access.subresource else access.plural
-    scope = (
-        f"in the namespace {shown(access.namespace)}"
-        if access.namespace
-        else "at the cluster scope"
-    )
+    subject = _qualified(access.plural, access.group)
+    if access.name:
+        subject += f" {shown(access.name)}"
+    resource = access.plural
+    if access.subresource:
+        resource += f"/{access.subresource}"
+    if access.namespace:
+        scope = f"in the namespace {shown(access.namespace)}"
+    else:
+        scope = "at the cluster scope"
     message = (
         f"{subject} is forbidden: {user} resource {shown(resource)} in API group "
         f"{shown(access.group)} {scope}{tail}"
@@ -255,4 +270,6 @@ def internal(message: str) -> ApiError:
 def unparsable_version(field: str, value: str) -> ApiError:
     """500: a resourceVersion is not a number. `field` is empty for writes."""
     text = f"strconv.ParseUint: parsing {shown(value)}: invalid syntax"
-    return internal(f"{field}: Invalid value: {shown(value)}: {text}" if field else text)
+    if field:
+        text = f"{field}: Invalid value: {shown(value)}: {text}"
+    return internal(text)

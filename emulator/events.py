@@ -48,7 +48,9 @@ class Recorder:
         """`component` and `host` are the source of the events."""
         self._client = client
         self._clock = clock
-        self._source = {"component": component, **({"host": host} if host else {})}
+        self._source = {"component": component}
+        if host:
+            self._source["host"] = host
         self._host = host
         self._lock = threading.Lock()
         self._similar: dict[Key, _Similar] = {}

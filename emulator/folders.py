@@ -12,6 +12,7 @@ def remove_folder(folder: Path) -> None:
     folder.chmod(0o700)
     for parent, names, _ in os.walk(folder):
         for name in names:
-            if not (below := Path(parent, name)).is_symlink():
+            below = Path(parent, name)
+            if not below.is_symlink():
                 below.chmod(0o700)  # before the walk enters it
     shutil.rmtree(folder)

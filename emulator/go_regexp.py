@@ -60,9 +60,11 @@ def compile_go(pattern: str) -> re.Pattern[str]:
     try:
         return re.compile(_translated(pattern), re.ASCII)
     except re.error as error:
-        # The error's position is left out, because it is one in the translation.
+        # The error's position is left out, because it refers to the translated pattern.
         certain = _MISTAKES.match(str(error)) and r"\Q" not in pattern
-        raise re.error(error.msg if certain else f"{error.msg}; {MISTAKE_OR_GAP}") from None
+        if certain:
+            raise re.error(error.msg) from None
+        raise re.error(f"{error.msg}; {MISTAKE_OR_GAP}") from None
 
 
 def _translated(pattern: str) -> str:

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, BinaryIO, Final, TypeAlias
 
-_FILE_BYTES: Final = 4 * 1024 * 1024  # of a file that are sent, and counted, at once
+_FILE_BYTES: Final = 4 * 1024 * 1024  # a file is sent and counted in steps of this size
 _TLS_BYTES: Final = 256 * 1024
 _BODILESS: Final = frozenset({204, 304})
 _REASONS: Final = {status.value: status.phrase for status in http.HTTPStatus}
@@ -117,7 +117,10 @@ def read_request(
         body = b"".join(_chunks(reader))
     else:
         body = _exactly(reader, int(headers.get("Content-Length") or 0))
-    local = target if target.startswith("/") else "/" + target.partition("://")[2].partition("/")[2]
+    local = target
+    if not target.startswith("/"):  # a proxy is sent an absolute URL
+        without_scheme = target.partition("://")[2]
+        local = "/" + without_scheme.partition("/")[2]
     path, _, query = local.partition("?")
     return Request(method, target, path, query, headers, body, client, certificate)
 
@@ -148,7 +151,10 @@ def send_response(connection: socket.socket, request: Request, response: Respons
     length = None if declared is None else int(declared)
     if length is None and response.status not in _BODILESS:
         if isinstance(body, bytes | FileSlice):
-            length = len(body) if isinstance(body, bytes) else body.length
+            if isinstance(body, bytes):
+                length = len(body)
+            else:
+                length = body.length
             fields.append(("Content-Length", str(length)))
         else:
             fields.append(("Transfer-Encoding", "chunked"))
@@ -177,9 +183,13 @@ def _send_pieces(
         yield from _send_file(connection, body)
         return
     for piece in body:
-        if piece:  # an empty chunk would end the body
-            connection.sendall(b"%x\r\n%b\r\n" % (len(piece), piece) if chunked else piece)
-            yield len(piece)
+        if not piece:
+            continue  # an empty chunk would end the body
+        if chunked:
+            connection.sendall(b"%x\r\n%b\r\n" % (len(piece), piece))
+        else:
+            connection.sendall(piece)
+        yield len(piece)
     if chunked:
         connection.sendall(b"0\r\n\r\n")
 

@@ -61,7 +61,8 @@ class Server:
     @property
     def url(self) -> str:
         """Scheme, host and port, without a final slash."""
-        return f"{'https' if self._tls else 'http'}://{self._host}:{self.port}"
+        scheme = "https" if self._tls else "http"
+        return f"{scheme}://{self._host}:{self.port}"
 
     def start(self) -> Self:
         """Listen and serve. Raises OSError."""
@@ -105,7 +106,8 @@ class Server:
         while not self._stopping:
             ready = {descriptor for descriptor, _ in self._poll.poll()}
             for descriptor in ready - {listener}:
-                if close := self._live.get(descriptor):
+                close = self._live.get(descriptor)
+                if close:
                     close()
             if listener in ready:
                 with suppress(OSError):

@@ -131,7 +131,9 @@ class InformerController(ABC):
         due: float | None = None
         while True:
             with self._condition:
-                left = None if due is None else due - self._clock.monotonic()
+                left = None
+                if due is not None:
+                    left = due - self._clock.monotonic()
                 wait_until(self._clock, self._condition, lambda: self._stopped or self._dirty, left)
                 if self._stopped:
                     return

@@ -145,7 +145,10 @@ class NodeKernelMounts:
 
 def topmost(table: tuple[Mount, ...], target: Path) -> Mount | None:
     """Return the mount of a table that hides all others on a target."""
-    return next((mount for mount in reversed(table) if mount.target == target.absolute()), None)
+    for mount in reversed(table):
+        if mount.target == target.absolute():
+            return mount
+    return None
 
 
 def enter_private_namespace() -> None:

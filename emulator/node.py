@@ -173,7 +173,7 @@ class Node:
 
         Args:
             method: as CSI names it, such as NodePublishVolume.
-            seconds: of the cluster's clock; kubelet's own are 120.
+            seconds: the timeout on the cluster's clock, instead of kubelet's 120.
         """
         self._deadlines.shorten(method, seconds, times)
 
@@ -225,8 +225,9 @@ class Node:
         mount = self.mounts.mount_at(target)
         if mount is None:
             raise LookupError(f"nothing is mounted at {target}")
-        kernel = isinstance(self.mounts, NodeKernelMounts)
-        return PodMount(target if kernel else Path(mount.root), read_only=mount.read_only)
+        if isinstance(self.mounts, NodeKernelMounts):
+            return PodMount(target, read_only=mount.read_only)
+        return PodMount(Path(mount.root), read_only=mount.read_only)
 
 
 def _check_length(socket: Path) -> None:

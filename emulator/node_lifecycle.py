@@ -45,9 +45,8 @@ class NodeLifecycle(InformerController):
         self._taint_events = Recorder(client, clock, "taint-eviction-controller")
         self._nodes: dict[str, Json] = {}
         self._pods: dict[str, Json] = {}
-        self._last_heartbeat: dict[
-            str, float
-        ] = {}  # when each node's Lease was last seen to change
+        # When each node's Lease was last seen to change.
+        self._last_heartbeat: dict[str, float] = {}
         self._leased: set[str] = set()  # the Lease is the last thing that a new kubelet makes
         self._evicted: set[str] = set()  # uids of evicted Pods that still exist
         self._missing: dict[str, float] = {}  # since when a Pod's node has not existed
@@ -60,7 +59,7 @@ class NodeLifecycle(InformerController):
                 self._last_heartbeat.pop(name, None)
                 self._leased.discard(name)
             else:
-                # A report of the node's status shows that it lives, as a renewed Lease does.
+                # A status update counts as a heartbeat, like a Lease renewal.
                 if name not in self._nodes or _reported(node) != _reported(self._nodes[name]):
                     self._last_heartbeat[name] = self._clock.monotonic()
                 self._nodes[name] = node
@@ -114,13 +113,15 @@ class NodeLifecycle(InformerController):
             expires_at = self._last_heartbeat.get(name, 0.0) + self._grace_seconds
         if expired and _ready(node) != "Unknown":
             self._mark_unknown(node, node_pods)
-            return None  # the write comes back by the watch
+            return None  # the write's watch event triggers the next reconcile
         if not registered and not expired:
             return expires_at
         wanted = _taints(node, evicting=any(_ready(other) == "True" for other in nodes.values()))
         self._taint(node, wanted)
         evictions = [self._evict(pod, node) for pod in node_pods]
-        times = [t for t in evictions if t is not None] + ([] if expired else [expires_at])
+        times = [due for due in evictions if due is not None]
+        if not expired:
+            times.append(expires_at)
         return min(times, default=None)
 
     def _mark_unknown(self, node: Json, pods: list[Json]) -> None:
@@ -180,11 +181,12 @@ class NodeLifecycle(InformerController):
         deadlines = []
         for taint in taints:
             toleration = predicates.toleration(pod, taint)
-            seconds = 0.0 if toleration is None else toleration.get("tolerationSeconds")
+            seconds: float | None = 0.0
+            if toleration is not None:
+                seconds = toleration.get("tolerationSeconds")
             if seconds is not None:
-                deadlines.append(
-                    seconds_of(taint.get("timeAdded") or time(self._clock.now())) + seconds
-                )
+                added = taint.get("timeAdded") or time(self._clock.now())
+                deadlines.append(seconds_of(added) + seconds)
         if not deadlines:
             return None
         left = min(deadlines) - self._clock.now()
@@ -275,7 +277,11 @@ def _ready(node: Json) -> str:
 
 def _taints(node: Json, *, evicting: bool) -> list[tuple[str, str]]:
     """Return the not-ready and unreachable taints that a node should have."""
-    key = {"True": "", "False": _NOT_READY}.get(_ready(node), _UNREACHABLE)
-    if not key:
+    ready = _ready(node)
+    if ready == "True":
         return []
-    return [(key, "NoSchedule"), *([(key, "NoExecute")] if evicting else [])]
+    key = _NOT_READY if ready == "False" else _UNREACHABLE
+    taints = [(key, "NoSchedule")]
+    if evicting:
+        taints.append((key, "NoExecute"))
+    return taints

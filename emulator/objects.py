@@ -140,10 +140,14 @@ class ObjectCollection:
 
     def span(self, namespace: str, start: str = "") -> range:
         """Return the index range of a namespace's keys ("" for all), from `start` on."""
-        low = bisect_left(self.keys, f"{namespace}/") if namespace else 0
-        # "0" is the character after "/".
-        high = bisect_left(self.keys, f"{namespace}0") if namespace else len(self.keys)
-        return range(max(low, bisect_left(self.keys, start)) if start else low, high)
+        low = 0
+        high = len(self.keys)
+        if namespace:
+            low = bisect_left(self.keys, f"{namespace}/")
+            high = bisect_left(self.keys, f"{namespace}0")  # "0" is the character after "/"
+        if start:
+            low = max(low, bisect_left(self.keys, start))
+        return range(low, high)
 
     def since(self, version: int) -> Iterator[Change]:
         """Yield the kept changes after a version, in order."""
@@ -225,7 +229,9 @@ class ObjectStore:
             collection.objects[object_key] = object_
             if expected is None:
                 insort(collection.keys, object_key)
-            type_ = "ADDED" if expected is None else "MODIFIED"
+                type_ = "ADDED"
+            else:
+                type_ = "MODIFIED"
             self._publish(
                 collection, Change(type_, key, object_key, self.version, expected, object_)
             )

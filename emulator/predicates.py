@@ -20,11 +20,12 @@ def unfit_reasons(pod: Json, node: Json) -> list[str]:
     """Return the scheduler's reasons why a Pod does not fit a node, or none if it fits."""
     if not selected(pod, node):
         return [AFFINITY]
-    if (taint := untolerated(pod, node, {"NoSchedule", "NoExecute"})) is not None:
-        if taint == UNSCHEDULABLE_TAINT:
-            return ["node(s) were unschedulable"]
-        return [f"node(s) had untolerated taint {{{taint['key']}: {taint.get('value', '')}}}"]
-    return []
+    taint = untolerated(pod, node, {"NoSchedule", "NoExecute"})
+    if taint is None:
+        return []
+    if taint == UNSCHEDULABLE_TAINT:
+        return ["node(s) were unschedulable"]
+    return [f"node(s) had untolerated taint {{{taint['key']}: {taint.get('value', '')}}}"]
 
 
 def selected(pod: Json, node: Json) -> bool:
@@ -43,15 +44,22 @@ def selected(pod: Json, node: Json) -> bool:
 def untolerated(pod: Json, node: Json, effects: Iterable[str]) -> Json | None:
     """Return a node's first taint with one of the effects that a Pod does not tolerate."""
     spec = node.get("spec", {})
-    taints = list(spec.get("taints") or ())
+    taints: list[Json] = list(spec.get("taints") or ())
     if spec.get("unschedulable") and UNSCHEDULABLE_TAINT["key"] not in {t["key"] for t in taints}:
         taints.append(UNSCHEDULABLE_TAINT)
-    return next((t for t in taints if t["effect"] in effects and toleration(pod, t) is None), None)
+    for taint in taints:
+        if taint["effect"] in effects and toleration(pod, taint) is None:
+            return taint
+    return None
 
 
 def toleration(pod: Json, taint: Json) -> Json | None:
     """Return the first toleration of a Pod that tolerates a taint."""
-    return next((t for t in pod["spec"].get("tolerations") or () if _tolerates(t, taint)), None)
+    tolerations: list[Json] = pod["spec"].get("tolerations") or []
+    for candidate in tolerations:
+        if _tolerates(candidate, taint):
+            return candidate
+    return None
 
 
 def unsupported(pod: Json) -> str:
@@ -126,7 +134,8 @@ def holds(expression: Json, labels: Mapping[str, str]) -> bool:
         return value is not None
     if operator == "DoesNotExist":
         return value is None
-    return _compared(operator, value, values[0] if values else "")
+    bound = values[0] if values else ""
+    return _compared(operator, value, bound)
 
 
 def _compared(operator: str, value: str | None, bound: str) -> bool:

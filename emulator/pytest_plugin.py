@@ -49,7 +49,9 @@ def cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
     unknown = options.keys() - _KNOWN
     if unknown:
         raise pytest.UsageError(f"{_MARK} takes {', '.join(sorted(_KNOWN))}, not {unknown}")
-    clock = ManualClock() if options.get("manual_clock") else None
+    clock = None
+    if options.get("manual_clock"):
+        clock = ManualClock()
     kubernetes = options.get("kubernetes", "1.30")
     with Cluster(kubernetes=kubernetes, clock=clock, seed=options.get("seed")) as started:
         for number in range(1, options.get("nodes", 1) + 1):

@@ -70,21 +70,25 @@ class Reads:
             collection = state.store.collection(collection_of(target.resource))
             if collection is None:
                 raise state.registry.missing(target.resource.group, target.resource.version)
-            version = state.store.version if page.version is None else page.version
+            version = page.version
+            if version is None:
+                version = state.store.version
             keys, objects = _contents(collection, target, page, state.store.version)
             found, position = _take(keys, objects, chosen, limit)
+        if found and kind.convert(found[0]) is not found[0]:
+            found = [kind.convert(one) for one in found]
         rest = len(keys) - position
-        more = limit and rest > 0
-        converted = (
-            [kind.convert(one) for one in found]
-            if found and kind.convert(found[0]) is not found[0]
-            else found
-        )
+        continue_token = ""
+        remaining = None
+        if limit and rest > 0:
+            continue_token = _token(version, keys[position - 1], target.namespace)
+            if not chosen:
+                remaining = rest
         return ListResult(
-            items=converted,
+            items=found,
             resource_version=str(version),
-            continue_token=_token(version, keys[position - 1], target.namespace) if more else "",
-            remaining=rest if more and not chosen else None,
+            continue_token=continue_token,
+            remaining=remaining,
         )
 
     def _page(self, target: Target, options: ListOptions) -> _ListStart:
@@ -92,19 +96,22 @@ class Reads:
             if options.resource_version not in ("", "0"):
                 raise bad_request("specifying resource version is not allowed when using continue")
             version, start = _read_token(options.continue_token)
-            prefix = (
-                f"{target.namespace}/"
-                if target.namespace
-                else ("" if target.resource.namespaced else "/")
-            )
-            return _ListStart(None if version < 0 else version, prefix + start)
+            if target.namespace:
+                start = f"{target.namespace}/{start}"
+            elif not target.resource.namespaced:
+                start = f"/{start}"
+            if version < 0:
+                return _ListStart(None, start)
+            return _ListStart(version, start)
         version = parsed_version(options.resource_version, "resourceVersion")
         if not version:
             return _ListStart(None)
         self._state.await_version(version)
         exact = options.resource_version_match == "Exact"
         legacy = not options.resource_version_match and options.limit > 0
-        return _ListStart(version if exact or legacy else None)
+        if exact or legacy:
+            return _ListStart(version)
+        return _ListStart(None)
 
 
 def _contents(
@@ -146,7 +153,7 @@ def _take(
 
 
 def _token(version: int, last_key: str, namespace: str) -> str:
-    start = last_key.removeprefix(f"{namespace}/") if namespace else last_key.removeprefix("/")
+    start = last_key.removeprefix(f"{namespace}/")
     return _encoded(version, f"/{start}\0")
 
 
@@ -164,11 +171,10 @@ def _read_token(token: str) -> tuple[int, str]:
         start = str(fields["start"])
     except json.JSONDecodeError as error:
         at = error.doc[error.pos : error.pos + 1]
-        reason = (
-            f"invalid character '{at}' looking for beginning of value"
-            if at
-            else "unexpected end of JSON input"
-        )
+        if at:
+            reason = f"invalid character '{at}' looking for beginning of value"
+        else:
+            reason = "unexpected end of JSON input"
         raise bad_request(f"invalid continue token: continue key is not valid: {reason}") from None
     except (binascii.Error, ValueError, KeyError, TypeError):
         text = (
@@ -190,7 +196,10 @@ def parsed_version(text: str, field: str = "") -> int:
 
 def check_list_options(options: ListOptions, *, watch: bool) -> None:
     """Raise ApiError 422 for parameters that do not go together."""
-    errors = _watch_option_errors(options) if watch else _option_errors(options)
+    if watch:
+        errors = _watch_option_errors(options)
+    else:
+        errors = _option_errors(options)
     if errors:
         raise invalid("meta.k8s.io", "ListOptions", "", errors)
 

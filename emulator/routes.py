@@ -70,7 +70,7 @@ def parse(method: str, path: str, query: str) -> Route:
         parameters = {name: tuple(values) for name, values in found.items()}
     verb = _VERBS.get(method, "")
     parts = [unquote(part) for part in path.strip("/").split("/") if part]
-    outside = Route(method.lower(), "/" + "/".join(parts) if parts else "/", parameters)
+    outside = Route(method.lower(), "/" + "/".join(parts), parameters)
     if len(parts) > 2 and parts[0] == "api":
         group = ""
         version = parts[1]
@@ -92,18 +92,21 @@ def parse(method: str, path: str, query: str) -> Route:
     ):
         namespace = rest[1]
         rest = rest[2:]
-    plural, name, subresource, *below = (*rest[:3], *[""] * (3 - len(rest)), *rest[3:])
+    padded = [*rest, "", ""]
+    plural, name, subresource = padded[:3]
+    if not namespace and not group and plural == "namespaces":
+        namespace = name
     return Route(
         verb=_request_verb(verb, name, parameters, legacy_watch=legacy_watch),
         path=outside.path,
         query=parameters,
         group=group,
         version=version,
-        namespace=namespace or (name if (group, plural) == ("", "namespaces") else ""),
+        namespace=namespace,
         plural=plural,
         name=name or _selected_name(verb, parameters),
         subresource=subresource,
-        rest="/".join(below),
+        rest="/".join(rest[3:]),
     )
 
 

@@ -42,8 +42,10 @@ class Selection:
     @property
     def interest(self) -> Interest:
         """Return the indexed field value that the selector requires, if any."""
-        wanted = ((name, value) for name, value, equal in self.fields if equal)
-        return next((one for one in wanted if one[0] in SELECTED_BY), EVERYTHING)
+        for name, value, equal in self.fields:
+            if equal and name in SELECTED_BY:
+                return name, value
+        return EVERYTHING
 
 
 def selectable_fields(kind: Kind, object_: Json) -> Mapping[str, str]:
@@ -85,7 +87,7 @@ class _Labels:
     """The label selector parser."""
 
     def __init__(self, text: str) -> None:
-        self._words = _TOKEN.findall(text)
+        self._words: list[str] = _TOKEN.findall(text)
         self._index = 0
 
     def _peek(self) -> str:

@@ -131,8 +131,9 @@ def reason(error: Exception, address: Address) -> str:
     if isinstance(error, TimeoutError):
         return "context deadline exceeded"
     if isinstance(error, ssl.SSLCertVerificationError):
-        unknown = error.verify_code in _UNKNOWN_AUTHORITY
-        detail = "certificate signed by unknown authority" if unknown else error.verify_message
+        detail = error.verify_message
+        if error.verify_code in _UNKNOWN_AUTHORITY:
+            detail = "certificate signed by unknown authority"
         return f"tls: failed to verify certificate: x509: {detail}"
     if isinstance(error, ConnectionRefusedError):
         return f"dial tcp {address.host}:{address.port}: connect: connection refused"

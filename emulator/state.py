@@ -113,9 +113,10 @@ class State:
 
     def retrying(self, attempt: Callable[[], Json | None]) -> Json:
         """Repeat an optimistic write until no concurrent write conflicts with it."""
-        while (result := attempt()) is None:
-            pass
-        return result
+        while True:
+            result = attempt()
+            if result is not None:
+                return result
 
 
 def collection_of(resource: Resource) -> CollectionKey:

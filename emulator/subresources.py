@@ -116,7 +116,9 @@ def scale_paths(kind: Kind) -> Mapping[str, tuple[str, ...]]:
 
 def _at(object_: Any, path: tuple[str, ...] | None) -> Any:
     for part in path or ("",):
-        object_ = object_.get(part) if isinstance(object_, dict) else None
+        if not isinstance(object_, dict):
+            return None
+        object_ = object_.get(part)
     return object_
 
 
@@ -129,11 +131,14 @@ def _scale(kind: Kind, object_: Json) -> Json:
     if selector:
         status["selector"] = selector
     replicas = _at(object_, paths.get("specReplicasPath"))
+    spec: Json = {}
+    if replicas:
+        spec["replicas"] = replicas
     return {
         "kind": "Scale",
         "apiVersion": "autoscaling/v1",
         "metadata": {name: metadata[name] for name in kept if name in metadata},
-        "spec": {"replicas": replicas} if replicas else {},
+        "spec": spec,
         "status": status,
     }
 

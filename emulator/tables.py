@@ -28,8 +28,7 @@ def accepted(header: str | None) -> ResponseFormat:
     if not header:
         return ResponseFormat()
     for clause in header.split(","):
-        media, *parameters = (part.strip() for part in clause.split(";"))
-        given = dict(part.partition("=")[::2] for part in parameters)
+        media, given = _media_range(clause)
         shape = given.get("as", "")
         if shape and not (
             shape in _SHAPES and given.get("g") == "meta.k8s.io" and given.get("v") == "v1"
@@ -40,6 +39,16 @@ def accepted(header: str | None) -> ResponseFormat:
         if media in ("*/*", "application/*"):
             return ResponseFormat(JSON, shape)
     raise not_acceptable()
+
+
+def _media_range(clause: str) -> tuple[str, dict[str, str]]:
+    """Split one entry of an Accept header into its media type and its parameters."""
+    media, *parts = clause.split(";")
+    parameters = {}
+    for part in parts:
+        name, _, value = part.strip().partition("=")
+        parameters[name] = value
+    return media.strip(), parameters
 
 
 def not_acceptable() -> Exception:
@@ -55,13 +64,17 @@ def listed(resource: Resource, result: ListResult) -> Json:
     items: Sequence[Json] = result.items
     if not resource.custom:
         # Items of built-in lists omit kind and apiVersion.
-        items = [{k: v for k, v in one.items() if k not in ("kind", "apiVersion")} for one in items]
+        items = [_without_type(item) for item in items]
     return {
         "kind": resource.list_kind or f"{resource.kind}List",
         "apiVersion": resource.api_version,
         "metadata": metadata,
         "items": items,
     }
+
+
+def _without_type(object_: Json) -> Json:
+    return {name: value for name, value in object_.items() if name not in ("kind", "apiVersion")}
 
 
 def partial(object_: Json) -> Json:
@@ -103,7 +116,9 @@ class TableBuilder:
 
     def table(self, metadata: Json, objects: Sequence[Json], *, heading: bool = True) -> Json:
         """Return a Table. A watch includes the column definitions only in its first event."""
-        definitions = [column.to_wire() for column in self._columns] if heading else None
+        definitions = None
+        if heading:
+            definitions = [column.to_wire() for column in self._columns]
         return {
             "kind": "Table",
             "apiVersion": META,
@@ -117,9 +132,10 @@ class TableBuilder:
 
     def one(self, object_: Json, *, heading: bool = True) -> Json:
         version = object_["metadata"].get("resourceVersion")
-        return self.table(
-            {"resourceVersion": version} if version else {}, [object_], heading=heading
-        )
+        metadata = {}
+        if version:
+            metadata["resourceVersion"] = version
+        return self.table(metadata, [object_], heading=heading)
 
     def _rows(self, objects: Sequence[Json]) -> Iterator[Json]:
         for object_ in objects:

@@ -24,7 +24,9 @@ def whole_number(least: int, most: int) -> Callable[[str], int]:
     """Return the `type` of a flag that takes a whole number within bounds."""
 
     def read(text: str) -> int:
-        number = int(text) if text.isascii() and text.isdigit() and len(text) <= 18 else -1
+        number = -1
+        if text.isascii() and text.isdigit() and len(text) <= 18:
+            number = int(text)
         if not least <= number <= most:
             raise argparse.ArgumentTypeError(f"must be from {least} to {most}: {text!r}")
         return number
@@ -34,10 +36,13 @@ def whole_number(least: int, most: int) -> Callable[[str], int]:
 
 def plain(text: str) -> str:
     """Escape unprintable characters."""
-    return "".join(
-        character if character.isprintable() else character.encode("unicode_escape").decode("ascii")
-        for character in text
-    )
+    return "".join(_escaped(character) for character in text)
+
+
+def _escaped(character: str) -> str:
+    if character.isprintable():
+        return character
+    return character.encode("unicode_escape").decode("ascii")
 
 
 def one_line(message: str) -> str:

@@ -106,14 +106,22 @@ class ServerWatch:
             if not now and not before:
                 return
             deleted_object = not now
-            type_ = "DELETED" if deleted_object else "MODIFIED" if before else "ADDED"
-        key = (type_ + ("!" if deleted_object else ""), self._target.resource.api_version)
+            if deleted_object:
+                type_ = "DELETED"
+            elif before:
+                type_ = "MODIFIED"
+            else:
+                type_ = "ADDED"
+        # A watch with a selector shows another state in a DELETED event, so it has its own key.
+        variant = f"{type_}!" if deleted_object else type_
+        key = (variant, self._target.resource.api_version)
         event = change.events.get(key)
         if event is None:
-            object_ = self._kind.convert(
-                change.deleted_object() if deleted_object else change.object
-            )
-            event = change.events[key] = Event(type_, object_)
+            object_ = change.object
+            if deleted_object:
+                object_ = change.deleted_object()
+            event = Event(type_, self._kind.convert(object_))
+            change.events[key] = event
         self._queue.append(event)
 
     def _bookmark(self, annotations: Mapping[str, str]) -> Event:
@@ -156,7 +164,9 @@ class ServerWatch:
         now = self._state.clock.monotonic()
         last = self._deadline - BOOKMARK_BEFORE_END_SECONDS
         pause = _BOOKMARK_HEARTBEATS * self._state.heartbeat_seconds
-        return min(now + pause, last if last > now else self._deadline)
+        if last > now:
+            return min(now + pause, last)
+        return min(now + pause, self._deadline)
 
     def _due_bookmark(self) -> Event | None:
         """Return a bookmark at the current version, unless a change came in the meantime."""
@@ -217,8 +227,9 @@ class WatchBody:
         event = next(self._events)
         if self._shape is None:
             return event.line()
-        shown = event.object if event.type == "ERROR" else self._shape(event.object)
-        return self._encode(event.type, shown)
+        if event.type == "ERROR":
+            return self._encode(event.type, event.object)
+        return self._encode(event.type, self._shape(event.object))
 
     def close(self) -> None:
         self._stream.close()

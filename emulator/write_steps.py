@@ -52,10 +52,14 @@ class WriteSteps:
         return patcher.patch(write.target, patch, current)
 
     def field_write(self, write: Write) -> FieldWrite:
+        operation = "Apply" if write.applied else "Update"
+        written_at = ""
+        if write.target.subresource != "scale":
+            written_at = self._state.now()
         return FieldWrite(
             manager=write.options.field_manager or write.caller.manager,
-            operation="Apply" if write.applied else "Update",
-            time="" if write.target.subresource == "scale" else self._state.now(),
+            operation=operation,
+            time=written_at,
             subresource=write.target.subresource,
             force=write.options.force,
             schema=write.kind.schema,
@@ -104,12 +108,19 @@ class WriteSteps:
         """Return the admission attributes of a write."""
         name = (object_ or old or {"metadata": {}})["metadata"].get("name", "")
         kind = "CreateOptions" if write.operation == "CREATE" else "UpdateOptions"
+        target = write.target
+        if target.name != name:
+            target = replace(target, name=name)
+        if write.shown and object_:
+            object_ = write.shown(object_)
+        if write.shown and old:
+            old = write.shown(old)
         return Attributes(
             caller=write.caller,
             operation=write.operation,
-            target=write.target if write.target.name == name else replace(write.target, name=name),
-            object=write.shown(object_) if write.shown and object_ else object_,
-            old_object=write.shown(old) if write.shown and old else old,
+            target=target,
+            object=object_,
+            old_object=old,
             options=write.options.to_wire(kind),
             dry_run=write.options.dry_run,
         )

@@ -122,9 +122,9 @@ class Writes:
 
     def _applied_creation(self, write: Write, patch: Patch) -> Outcome:
         target = write.target
-        uid = (
-            (patch.body.get("metadata") or {}).get("uid") if isinstance(patch.body, dict) else None
-        )
+        uid = None
+        if isinstance(patch.body, dict):
+            uid = (patch.body.get("metadata") or {}).get("uid")
         if uid:
             text = (
                 f"uid mismatch: the provided object specified uid {uid}, and no existing object "
@@ -138,10 +138,13 @@ class Writes:
 
     def _creation(self, write: Write, object_: Json) -> Outcome:
         metadata = object_["metadata"]
-        prefix = "" if metadata.get("name") else metadata.get("generateName", "")
+        prefix = ""
+        if not metadata.get("name"):
+            prefix = metadata.get("generateName", "")
         for attempt in range(_NAME_ATTEMPTS):
-            draft = copied(object_) if prefix else object_
+            draft = object_
             if prefix:
+                draft = copied(object_)
                 draft["metadata"]["name"] = prefix + self._state.suffix(prefix)
             try:
                 return Outcome(self._created(write, draft), 201, tuple(write.warnings))

@@ -157,7 +157,9 @@ class DemoCluster:
         def probe() -> Json | None:
             headers = {"Accept": _TABLE}
             answer = self._kubectl.call("GET", server + path, token=token, headers=headers)
-            found: Json = json.loads(answer.body) if answer.status == HTTPStatus.OK else {}
+            if answer.status != HTTPStatus.OK:
+                return None
+            found: Json = json.loads(answer.body)
             return found or None
 
         return self.until(probe, f"{path} answers", RESPONSE_SECONDS)
@@ -172,8 +174,12 @@ class DemoCluster:
 
     def _counter(self, node: str, name: str, label: str) -> Counter[str]:
         page = str(self._get_from_plugin(node, "/metrics"), "utf-8")
-        samples = (one for family in text_string_to_metric_families(page) for one in family.samples)
-        return Counter({one.labels[label]: int(one.value) for one in samples if one.name == name})
+        counts: Counter[str] = Counter()
+        for family in text_string_to_metric_families(page):
+            for sample in family.samples:
+                if sample.name == name:
+                    counts[sample.labels[label]] = int(sample.value)
+        return counts
 
     def downloads(self, node: str) -> list[Json]:
         """Return the downloads that run on a node now."""
@@ -189,7 +195,9 @@ class DemoCluster:
 
 def new_object(api_version: str, kind: str, name: str, namespace: str = "") -> Json:
     """Return an object that has only its type and its name."""
-    metadata: Json = {"name": name, "namespace": namespace} if namespace else {"name": name}
+    metadata: Json = {"name": name}
+    if namespace:
+        metadata["namespace"] = namespace
     return {"apiVersion": api_version, "kind": kind, "metadata": metadata}
 
 

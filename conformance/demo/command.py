@@ -75,7 +75,7 @@ def _choose_model(args: argparse.Namespace, screen: Screen, exits: ExitStack) ->
     except HubFault as fault:
         if fault.answered:
             raise
-        # Whoever names a repository wants that one, and a script would take another for it.
+        # No fallback for a named repository: a script would not notice the substitution.
         if args.repository:
             advice = "check HTTPS_PROXY, SSL_CERT_FILE and HF_ENDPOINT, or try --generated"
             raise HubFault(fault.reason, f"{fault}: {advice}") from None

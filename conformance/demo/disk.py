@@ -23,7 +23,7 @@ def choose_folder(size_bytes: int) -> Path:
     """Return TMPDIR, or if it is unset /tmp or /var/tmp, provided that it has enough space.
 
     Raises:
-        HostFault: none can.
+        HostFault: no such folder has enough space.
     """
     folders = [Path(tempfile.gettempdir())]
     if not os.environ.get("TMPDIR") and os.access(_LARGE_TEMPORARY, os.W_OK):
@@ -33,10 +33,11 @@ def choose_folder(size_bytes: int) -> Path:
     for folder in folders:
         if size_bytes > IN_MEMORY_BYTES and _is_in_memory(folder):
             reasons.append(f"{folder} is in memory")
-        elif (free_bytes := shutil.disk_usage(folder).free) < needed_bytes:
-            reasons.append(f"{folder} has {format_size(free_bytes)} free")
-        else:
+            continue
+        free_bytes = shutil.disk_usage(folder).free
+        if free_bytes >= needed_bytes:
             return folder
+        reasons.append(f"{folder} has {format_size(free_bytes)} free")
     raise HostFault(
         f"the nodes' copies need {format_size(needed_bytes)} of disk, but "
         f"{' and '.join(reasons)}: set TMPDIR to a folder with room, or choose files with --allow"

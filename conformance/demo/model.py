@@ -121,7 +121,7 @@ def open_repository(selection: Selection, hub: RemoteHub) -> Model:
     )
     taken = FileSelection(selection.patterns)
     try:
-        # Not a command's long wait: without a hub, the demo should soon go on.
+        # Wait less than the commands do, so that the demo falls back quickly without a hub.
         with open_hub(_KIND, access, hub.ca_pem, slow_servers=SlowServers()) as client:
             commit = client.resolve(selection.repository, selection.revision, hub.token)
             client.probe(selection.repository, commit, hub.token)

@@ -64,7 +64,9 @@ class Outcome:
 
     def show(self, screen: Screen) -> None:
         """Print the model, and where each node got it from."""
-        hub = f"{self.hub} (emulated)" if self.emulated_hub else self.hub
+        hub = self.hub
+        if self.emulated_hub:
+            hub += " (emulated)"
         screen.rows([], [["model", f"{self.repository}, {self.size}"], ["from", hub]])
         screen.say("")
         screen.rows(

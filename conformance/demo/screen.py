@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import textwrap
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager, nullcontext
+from contextlib import ExitStack, contextmanager
 from typing import Any, Protocol
 
 from rich.cells import cell_len, set_cell_size
@@ -54,8 +54,11 @@ class Screen:
 
     def check(self, text: str, *, ok: bool) -> None:
         """Print a check and whether it passed."""
-        mark, style = ("✔", "green") if ok else ("✘", "bold red")
-        self._console.print(Text.assemble("   ", (mark, style), " ", text), soft_wrap=True)
+        if ok:
+            mark = ("✔", "green")
+        else:
+            mark = ("✘", "bold red")
+        self._console.print(Text.assemble("   ", mark, " ", text), soft_wrap=True)
 
     @contextmanager
     def progress_bar(self, label: str, *, transient: bool = False) -> Iterator[ProgressBar]:
@@ -68,7 +71,9 @@ class Screen:
         )
         hidden = transient and not self._console.is_terminal
         progress = Progress(*columns, console=self._console, transient=transient)
-        with nullcontext() if hidden else progress:
+        with ExitStack() as stack:
+            if not hidden:
+                stack.enter_context(progress)
             task = progress.add_task(label, total=None)
 
             def show(done_bytes: int, total_bytes: int) -> None:
@@ -80,10 +85,11 @@ class Screen:
         """Draw a `meta.k8s.io/v1` Table as kubectl would: columns of priority 0, no frame."""
         columns = table["columnDefinitions"]
         shown = [index for index, column in enumerate(columns) if not column["priority"]]
-        self.rows(
-            [columns[index]["name"].upper() for index in shown],
-            [[_cell(row["cells"][index]) for index in shown] for row in table["rows"]],
-        )
+        titles = [columns[index]["name"].upper() for index in shown]
+        rows = []
+        for row in table["rows"]:
+            rows.append([_cell(row["cells"][index]) for index in shown])
+        self.rows(titles, rows)
 
     def rows(self, titles: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
         """Draw a plain table without truncating cells, like kubectl."""

@@ -77,8 +77,10 @@ class _Steps:
         for namespace in (OWNER, STRANGER):
             self._client.create(new_object("v1", "Namespace", namespace))
         screen.say(f"the nodes' caches are in {demo.cluster.folder} until the demo ends")
-        how = "the kernel, in a private mount namespace"
-        screen.say(f"mounts by {how if demo.kernel_mounts else 'an emulated table (not root)'}")
+        if demo.kernel_mounts:
+            screen.say("mounts by the kernel, in a private mount namespace")
+        else:
+            screen.say("mounts by an emulated table (not root)")
 
     def _resolve(self) -> None:
         model = self._model
@@ -230,12 +232,16 @@ class _Steps:
                 read_bytes += count
                 bar(read_bytes, manifest.size_bytes)
 
-            same = set(mount.files()) == {entry.path for entry in manifest.entries} and all(
+            same_paths = set(mount.files()) == {entry.path for entry in manifest.entries}
+            same = same_paths and all(
                 has_digest(mount.folder / entry.path, entry, on_read) for entry in manifest.entries
             )
         self._check("it runs; every file read through the mount has the hub's hash", ok=same)
-        weights = (path for path in mount.files() if path.endswith(".safetensors"))
-        if sizes := [size for path in weights for size in tensor_sizes(mount.folder / path)]:
+        sizes: list[int] = []
+        for path in mount.files():
+            if path.endswith(".safetensors"):
+                sizes += tensor_sizes(mount.folder / path)
+        if sizes:
             self._screen.say(f"  {len(sizes):,} tensors, {sum(sizes):,} parameters")
         try:
             mount.write("intruder", b"")

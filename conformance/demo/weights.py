@@ -32,7 +32,8 @@ def generate_model(folder: Path) -> None:
         }
         for layer in range(_LAYERS)
     }
-    header, random = json.dumps(tensors).encode(), Random(0)  # noqa: S311 - no secret
+    header = json.dumps(tensors).encode()
+    random = Random(0)  # noqa: S311 - no secret
     folder.mkdir(parents=True, exist_ok=True)
     config = {"hidden_size": _WIDTH, "num_hidden_layers": _LAYERS}
     (folder / "config.json").write_text(json.dumps(config), encoding="utf-8")
@@ -60,7 +61,9 @@ def tensor_sizes(file: Path) -> list[int]:
     """Return the number of parameters of each tensor; none if the file is not safetensors."""
     with file.open("rb") as content:
         length = int.from_bytes(content.read(_LENGTH_BYTES), "little")
-        header = content.read(length) if length <= _MAX_HEADER_BYTES else b""
+        if length > _MAX_HEADER_BYTES:
+            return []
+        header = content.read(length)
     try:
         tensors = json.loads(header)
         return [

@@ -120,7 +120,10 @@ class RequestAuthenticator:
                 raise self._impersonation_denied(caller, access, decision.reason, request)
         if name.startswith(PREFIX) and not groups:
             groups = account_groups(name.removeprefix(PREFIX).partition(":")[0])
-        everyone = "system:unauthenticated" if name == ANONYMOUS.name else AUTHENTICATED
+        if name == ANONYMOUS.name:
+            everyone = "system:unauthenticated"
+        else:
+            everyone = AUTHENTICATED
         if everyone not in groups:
             groups = (*groups, everyone)
         return Caller(name, groups, uid, extra, caller.user_agent)

@@ -45,7 +45,10 @@ class NodeAuthorizer:
 
     def decide(self, access: Access) -> Decision:
         node = node_name(access.caller)
-        own = self._decide(node, access) if node else Decision(allowed=False)
+        if node:
+            own = self._decide(node, access)
+        else:
+            own = Decision(allowed=False)
         if own.allowed:
             return own
         general = self._rbac.decide(access)

@@ -44,7 +44,9 @@ class Rbac:
                 return Decision(allowed=True, reason=f"RBAC: allowed by {granted.binding_text}")
         if not errors:
             return Decision(allowed=False)
-        listed = errors[0] if len(errors) == 1 else "[" + ", ".join(errors) + "]"
+        listed = ", ".join(errors)
+        if len(errors) > 1:
+            listed = f"[{listed}]"
         return Decision(allowed=False, reason=f"RBAC: {listed}")
 
     def granted(self, caller: Caller, namespace: str) -> Iterator[Granted]:
@@ -62,7 +64,9 @@ class Rbac:
         if subject is None:
             return
         role = binding["roleRef"]
-        name = binding["metadata"]["name"] + (f"/{namespace}" if namespace else "")
+        name = binding["metadata"]["name"]
+        if namespace:
+            name += f"/{namespace}"
         subject_text = _described(subject, namespace)
         binding_text = f'{kind} "{name}" of {role["kind"]} "{role["name"]}" to {subject_text}'
         rules = self._rules(role, namespace)

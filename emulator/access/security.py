@@ -95,7 +95,11 @@ class Security:
     def user_token(self, user: str) -> str:
         """Return a new static token for a user; `admin` is the cluster administrator."""
         token = secrets.token_urlsafe(32)
-        self.credentials.add(token, ADMIN if user == "admin" else Caller(user, (AUTHENTICATED,)))
+        if user == "admin":
+            caller = ADMIN
+        else:
+            caller = Caller(user, (AUTHENTICATED,))
+        self.credentials.add(token, caller)
         return token
 
     def _found(self, plural: str, namespace: str, name: str) -> Json:

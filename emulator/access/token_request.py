@@ -130,7 +130,9 @@ class TokenRequests:
             return {}
         kind = reference.get("kind", "")
         version = reference.get("apiVersion", "")
-        resource = _BINDABLE.get(kind) if version == "v1" else None
+        resource = None
+        if version == "v1":
+            resource = _BINDABLE.get(kind)
         if resource is None or (kind == "Node" and not self._features.token_binds_node):
             group, _, bare = version.rpartition("/")
             raise bad_request(f"cannot bind token to object of type {group}/{bare}, Kind={kind}")
@@ -148,10 +150,13 @@ class TokenRequests:
         if reference.get("uid") not in {None, uid}:
             raise conflict("", kind, name, _UID_MISMATCH.format(reference["uid"]))
         bound = {kind.lower(): BoundObject(name, uid)}
-        node = found["spec"].get("nodeName") if kind == "Pod" else ""
+        if kind != "Pod":
+            return bound
+        node = found["spec"].get("nodeName")
         if node and self._features.token_names_node:
             known = self._objects.get(("", "nodes"), "", node)
-            bound["node"] = BoundObject(node, known["metadata"]["uid"] if known else "")
+            node_uid = known["metadata"]["uid"] if known else ""
+            bound["node"] = BoundObject(node, node_uid)
         return bound
 
 

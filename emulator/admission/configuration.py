@@ -18,11 +18,9 @@ def validation_error(attributes: Attributes) -> ApiError | None:
     resource = attributes.target.resource
     if resource.group != GROUP or resource.plural not in _PLURALS or attributes.object is None:
         return None
-    causes = [
-        cause
-        for index, webhook in enumerate(attributes.object.get("webhooks") or ())
-        for cause in _errors(f"webhooks[{index}]", webhook)
-    ]
+    causes: list[Cause] = []
+    for index, webhook in enumerate(attributes.object.get("webhooks") or ()):
+        causes.extend(_errors(f"webhooks[{index}]", webhook))
     if not causes:
         return None
     return invalid(GROUP, resource.kind, attributes.object["metadata"]["name"], causes)

@@ -49,8 +49,10 @@ class Policies:
         self._check_policy(attributes)
         for binding in self._state.store.all(_BINDINGS):
             policy = self._state.store.get(_POLICIES, "", binding["spec"].get("policyName", ""))
-            match = self._match(policy, binding, attributes) if policy is not None else None
-            if policy is not None and match is not None:
+            if policy is None:
+                continue
+            match = self._match(policy, binding, attributes)
+            if match is not None:
                 self._evaluate(policy, binding, match, attributes, warn)
 
     def _match(self, policy: Json, binding: Json, attributes: Attributes) -> Match | None:

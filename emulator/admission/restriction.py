@@ -45,7 +45,9 @@ class NodeRestriction:
             ("storage.k8s.io", "csinodes"): _csi_node,
             ("coordination.k8s.io", "leases"): _lease,
         }.get(attributes.target.resource.collection)
-        reason = check(node, attributes) if check else ""
+        if check is None:
+            return None
+        reason = check(node, attributes)
         if reason:
             raise forbidden(attributes.target.resource, _name(attributes), reason)
         return None
@@ -114,7 +116,9 @@ class NodeRestriction:
     def _drivers(self, pod: Json) -> Iterable[Json]:
         for volume in pod["spec"].get("volumes") or ():
             name = (volume.get("csi") or {}).get("driver")
-            driver = self._store.get(("storage.k8s.io", "csidrivers"), "", name) if name else None
+            if not name:
+                continue
+            driver = self._store.get(("storage.k8s.io", "csidrivers"), "", name)
             if driver is not None:
                 yield driver
 

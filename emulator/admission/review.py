@@ -32,9 +32,13 @@ class WebhookResponse:
 def request(attributes: Attributes, shown_as: Resource, uid: str) -> Json:
     """Return the review of a write, in the version of the resource that the webhook wants."""
     own = attributes.target.resource
-    content = attributes.object if attributes.object is not None else attributes.old_object
+    content = attributes.object
+    if content is None:
+        content = attributes.old_object
     requested = _kind(content, own)
-    kind = requested if shown_as == own else {**requested, "version": shown_as.version}
+    kind = requested
+    if shown_as != own:
+        kind = {**requested, "version": shown_as.version}
     subresource = attributes.target.subresource
     review: Json = {"uid": uid, "kind": kind, "resource": _resource(shown_as)}
     if subresource:
@@ -61,7 +65,9 @@ def request(attributes: Attributes, shown_as: Resource, uid: str) -> Json:
 
 def parse_response(body: Any, uid: str, *, mutating: bool) -> WebhookResponse:
     """Parse a webhook's response. Raises WebhookError if it violates the protocol."""
-    response = body.get("response") if isinstance(body, dict) else None
+    response = None
+    if isinstance(body, dict):
+        response = body.get("response")
     if not isinstance(response, dict):
         raise _invalid("webhook response was absent")
     if response.get("uid") != uid:
@@ -86,7 +92,10 @@ def denial(webhook: str, status: Json | None) -> ApiError:
     result["status"] = "Failure"
     why = result.get("message") or result.get("reason")
     denied = f"admission webhook {shown(webhook)} denied the request"
-    result["message"] = f"{denied}: {why}" if why else f"{denied} without explanation"
+    if why:
+        result["message"] = f"{denied}: {why}"
+    else:
+        result["message"] = f"{denied} without explanation"
     return ApiError(result)
 
 

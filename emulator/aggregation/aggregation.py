@@ -61,13 +61,15 @@ class Aggregation:
         """Yield the group versions of extension servers, available or not."""
         for found, available in self._services():
             spec = found["spec"]
-            resources = self._availability.served(found["metadata"]["name"])
+            resources = tuple(self._availability.served(found["metadata"]["name"]))
+            if not available:
+                resources = ()
             yield RemoteVersion(
                 group=spec["group"],
                 version=spec["version"],
                 priorities=(spec["groupPriorityMinimum"], spec["versionPriority"]),
                 available=available,
-                resources=tuple(resources) if available else (),
+                resources=resources,
             )
 
     def forward(self, caller: Caller, request: Request, audit_id: str) -> Response | None:
@@ -126,7 +128,9 @@ class Aggregation:
             ("X-Forwarded-Uri", request.path),
             *self._proxy.headers(caller),
         ]
-        target = f"{request.path}?{request.query}" if request.query else request.path
+        target = request.path
+        if request.query:
+            target += f"?{request.query}"
         return BackendRequest(request.method, target, tuple(headers), request.body)
 
 

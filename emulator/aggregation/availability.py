@@ -111,12 +111,13 @@ class AvailabilityController:
             with self._wake:
                 if name in self._due or not self._is_remote(name):
                     continue  # already queued again, or needs no periodic check
-                backoff = min(
-                    self._backoffs.get(name, _FIRST_RETRY_SECONDS) * 2, _LONGEST_RETRY_SECONDS
-                )
-                self._backoffs[name] = _FIRST_RETRY_SECONDS if reached else backoff
-                resync = _RESYNC_HEARTBEATS * self._client.api.heartbeat_seconds
-                wait = resync if reached else backoff
+                if reached:
+                    self._backoffs[name] = _FIRST_RETRY_SECONDS
+                    wait = _RESYNC_HEARTBEATS * self._client.api.heartbeat_seconds
+                else:
+                    previous = self._backoffs.get(name, _FIRST_RETRY_SECONDS)
+                    wait = min(previous * 2, _LONGEST_RETRY_SECONDS)
+                    self._backoffs[name] = wait
                 self._due[name] = self._clock.monotonic() + wait
 
     def _is_remote(self, name: str) -> bool:
@@ -129,10 +130,13 @@ class AvailabilityController:
             while not self._stopped:
                 now = self._clock.monotonic()
                 name = min(self._due, key=self._due.__getitem__, default=None)
-                if name is not None and self._due[name] <= now:
+                if name is None:
+                    self._clock.wait(self._wake, None)
+                elif self._due[name] > now:
+                    self._clock.wait(self._wake, self._due[name] - now)
+                else:
                     del self._due[name]
                     return name
-                self._clock.wait(self._wake, None if name is None else self._due[name] - now)
         return None
 
     def _check(self, name: str) -> bool:
@@ -142,13 +146,8 @@ class AvailabilityController:
             self._local.reconcile(name)
             return True
         reason, message = self._state(found["spec"], name)
-        condition = new_condition(
-            "Available",
-            "True" if reason == "Passed" else "False",
-            reason,
-            message,
-            time(self._clock.now()),
-        )
+        status = "True" if reason == "Passed" else "False"
+        condition = new_condition("Available", status, reason, message, time(self._clock.now()))
         self._write(found, condition)
         return reason == "Passed" or reason in _WAITING
 
@@ -240,5 +239,7 @@ def _resources(body: bytes) -> list[Json]:
         listed: Any = json.loads(body)
     except ValueError:
         return []
-    resources = listed.get("resources") if isinstance(listed, dict) else None
-    return [one for one in resources or () if isinstance(one, dict) and "name" in one]
+    if not isinstance(listed, dict):
+        return []
+    resources = listed.get("resources") or ()
+    return [one for one in resources if isinstance(one, dict) and "name" in one]

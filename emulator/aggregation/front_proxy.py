@@ -51,19 +51,21 @@ class FrontProxy:
     def objects(self) -> Iterator[Json]:
         """Yield the ConfigMap with the CAs and header names, and the Role that may read it."""
         meta = {"namespace": "kube-system"}
+        data = {
+            "client-ca-file": self._client_ca_pem,
+            "requestheader-allowed-names": json.dumps([CLIENT_NAME]),
+            "requestheader-client-ca-file": self.authority_pem,
+            "requestheader-extra-headers-prefix": '["X-Remote-Extra-"]',
+            "requestheader-group-headers": '["X-Remote-Group"]',
+        }
+        if self._sends_uid:
+            data["requestheader-uid-headers"] = '["X-Remote-Uid"]'
+        data["requestheader-username-headers"] = '["X-Remote-User"]'
         yield {
             "apiVersion": "v1",
             "kind": "ConfigMap",
             "metadata": {**meta, "name": CONFIGURATION},
-            "data": {
-                "client-ca-file": self._client_ca_pem,
-                "requestheader-allowed-names": json.dumps([CLIENT_NAME]),
-                "requestheader-client-ca-file": self.authority_pem,
-                "requestheader-extra-headers-prefix": '["X-Remote-Extra-"]',
-                "requestheader-group-headers": '["X-Remote-Group"]',
-                **({"requestheader-uid-headers": '["X-Remote-Uid"]'} if self._sends_uid else {}),
-                "requestheader-username-headers": '["X-Remote-User"]',
-            },
+            "data": data,
         }
         rule = {
             "apiGroups": [""],

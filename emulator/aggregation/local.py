@@ -26,7 +26,8 @@ class LocalServices:
         for group, version in sorted(served):
             priority = GROUP_PRIORITIES.get(group)
             if priority:
-                self._create(group, version, "onstart", (priority, 15 if group else 1))
+                version_priority = 15 if group else 1
+                self._create(group, version, "onstart", (priority, version_priority))
 
     def names_for(self, definition: Json) -> list[str]:
         """Return the names of the APIServices of a CRD."""
@@ -46,12 +47,15 @@ class LocalServices:
 
     def _declared(self, group: str, version: str) -> bool:
         """Return whether an established CRD serves this version."""
-        return any(
-            one["spec"]["group"] == group
-            and condition_of(one, "Established")["status"] == "True"
-            and any(v["name"] == version and v.get("served") for v in one["spec"]["versions"])
-            for one in self._store.all(DEFINITIONS)
-        )
+        for definition in self._store.all(DEFINITIONS):
+            spec = definition["spec"]
+            if spec["group"] != group:
+                continue
+            if condition_of(definition, "Established")["status"] != "True":
+                continue
+            if any(one["name"] == version and one.get("served") for one in spec["versions"]):
+                return True
+        return False
 
     def _create(self, group: str, version: str, managed: str, priorities: tuple[int, int]) -> None:
         self._client.create(

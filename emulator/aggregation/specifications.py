@@ -69,7 +69,9 @@ class OpenApiAggregator:
     def _documents(self, path: str) -> Iterator[tuple[Json, Json]]:
         for service, available in self._services():
             name = service["metadata"]["name"], path
-            document = self._fetch(service["spec"], path) if available else None
+            document = None
+            if available:
+                document = self._fetch(service["spec"], path)
             with self._lock:
                 if document is not None:
                     self._last_good[name] = document
@@ -81,7 +83,11 @@ class OpenApiAggregator:
         """Fetch a document; return None on failure."""
         try:
             status, body = self._backends.get(spec, path, caller=AGGREGATOR)
-            found = json.loads(body) if status == 200 else {} if status == 404 else None
+            if status == 404:
+                return {}
+            if status != 200:
+                return None
+            found = json.loads(body)
         except (BackendError, ServiceError, ValueError):
             return None
         if not isinstance(found, dict):
@@ -119,13 +125,14 @@ def _used(root: Any, definitions: Mapping[str, Any]) -> Json:
 
 
 def _references(value: Any) -> Iterator[str]:
-    children = (
-        value.values() if isinstance(value, dict) else value if isinstance(value, list) else ()
-    )
-    for child in children:
-        yield from _references(child)
-    if isinstance(value, dict) and isinstance(value.get("$ref"), str):
-        yield value["$ref"].removeprefix(_DEFINITIONS)
+    if isinstance(value, list):
+        for child in value:
+            yield from _references(child)
+    elif isinstance(value, dict):
+        for child in value.values():
+            yield from _references(child)
+        if isinstance(value.get("$ref"), str):
+            yield value["$ref"].removeprefix(_DEFINITIONS)
 
 
 def _renamed(value: Any, names: Mapping[str, str]) -> Any:

@@ -103,7 +103,9 @@ class _CelParser:
     """A recursive descent parser with one token of lookahead."""
 
     def __init__(self, source: str, schemas: dict[str, Json | None]) -> None:
-        self.source, self.schemas, self.used = source, schemas, set[str]()
+        self.source = source
+        self.schemas = schemas
+        self.used: set[str] = set()
         self.position = self.start = 0
         self.kind = self.text = ""
         self.advance()
@@ -132,14 +134,13 @@ class _CelParser:
         self.kind = next(
             name for name in ("float", "int", "string", "name", "op") if found[name] is not None
         )
-        self.text, self.start, self.position = found[self.kind], found.start(self.kind), found.end()
+        self.text = found[self.kind]
+        self.start = found.start(self.kind)
+        self.position = found.end()
         if self.kind == "string":
-            body = self.text[1:-1]
-            self.text = (
-                body
-                if found["raw"]
-                else re.sub(r"\\(.)", lambda one: _ESCAPES.get(one[1], one[0]), body)
-            )
+            self.text = self.text[1:-1]
+            if not found["raw"]:
+                self.text = re.sub(r"\\(.)", lambda one: _ESCAPES.get(one[1], one[0]), self.text)
 
     def take(self, text: str) -> bool:
         """Consume an operator if it is next."""
@@ -161,10 +162,13 @@ class _CelParser:
         yes = self.ternary()
         self.expect(":")
         no = self.ternary()
-        test = condition.eval
-        then = yes.eval
-        otherwise = no.eval
-        return CompiledNode(lambda scope: then(scope) if as_bool(test(scope)) else otherwise(scope))
+
+        def evaluate(scope: Scope) -> Any:
+            if as_bool(condition.eval(scope)):
+                return yes.eval(scope)
+            return no.eval(scope)
+
+        return CompiledNode(evaluate)
 
     def binary(self, level: int) -> CompiledNode:
         """Parse the binary operators of one precedence level."""
@@ -198,13 +202,15 @@ class _CelParser:
                 if self.kind != "name":
                     self.fail(f"Syntax error: mismatched input '{name}'")
                 self.advance()
-                node = self.method(node, name) if self.take("(") else self.select(node, name, at)
+                if self.take("("):
+                    node = self.method(node, name)
+                else:
+                    node = self.select(node, name, at)
             elif self.take("["):
                 index = self.ternary()
                 self.expect("]")
-                items = (node.schema or {}).get("items") or (node.schema or {}).get(
-                    "additionalProperties"
-                )
+                container = node.schema or {}
+                items = container.get("items") or container.get("additionalProperties")
                 schema = items if isinstance(items, dict) else None
                 node = CompiledNode(indexed(node.eval, index.eval), schema)
             else:

@@ -8,5 +8,7 @@ class ChartError(Exception):
 
     def __init__(self, message: str, *, place: str = "") -> None:
         """`place` is the template and line, where known."""
-        super().__init__(f"{place}: {message}" if place else message)
+        if place:
+            message = f"{place}: {message}"
+        super().__init__(message)
         self.place = place

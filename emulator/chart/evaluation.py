@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from emulator.chart.errors import ChartError
@@ -59,11 +59,10 @@ class Renderer:
                 yield node.text
                 continue
             try:
-                yield from (
-                    self._output(node, scope)
-                    if isinstance(node, Output)
-                    else self._block(name, node, scope)
-                )
+                if isinstance(node, Output):
+                    yield from self._output(node, scope)
+                else:
+                    yield from self._block(name, node, scope)
             except ChartError as error:
                 if error.place:  # the innermost place is the one to look at
                     raise
@@ -77,17 +76,19 @@ class Renderer:
             yield printed(value)
         elif node.declares:
             scope.variables[node.variable] = value
-        elif (holder := scope.holder(node.variable)) is not None:
-            holder.variables[node.variable] = value
         else:
-            raise ChartError(f"{node.variable} is not declared")
+            holder = scope.holder(node.variable)
+            if holder is None:
+                raise ChartError(f"{node.variable} is not declared")
+            holder.variables[node.variable] = value
 
     def _block(self, name: str, node: Block, scope: _Scope) -> Iterator[str]:
         value = self._value(node.expression, scope)
         if node.keyword == "range":
             yield from self._range(name, node, value, scope)
         elif value:
-            inner = scope.inner(value if node.keyword == "with" else scope.dot)
+            dot = value if node.keyword == "with" else scope.dot
+            inner = scope.inner(dot)
             inner.variables.update(dict.fromkeys(node.variables, value))
             yield from self._walk(name, node.body, inner)
         else:
@@ -98,13 +99,13 @@ class Renderer:
         if not value:
             yield from self._walk(name, node.otherwise, scope.inner(scope.dot))
             return
-        if not isinstance(value, Mapping | list):
+        pairs: Iterable[tuple[Value, Value]]
+        if isinstance(value, Mapping):
+            pairs = [(key, value[key]) for key in sorted(value)]
+        elif isinstance(value, list):
+            pairs = enumerate(value)
+        else:
             raise ChartError("range takes a list or a map")
-        pairs = (
-            [(key, value[key]) for key in sorted(value)]
-            if isinstance(value, Mapping)
-            else enumerate(value)
-        )
         for key, item in pairs:
             inner = scope.inner(item)
             inner.variables.update(zip(reversed(node.variables), (item, key), strict=False))
@@ -126,14 +127,18 @@ class Renderer:
             value = self._value(reference.start, scope)
         elif not reference.start:
             value = scope.dot
-        elif (holder := scope.holder(reference.start)) is not None:
-            value = holder.variables[reference.start]
         else:
-            raise ChartError(f"{reference.start} is not declared")
+            holder = scope.holder(reference.start)
+            if holder is None:
+                raise ChartError(f"{reference.start} is not declared")
+            value = holder.variables[reference.start]
         for index, name in enumerate(reference.path):
             if not isinstance(value, Mapping):
                 so_far = ".".join(("", *reference.path[:index])) or "."
-                what = "nothing" if value is None else f"a {type(value).__name__}"
+                if value is None:
+                    what = "nothing"
+                else:
+                    what = f"a {type(value).__name__}"
                 raise ChartError(f"{so_far} is {what} and has no field {name!r}")
             value = value.get(name)
         return value

@@ -153,7 +153,9 @@ class _TemplateParser:
         tokens = list(self._tokens(body))
         if not tokens:
             raise self._error("an action is empty")
-        keyword = tokens[0].text if tokens[0].kind == "word" else ""
+        keyword = ""
+        if tokens[0].kind == "word":
+            keyword = tokens[0].text
         if keyword in _UNSUPPORTED:
             raise self._error(f"{{{{ {keyword} }}}} is not supported by this renderer")
         if keyword in {"if", "with", "range"}:
@@ -243,7 +245,9 @@ class _TemplateParser:
 
     def _command(self, operands: tuple[Expression, ...], piped: Expression | None) -> Expression:
         head = operands[0]
-        arguments = operands[1:] + (() if piped is None else (piped,))
+        arguments = operands[1:]
+        if piped is not None:
+            arguments += (piped,)
         if isinstance(head, Call) and isinstance(head.function, str) and not head.arguments:
             return Call(head.function, arguments)
         if not arguments:
@@ -261,14 +265,17 @@ class _TemplateParser:
             if token.text == "(":
                 start = self._pipeline(self._until_closed(rest))
                 path = _adjacent_fields(rest)
-                operands.append(
-                    FieldReference(start, path) if path or isinstance(start, Call) else start
-                )
+                if path or isinstance(start, Call):
+                    operands.append(FieldReference(start, path))
+                else:
+                    operands.append(start)
             elif token.kind == "variable":
                 operands.append(FieldReference(token.text, _adjacent_fields(rest)))
             elif token.kind == "field":
-                first = () if token.text == "." else (token.text[1:],)
-                operands.append(FieldReference("", first + _adjacent_fields(rest)))
+                path = _adjacent_fields(rest)
+                if token.text != ".":
+                    path = (token.text[1:], *path)
+                operands.append(FieldReference("", path))
             elif token.kind == "string":
                 operands.append(Literal(_unquoted(token.text)))
             elif token.kind == "number":
@@ -285,7 +292,7 @@ class _TemplateParser:
         """Consume the tokens up to the matching closing parenthesis."""
         depth = 1
         for index, token in enumerate(rest):
-            depth += {"(": 1, ")": -1}.get(token.text, 0) if token.kind == "symbol" else 0
+            depth += _depth_change(token)
             if not depth:
                 taken = rest[:index]
                 del rest[: index + 1]
@@ -305,12 +312,17 @@ def _pieces(source: str) -> Iterator[tuple[str, re.Match[str] | None]]:
     trim = False
     for action in _ACTION.finditer(source):
         text = source[position : action.start()]
-        text = text.lstrip() if trim else text
-        yield text.rstrip() if action[1] else text, action
+        if trim:
+            text = text.lstrip()
+        if action[1]:
+            text = text.rstrip()
+        yield text, action
         position = action.end()
         trim = bool(action[3])
     rest = source[position:]
-    yield rest.lstrip() if trim else rest, None
+    if trim:
+        rest = rest.lstrip()
+    yield rest, None
 
 
 def _declared(tokens: Sequence[_Token]) -> tuple[tuple[str, ...], Sequence[_Token]]:
@@ -328,11 +340,18 @@ def _split(tokens: Sequence[_Token], separator: str) -> Iterator[Sequence[_Token
     depth = 0
     begin = 0
     for index, token in enumerate(tokens):
-        depth += {"(": 1, ")": -1}.get(token.text, 0) if token.kind == "symbol" else 0
+        depth += _depth_change(token)
         if token.kind == "symbol" and token.text == separator and not depth:
             yield tokens[begin:index]
             begin = index + 1
     yield tokens[begin:]
+
+
+def _depth_change(token: _Token) -> int:
+    """Return 1 for an opening parenthesis, -1 for a closing one, and 0 for any other token."""
+    if token.kind != "symbol":
+        return 0
+    return {"(": 1, ")": -1}.get(token.text, 0)
 
 
 def _adjacent_fields(rest: list[_Token]) -> Path:

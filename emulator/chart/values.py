@@ -14,7 +14,7 @@ from emulator.chart.errors import ChartError
 from emulator.chart.functions import Value
 from emulator.contracts import Json
 
-# libyaml's where the wheel has it: every installation parses the chart.
+# Prefer the faster libyaml loader, because every installation parses the chart.
 LOADER = yaml.CSafeLoader if hasattr(yaml, "CSafeLoader") else yaml.SafeLoader
 
 

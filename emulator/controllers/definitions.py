@@ -42,7 +42,10 @@ class DefinitionController:
         conflict = self._conflict(definition)
         names = definition["spec"]["names"]
         status = definition.get("status") or {}
-        accepted = names if conflict is None else {"plural": names["plural"], "kind": ""}
+        if conflict is None:
+            accepted = names
+        else:
+            accepted = {"plural": names["plural"], "kind": ""}
         conditions = self._conditions(status.get("conditions") or [], conflict)
         stored = list(status.get("storedVersions") or [])
         stored += [
@@ -119,10 +122,10 @@ class DefinitionController:
         conditions = []
         for type_, status, reason, message in wanted:
             current = known.pop(type_, None)
-            same = current is not None and current["status"] == status
-            since = (
-                current["lastTransitionTime"] if current is not None and same else self._state.now()
-            )
+            if current is not None and current["status"] == status:
+                since = current["lastTransitionTime"]
+            else:
+                since = self._state.now()
             conditions.append(new_condition(type_, status, reason, message, since))
         return [*conditions, *known.values()]
 

@@ -47,7 +47,10 @@ class GarbageCollector:
         """Update the graph and enqueue the affected objects."""
         metadata = change.object["metadata"]
         uid: str = metadata["uid"]
-        before = change.previous["metadata"].get("ownerReferences", ()) if change.previous else ()
+        if change.previous:
+            before = change.previous["metadata"].get("ownerReferences", ())
+        else:
+            before = ()
         for reference in before:
             self._dependents.get(reference["uid"], set()).discard(uid)
         if change.type == "DELETED":
@@ -133,9 +136,14 @@ class GarbageCollector:
             self._report(target, object_, reference)
         has_dependents = bool(self._dependents.get(object_["metadata"]["uid"]))
         finalizers = object_["metadata"].get("finalizers", ())
-        policy = "Foreground" if owners.waiting and has_dependents else "Background"
-        if not owners.waiting and (ORPHAN in finalizers or FOREGROUND in finalizers):
-            policy = "Orphan" if ORPHAN in finalizers else "Foreground"
+        if owners.waiting:
+            policy = "Foreground" if has_dependents else "Background"
+        elif ORPHAN in finalizers:
+            policy = "Orphan"
+        elif FOREGROUND in finalizers:
+            policy = "Foreground"
+        else:
+            policy = "Background"
         self._delete(target, object_["metadata"]["uid"], policy)
 
     def _delete(self, target: Target, uid: str, policy: str) -> None:
@@ -147,7 +155,10 @@ class GarbageCollector:
         """Return whether a dependent that blocks its owner's deletion is still there."""
         for dependent in self._dependents.get(uid, ()):
             found = self._object(dependent)
-            references = found[1]["metadata"].get("ownerReferences", ()) if found else ()
+            if not found:
+                continue
+            _, object_ = found
+            references = object_["metadata"].get("ownerReferences", ())
             if any(one["uid"] == uid and one.get("blockOwnerDeletion") for one in references):
                 return True
         return False
@@ -164,7 +175,9 @@ class GarbageCollector:
         """Remove the matching items from a list in an object's metadata."""
 
         def change(object_: Json) -> None:
-            if left := [one for one in object_["metadata"].pop(field, ()) if not matches(one)]:
+            items = object_["metadata"].pop(field, ())
+            left = [one for one in items if not matches(one)]
+            if left:
                 object_["metadata"][field] = left
 
         self._writes.modify(COLLECTOR, target, change)

@@ -39,7 +39,7 @@ class Loop:
         self._controllers = controllers
         self._wake = threading.Condition()
         self._changes: deque[Change] = deque()
-        self._due = False  # a change waits that a controller acts on
+        self._due = False  # whether a relevant change is pending
         self._busy = False
         self._closed = False
         self._thread = threading.Thread(target=self._run, name="emulator-controllers", daemon=True)

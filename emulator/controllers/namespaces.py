@@ -112,21 +112,18 @@ class NamespaceController:
     def _conditions(self, name: str) -> list[Json]:
         """Return the conditions of a terminating namespace."""
         left, held = self._remaining_content(name)
-        problems = {
-            "NamespaceContentRemaining": (
-                "SomeResourcesRemain",
-                f"Some resources are remaining: {left}" if left else "",
-            ),
-            "NamespaceFinalizersRemaining": (
-                "SomeFinalizersRemain",
-                f"Some content in the namespace has finalizers remaining: {held}" if held else "",
-            ),
-        }
+        problems = {}
+        if left:
+            message = f"Some resources are remaining: {left}"
+            problems["NamespaceContentRemaining"] = ("SomeResourcesRemain", message)
+        if held:
+            message = f"Some content in the namespace has finalizers remaining: {held}"
+            problems["NamespaceFinalizersRemaining"] = ("SomeFinalizersRemain", message)
         conditions = []
-        for type_, (healthy_reason, healthy) in _HEALTHY.items():
-            reason, problem = problems.get(type_, ("", ""))
-            state = ("True", reason, problem) if problem else ("False", healthy_reason, healthy)
-            conditions.append(new_condition(type_, *state, self._state.now()))
+        for type_, healthy in _HEALTHY.items():
+            status = "True" if type_ in problems else "False"
+            reason, message = problems.get(type_, healthy)
+            conditions.append(new_condition(type_, status, reason, message, self._state.now()))
         return conditions
 
     def _remaining_content(self, name: str) -> tuple[str, str]:
@@ -136,7 +133,9 @@ class NamespaceController:
         # Events of both groups are one collection, and count once.
         kinds = {collection_of(one.resource): one for one in reversed(self._state.registry.kinds())}
         for key, kind in reversed(kinds.items()):
-            objects = self._state.store.all(key, name) if kind.resource.namespaced else []
+            if not kind.resource.namespaced:
+                continue
+            objects = self._state.store.all(key, name)
             if objects:
                 remaining[f"{kind.resource.plural}.{kind.resource.group}"] = len(objects)
             for object_ in objects:

@@ -174,7 +174,8 @@ class Discovery:
             if content != self._index:
                 # Last-Modified has whole seconds, so each change must advance it by at least one.
                 now = int(self._api.clock.now())
-                self._index, self._changed = content, max(now, self._changed + 1)
+                self._index = content
+                self._changed = max(now, self._changed + 1)
             changed = formatdate(self._changed, usegmt=True)
         headers = [("Accept-Ranges", "bytes"), ("Last-Modified", changed), *_COMMON_HEADERS]
         if request.headers.get("If-Modified-Since") == changed:
@@ -222,8 +223,9 @@ class Discovery:
         )
 
     def _merged(self) -> list[Group]:
-        remotes = self._aggregation.remote_versions() if self._aggregation is not None else ()
-        return merged(self._api.resources(), remotes)
+        if self._aggregation is None:
+            return merged(self._api.resources(), ())
+        return merged(self._api.resources(), self._aggregation.remote_versions())
 
 
 _COMMON_HEADERS = (("Cache-Control", "no-cache, private"),)

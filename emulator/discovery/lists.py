@@ -80,12 +80,17 @@ def _subresources(resource: Resource) -> list[tuple[str, tuple[str, str, str], t
 
     Group and version are empty when they are the resource's own.
     """
+    virtual: set[str] = set()
+    if not resource.group:
+        virtual = _VIRTUAL.get(resource.plural, set())
     # A custom resource lists status before scale, built-in kinds sort by name.
-    virtual = set() if resource.group else _VIRTUAL.get(resource.plural, set())
     names = sorted(resource.subresources | virtual, reverse=resource.custom)
     found = []
     for name in names:
-        default = ("autoscaling", "v1", "Scale") if name == "scale" else ("", "", "")
+        if name == "scale":
+            default = ("autoscaling", "v1", "Scale")
+        else:
+            default = ("", "", "")
         group, version, kind, verbs = _SUBRESOURCES.get(
             (resource.plural, name), (*default, _READ_WRITE)
         )
@@ -138,7 +143,8 @@ def aggregated(listed: Iterable[Json], group: str, version: str) -> list[Json]:
     """Return a list of resources in the form of aggregated discovery.
 
     Args:
-        group: and version, those of the kinds that name none.
+        group: the API group for resources that do not name one.
+        version: the API version for such resources.
     """
     found: dict[str, Json] = {}
     for one in listed:
@@ -153,10 +159,11 @@ def aggregated(listed: Iterable[Json], group: str, version: str) -> list[Json]:
             if plural in found:
                 found[plural].setdefault("subresources", []).append(part)
             continue
+        scope = "Namespaced" if one.get("namespaced") else "Cluster"
         found[plural] = {
             "resource": plural,
             "responseKind": kind,
-            "scope": "Namespaced" if one.get("namespaced") else "Cluster",
+            "scope": scope,
             "singularResource": one.get("singularName", ""),
             "verbs": one.get("verbs", []),
         }

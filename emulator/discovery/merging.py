@@ -37,7 +37,10 @@ class Version:
 
     @property
     def rank(self) -> tuple[int, tuple[int, int, int, str]]:
-        priority = self.remote.priorities[1] if self.remote else _CUSTOM[1]
+        if self.remote:
+            priority = self.remote.priorities[1]
+        else:
+            priority = _CUSTOM[1]
         return -priority, version_rank(self.name)
 
     def discovered(self) -> Json:
@@ -46,13 +49,12 @@ class Version:
             resources = aggregated(self.remote.resources, self.remote.group, self.name)
         else:  # built-in kinds do not repeat their group
             group = next((one.group for one in self.resources if one.custom), "")
-            resources = aggregated(resource_list(self.resources), group, group and self.name)
-        fresh = self.remote is None or self.remote.available
-        return {
-            "version": self.name,
-            "resources": resources,
-            "freshness": "Current" if fresh else "Stale",
-        }
+            version = self.name if group else ""
+            resources = aggregated(resource_list(self.resources), group, version)
+        freshness = "Current"
+        if self.remote is not None and not self.remote.available:
+            freshness = "Stale"
+        return {"version": self.name, "resources": resources, "freshness": freshness}
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,7 +75,8 @@ class Group:
     def discovered(self) -> Json:
         """Return the group as aggregated discovery shows it."""
         versions = [one.discovered() for one in self.versions]
-        return {"metadata": {"name": self.name} if self.name else {}, "versions": versions}
+        metadata = {"name": self.name} if self.name else {}
+        return {"metadata": metadata, "versions": versions}
 
 
 def merged(resources: Iterable[Resource], remotes: Iterable[RemoteVersion] = ()) -> list[Group]:

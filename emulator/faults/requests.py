@@ -46,7 +46,9 @@ class RequestRule(CountedRule):
             return False
         if self.verb == "write" and route.verb not in WRITES:
             return False
-        resource = f"{route.plural}/{route.subresource}" if route.subresource else route.plural
+        resource = route.plural
+        if route.subresource:
+            resource += f"/{route.subresource}"
         return (
             fnmatch.fnmatchcase(resource, self.resource)
             and fnmatch.fnmatchcase(route.namespace, self.namespace)

@@ -85,7 +85,10 @@ class DiskFile(Content):
         """Yield a byte range in chunks, and stop early if the file has shrunk."""
         with self._path.open("rb") as file:
             file.seek(start)
-            while length > 0 and (piece := file.read(min(length, _PIECE_BYTES))):
+            while length > 0:
+                piece = file.read(min(length, _PIECE_BYTES))
+                if not piece:
+                    break
                 length -= len(piece)
                 yield piece
 

@@ -42,7 +42,9 @@ class ContentHost:
         path = f"{_PREFIX}{digest}/{quote(file.path)}"
         expires = int(self._clock.now() + _URL_LIFETIME_SECONDS)
         signature = self._signature(path, expires, only_range)
-        policy = f"&ByteRange={quote(only_range)}" if only_range else ""
+        policy = ""
+        if only_range:
+            policy = f"&ByteRange={quote(only_range)}"
         return f"{path}?Expires={expires}{policy}&Signature={signature}&Key-Pair-Id=EMULATOR"
 
     def reply_to(self, request: Request) -> tuple[HubReply, Subject]:
@@ -53,7 +55,8 @@ class ContentHost:
     def _reply(self, request: Request, digest: str) -> HubReply:
         if request.method not in {"GET", "HEAD"}:
             return _error_reply(405, "MethodNotAllowed", "Only GET and HEAD are served here")
-        if error := self._signature_error(request):
+        error = self._signature_error(request)
+        if error:
             return _error_reply(403, *error)
         with self._lock:
             content = self._contents.get(digest)

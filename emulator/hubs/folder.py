@@ -64,7 +64,11 @@ def _name(segments: tuple[str, ...]) -> str:
 
 def _file(path: Path, entry: os.DirEntry[str]) -> DiskFile:
     if not entry.is_file():
-        kind = "a link to a folder" if path.is_dir() else "neither a file nor a folder"
-        kind = kind if path.exists() else "a link to nothing"
+        if path.is_dir():
+            kind = "a link to a folder"
+        elif path.exists():
+            kind = "neither a file nor a folder"
+        else:
+            kind = "a link to nothing"
         raise HubError(f"{str(path)!r} is {kind} and cannot be served")
     return DiskFile(path)

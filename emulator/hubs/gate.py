@@ -116,7 +116,8 @@ class FaultRules(Generic[Rule]):
                 if rule.skip > 0:
                     rule.skip -= 1
                     continue
-                rule.times = None if rule.times is None else rule.times - 1
+                if rule.times is not None:
+                    rule.times -= 1
                 rule.hits += 1
                 return rule, self.gate
             return None, self.gate

@@ -53,7 +53,9 @@ class Hub(ABC):
         self._users: dict[str, str] = {}
         self._authority = authority
         hosts = [host, content_host, "localhost", NAME]
-        tls = server_context(authority.issue("hub", hosts)) if authority else None
+        tls = None
+        if authority:
+            tls = server_context(authority.issue("hub", hosts))
         self._hub = Server(self._serve("hub", self.reply_to), name="hub", host=host, tls=tls)
         self._cdn = Server(
             self._serve("cdn", self.content.reply_to), name="cdn", host=content_host, tls=tls

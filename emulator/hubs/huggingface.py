@@ -94,9 +94,10 @@ class HuggingFaceHub(Hub):
         if authorization is None:
             return _Caller()
         scheme, _, token = authorization.partition(" ")
-        user = self.find_user(token.strip()) if scheme.lower() == "bearer" else None
-        if user is not None:
-            return _Caller(user)
+        if scheme.lower() == "bearer":
+            user = self.find_user(token.strip())
+            if user is not None:
+                return _Caller(user)
         return _Caller(unknown_token=True)
 
     def _repository(self, route: HubPath, caller: _Caller) -> Repository:
@@ -136,6 +137,13 @@ class HuggingFaceHub(Hub):
         detailed = dict(parse_qsl(request.query)).get("blobs", "").lower() in {"true", "1"}
         masked = repository.gated and not caller.reads(repository)
         when = _date(commit)
+        gated = "auto" if repository.gated else False
+        siblings = []
+        for path in sorted(commit.files):
+            sibling = {"rfilename": path}
+            if detailed:
+                sibling |= _blob(commit, path, masked=masked)
+            siblings.append(sibling)
         return json_reply(
             {
                 "_id": commit.id[:24],
@@ -146,15 +154,12 @@ class HuggingFaceHub(Hub):
                 "lastModified": when,
                 "createdAt": when,
                 "private": repository.private,
-                "gated": "auto" if repository.gated else False,
+                "gated": gated,
                 "disabled": False,
                 "downloads": 0,
                 "likes": 0,
                 "tags": [],
-                "siblings": [
-                    {"rfilename": path} | (_blob(commit, path, masked=masked) if detailed else {})
-                    for path in sorted(commit.files)
-                ],
+                "siblings": siblings,
                 "usedStorage": sum(file.size_bytes for file in commit.files.values()),
             }
         )
@@ -170,7 +175,8 @@ class HuggingFaceHub(Hub):
                 commit=commit.id,
             )
         query = dict(parse_qsl(request.query))
-        recursive, expand = (query.get(name, "").lower() in {"true", "1"} for name in _SWITCHES)
+        recursive = _is_true(query, "recursive")
+        expand = _is_true(query, "expand")
         paths = commit.below(route.path, recursive=recursive)
         size = _EXPANDED_PAGE_ENTRIES if expand else self.page_entries
         start = _position(query.get("cursor", ""))
@@ -198,9 +204,10 @@ class HuggingFaceHub(Hub):
             raise Problem(404, "EntryNotFound", "Entry not found", commit=commit.id)
         endpoints = {"resolve"}
         if file.lfs:
-            bound = self.signs_ranges and request.method == "GET"
-            asked = request.headers.get("Range") if bound else None
-            reply = redirect_reply(302, self.signed_url(file, asked or ""))
+            only_range = ""
+            if self.signs_ranges and request.method == "GET":
+                only_range = request.headers.get("Range") or ""
+            reply = redirect_reply(302, self.signed_url(file, only_range))
             reply.headers.append(("X-Linked-Size", str(file.size_bytes)))
             reply.headers.append(("X-Linked-Etag", f'"{file.etag}"'))
         elif self._quirks.resolve_cache and not route.cached and "/" in repository.name:
@@ -224,7 +231,8 @@ class HuggingFaceHub(Hub):
         return reply
 
 
-_SWITCHES = ("recursive", "expand")
+def _is_true(query: dict[str, str], name: str) -> bool:
+    return query.get(name, "").lower() in {"true", "1"}
 
 
 def _whoami(caller: _Caller) -> HubReply:
@@ -259,11 +267,8 @@ def _entry(commit: Commit, path: str, *, masked: bool, expand: bool) -> dict[str
         file = commit.files[path]
         entry = {"type": "file", "oid": file.oid, "size": file.size_bytes, "path": path}
         if file.lfs:
-            entry["lfs"] = {
-                "oid": _MASKED if masked else file.content.sha256,
-                "size": file.size_bytes,
-                "pointerSize": len(file.pointer),
-            }
+            oid = _MASKED if masked else file.content.sha256
+            entry["lfs"] = {"oid": oid, "size": file.size_bytes, "pointerSize": len(file.pointer)}
     else:
         entry = {"type": "directory", "oid": commit.directories[path], "size": 0, "path": path}
     if expand:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass
 from urllib.parse import unquote
 
@@ -25,7 +26,7 @@ class Problem(Exception):
         reply = json_reply({"error": message}, self.status)
         if self.code:
             reply.headers.append(("X-Error-Code", self.code))
-        printable = "".join(letter if " " <= letter <= "~" else "?" for letter in message)
+        printable = re.sub(r"[^ -~]", "?", message)
         reply.headers.append(("X-Error-Message", printable))
         if self.commit:
             reply.headers.append(("X-Repo-Commit", self.commit))
@@ -59,8 +60,11 @@ def parse(segments: list[str]) -> HubPath:
         path = "/".join(segments[6:])
         return HubPath(name, "resolve", commit, path, cached=True)
     in_api = segments[:2] == API
-    segments = segments[2:] if in_api else segments
-    verbs = {"revision", "tree"} if in_api else {"resolve"}
+    if in_api:
+        segments = segments[2:]
+        verbs = {"revision", "tree"}
+    else:
+        verbs = {"resolve"}
     for size in (2, 1):  # owner and name, or only a name
         name = "/".join(segments[:size])
         rest = segments[size:]

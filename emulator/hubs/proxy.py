@@ -116,7 +116,9 @@ class Proxy:
         try:
             host, port = self._address(authority, 80)
             connection = http.client.HTTPConnection(host, port, timeout=_CONNECT_SECONDS)
-            path = request.path + (f"?{request.query}" if request.query else "")
+            path = request.path
+            if request.query:
+                path += f"?{request.query}"
             headers = {
                 name: value
                 for name, value in request.headers.items()

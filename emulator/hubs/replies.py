@@ -30,7 +30,10 @@ class HubReply:
 
     def header(self, name: str) -> str:
         """Return a header's value, "" when there is none."""
-        return next((value for key, value in self.headers if key.lower() == name.lower()), "")
+        for key, value in self.headers:
+            if key.lower() == name.lower():
+                return value
+        return ""
 
     def set_header(self, name: str, value: str) -> None:
         """Set a header. An empty value removes it."""
@@ -101,7 +104,10 @@ def content_reply(
     last = match[2]
     if first:
         start = int(first)
-        end = min(int(last) + 1, size) if last else size
+        if last:
+            end = min(int(last) + 1, size)
+        else:
+            end = size
         reversed_range = bool(last) and int(last) < int(first)
     else:
         start = max(size - int(last or 0), 0)

@@ -39,11 +39,14 @@ class LfsRule:
 
     def covers(self, path: str, size_bytes: int) -> bool:
         """Return whether a file is kept outside git."""
+        if size_bytes > self.size_bytes:
+            return True
         name = path.rpartition("/")[2]
-        return size_bytes > self.size_bytes or any(
-            fnmatch.fnmatchcase(path if "/" in pattern else name, pattern)
-            for pattern in self.patterns
-        )
+        for pattern in self.patterns:
+            subject = path if "/" in pattern else name
+            if fnmatch.fnmatchcase(subject, pattern):
+                return True
+        return False
 
 
 @dataclass(frozen=True)
@@ -139,11 +142,14 @@ class Repository:
         Raises:
             HubError: the folder cannot be served.
         """
-        contents = read_folder(Path(files)) if isinstance(files, Path | str) else files
-        entries = {
-            path: self._file(path, Bytes(content) if isinstance(content, bytes) else content)
-            for path, content in contents.items()
-        }
+        if isinstance(files, Path | str):
+            files = read_folder(Path(files))
+        entries = {}
+        for path, content in files.items():
+            if isinstance(content, bytes):
+                entries[path] = self._file(path, Bytes(content))
+            else:
+                entries[path] = self._file(path, content)
         directories = git_objects.tree_ids({path: file.oid for path, file in entries.items()})
         with self._lock:
             parent = self._refs.get(f"refs/heads/{branch}", Ref("")).commit

@@ -52,15 +52,18 @@ class LoggedRequest:
 
     def line(self) -> str:
         """Return the entry as one line without secrets."""
-        query = f"?{_WITHHELD}" if "signature" in self.query.lower() else ""
-        query = query or (f"?{self.query}" if self.query else "")
-        credential = f" authorization={_WITHHELD}" if self.authorized else ""
-        requested = f" range={self.range}" if self.range else ""
-        target = "".join(_printable(character) for character in self.path + query)
-        return (
-            f"{self.started:.3f} {self.host} {self.method} {target}{requested}{credential}"
-            f" -> {self.status} {self.sent_bytes}B"
-        )
+        target = self.path
+        if "signature" in self.query.lower():
+            target += f"?{_WITHHELD}"
+        elif self.query:
+            target += f"?{self.query}"
+        target = "".join(_printable(character) for character in target)
+        request = f"{self.started:.3f} {self.host} {self.method} {target}"
+        if self.range:
+            request += f" range={self.range}"
+        if self.authorized:
+            request += f" authorization={_WITHHELD}"
+        return f"{request} -> {self.status} {self.sent_bytes}B"
 
 
 _WITHHELD = "(withheld)"

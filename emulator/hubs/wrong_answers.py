@@ -125,7 +125,10 @@ class Resize(UnconditionalFault):
 
     def apply(self, request: Request, reply: HubReply, gate: Gate) -> Response:
         data = b"".join(reply.content.pieces(reply.start, reply.length))
-        data = data + bytes(self.by) if self.by > 0 else data[: max(len(data) + self.by, 0)]
+        if self.by > 0:
+            data = data + bytes(self.by)
+        else:
+            data = data[: max(len(data) + self.by, 0)]
         return Response(reply.status, list(reply.headers), data)
 
 
@@ -168,17 +171,24 @@ class NextLink(UnconditionalFault):
     url: str
 
     def apply(self, request: Request, reply: HubReply, gate: Gate) -> Response:
-        link = self.url if "<" in self.url else f'<{self.url}>; rel="next"'
+        if "<" in self.url:
+            link = self.url
+        else:
+            link = f'<{self.url}>; rel="next"'
         reply.set_header("Link", link)
         return reply.response()
 
 
 def mask_digests(entries: Any) -> Any:
     """Mask the LFS digests of a tree page, as a gated repository does without access."""
-    return [
-        entry | {"lfs": entry["lfs"] | {"oid": "*" * 64}} if "lfs" in entry else entry
-        for entry in entries
-    ]
+    return [_mask_digest(entry) for entry in entries]
+
+
+def _mask_digest(entry: Any) -> Any:
+    if "lfs" not in entry:
+        return entry
+    lfs = entry["lfs"] | {"oid": "*" * 64}
+    return entry | {"lfs": lfs}
 
 
 EXPIRED_URL = Status(

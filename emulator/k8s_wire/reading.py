@@ -62,7 +62,7 @@ def _value(type_: str, value: Any) -> Any:
             return base64.b64encode(value).decode()
         case "bool" | "float64" | "int32" | "int64":
             if family == "float64" and value.is_integer():
-                return int(value)
+                value = int(value)
             return value
         case _:
             return _message(type_, value)
@@ -99,12 +99,18 @@ def _document(parts: Json) -> Any:
     return json.loads(raw) if raw else None
 
 
+def _int_or_string(parts: Json) -> Any:
+    if parts.get("Type"):
+        return parts.get("StrVal", "")
+    return parts.get("IntVal", 0)
+
+
 _OWN_JSON: Final[Mapping[str, Callable[[Json], Any]]] = {
     "apiextensions.v1.JSON": _document,
     "apiextensions.v1.JSONSchemaPropsOrArray": lambda m: m.get("JSONSchemas", m.get("Schema")),
     "apiextensions.v1.JSONSchemaPropsOrBool": lambda m: m.get("Schema", m.get("Allows", False)),
     "apiextensions.v1.JSONSchemaPropsOrStringArray": lambda m: m.get("Property", m.get("Schema")),
-    "intstr.IntOrString": lambda m: m.get("StrVal", "") if m.get("Type") else m.get("IntVal", 0),
+    "intstr.IntOrString": _int_or_string,
     "meta.v1.FieldsV1": _document,
     "meta.v1.MicroTime": lambda m: _time(m, f".{m.get('nanos', 0) // 1000:06}"),
     "meta.v1.Time": _time,

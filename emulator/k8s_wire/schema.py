@@ -97,12 +97,16 @@ def _pool() -> DescriptorPool:
 
 def _descriptor(number: int, name: str, type_: str) -> FieldDescriptorProto:
     field = FieldDescriptorProto(number=number, name=name)
-    field.label = field.LABEL_REPEATED if ":" in type_ else field.LABEL_OPTIONAL
+    if ":" in type_:
+        field.label = field.LABEL_REPEATED
+    else:
+        field.label = field.LABEL_OPTIONAL
     element = type_.removeprefix("list:")
     if element in _SCALARS:
         field.type = _SCALARS[element]
     else:
-        field.type, field.type_name = field.TYPE_MESSAGE, f".{_identifier(element)}"
+        field.type = field.TYPE_MESSAGE
+        field.type_name = f".{_identifier(element)}"
     return field
 
 

@@ -64,9 +64,15 @@ def _value(type_: str, value: Any) -> Any:
             return value.encode()
         case "bool" | "bytes" | "float64" | "int32" | "int64":
             return value
-    members = _FIELDS_OF[type_](value) if type_ in _FIELDS_OF else value
-    return {
-        field.attribute: _value(field.type, content)
-        for field in schema.fields(type_).values()
-        if (content := members if field.form == "inline" else members.get(field.name)) is not None
-    }
+    members = value
+    if type_ in _FIELDS_OF:
+        members = _FIELDS_OF[type_](value)
+    arguments = {}
+    for field in schema.fields(type_).values():
+        if field.form == "inline":
+            content = members
+        else:
+            content = members.get(field.name)
+        if content is not None:
+            arguments[field.attribute] = _value(field.type, content)
+    return arguments

@@ -116,8 +116,9 @@ class DaemonSets(Builtin):
     def prepare_for_update(self, object_: Json, old: Json, subresource: str) -> None:
         super().prepare_for_update(object_, old, subresource)
         count = int(old["metadata"].get("annotations", {}).get(_TEMPLATES, "1"))
-        changed = object_["spec"].get("template") != old["spec"].get("template")
-        object_["metadata"]["annotations"][_TEMPLATES] = str(count + 1 if changed else count)
+        if object_["spec"].get("template") != old["spec"].get("template"):
+            count += 1
+        object_["metadata"]["annotations"][_TEMPLATES] = str(count)
 
 
 class WebhookConfigurations(Builtin):
@@ -157,9 +158,9 @@ def immutable_data(object_: Json, old: Json | None) -> Iterator[Cause]:
                     "'KEY_NAME',  or 'key-name', regex used for validation is '[-._a-zA-Z0-9]+')"
                 )
                 yield invalid_value(f"{part}[{key}]", key, text)
-    size = sum(
-        len(value) for part in ("data", "binaryData") for value in object_.get(part, {}).values()
-    )
+    size = 0
+    for part in ("data", "binaryData"):
+        size += sum(len(value) for value in object_.get(part, {}).values())
     if size > 1 << 20:
         yield Cause("", "FieldValueTooLong", "Too long: may not be more than 1048576 bytes")
     if old is not None and old.get("immutable"):

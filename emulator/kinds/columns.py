@@ -41,19 +41,26 @@ def _short(seconds: int) -> str:
     hours = seconds // 3600
     days = seconds // 86400
     years = days // 365
-    steps = (
-        (seconds < 120, seconds, "s", 0, ""),
-        (minutes < 10, minutes, "m", seconds % 60, "s"),
-        (hours < 3, minutes, "m", 0, ""),
-        (hours < 8, hours, "h", minutes % 60, "m"),
-        (hours < 48, hours, "h", 0, ""),
-        (days < 8, days, "d", hours % 24, "h"),
-        (days < 730, days, "d", 0, ""),
-        (years < 8, years, "y", days % 365, "d"),
-        (True, years, "y", 0, ""),
+    formats = (
+        (seconds < 120, f"{seconds}s"),
+        (minutes < 10, _two_units(minutes, "m", seconds % 60, "s")),
+        (hours < 3, f"{minutes}m"),
+        (hours < 8, _two_units(hours, "h", minutes % 60, "m")),
+        (hours < 48, f"{hours}h"),
+        (days < 8, _two_units(days, "d", hours % 24, "h")),
+        (days < 730, f"{days}d"),
+        (years < 8, _two_units(years, "y", days % 365, "d")),
     )
-    _, whole, unit, rest, below = next(step for step in steps if step[0])
-    return f"{whole}{unit}" + (f"{rest}{below}" if rest else "")
+    for applies, text in formats:
+        if applies:
+            return text
+    return f"{years}y"
+
+
+def _two_units(whole: int, unit: str, rest: int, smaller_unit: str) -> str:
+    if rest:
+        return f"{whole}{unit}{rest}{smaller_unit}"
+    return f"{whole}{unit}"
 
 
 def _created(object_: Json, now: float) -> str:
@@ -117,14 +124,15 @@ def _restarts(pod: Json) -> str:
 
 def _node_status(node: Json) -> str:
     conditions = {one["type"]: one["status"] for one in _status(node).get("conditions", [])}
-    words = [
-        "Ready"
-        if conditions.get("Ready") == "True"
-        else "NotReady"
-        if "Ready" in conditions
-        else "Unknown"
-    ]
-    return ",".join([*words, "SchedulingDisabled"] if _spec(node).get("unschedulable") else words)
+    if "Ready" not in conditions:
+        status = "Unknown"
+    elif conditions["Ready"] == "True":
+        status = "Ready"
+    else:
+        status = "NotReady"
+    if _spec(node).get("unschedulable"):
+        status += ",SchedulingDisabled"
+    return status
 
 
 def _roles(node: Json) -> str:
@@ -138,10 +146,11 @@ def _roles(node: Json) -> str:
 
 
 def _address(node: Json, kind: str) -> str:
-    return next(
-        (one["address"] for one in _status(node).get("addresses", []) if one["type"] == kind),
-        "<none>",
-    )
+    addresses: list[dict[str, str]] = _status(node).get("addresses", [])
+    for one in addresses:
+        if one["type"] == kind:
+            return one["address"]
+    return "<none>"
 
 
 def _info(field: str) -> Callable[[Json], str]:
@@ -154,8 +163,10 @@ def _event_object(event: Json) -> str:
 
 
 def _last_seen(event: Json, now: float) -> str:
-    names = ("lastTimestamp", "deprecatedLastTimestamp", "eventTime", "firstTimestamp")
-    return age(next((event[name] for name in names if event.get(name)), None), now)
+    for name in ("lastTimestamp", "deprecatedLastTimestamp", "eventTime", "firstTimestamp"):
+        if event.get(name):
+            return age(event[name], now)
+    return age(None, now)
 
 
 DATA_TEXT = (

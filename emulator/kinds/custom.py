@@ -129,7 +129,7 @@ class Custom(Kind):
             raise forbidden(self.resource, object_["metadata"].get("name", ""), text)
 
     def prepare_for_status_update(self, object_: Json, old: Json) -> None:
-        """Take only the status and the resourceVersion from the update."""
+        """Take only status, resourceVersion and managedFields from the update."""
         status = object_.get("status")
         given = object_["metadata"]
         kept = {**old["metadata"], "resourceVersion": given.get("resourceVersion", "")}
@@ -143,10 +143,12 @@ class Custom(Kind):
 
     def bumps_generation(self, object_: Json, old: Json) -> bool:
         """Return whether anything changed outside metadata and the status subresource."""
-        ignored = {"metadata", "status"} if self.has_status else {"metadata"}
-        return {name: part for name, part in object_.items() if name not in ignored} != {
-            name: part for name, part in old.items() if name not in ignored
-        }
+        ignored = {"metadata"}
+        if self.has_status:
+            ignored.add("status")
+        after = {name: part for name, part in object_.items() if name not in ignored}
+        before = {name: part for name, part in old.items() if name not in ignored}
+        return after != before
 
     def validate(self, object_: Json, old: Json | None, subresource: str) -> list[Cause]:
         """Validate; like the real server, report errors of a metadata update twice."""
@@ -225,7 +227,10 @@ def _scale_errors(object_: Json, path: tuple[str, ...]) -> Iterator[Cause]:
     value: Any = object_
     for part in path:
         if not isinstance(value, dict):
-            go_type = "string" if isinstance(value, str) else type(value).__name__
+            if isinstance(value, str):
+                go_type = "string"
+            else:
+                go_type = type(value).__name__
             text = (
                 f"{field} accessor error: {value} is of the type {go_type}, expected "
                 f"map[string]interface{{}}"
@@ -277,6 +282,12 @@ def _as_text(value: Any, _: float) -> Any:
     return shown(value)
 
 
+def _as_boolean(value: Any, _: float) -> Any:
+    if isinstance(value, bool):
+        return value
+    return None
+
+
 def _as_number(value: Any, _: float) -> Any:
     if isinstance(value, int | float) and not isinstance(value, bool):
         return value
@@ -299,6 +310,6 @@ def _as_age(value: Any, now: float) -> Any:
 _CELLS: Mapping[str, Callable[[Any, float], Any]] = {
     "integer": _as_integer,
     "number": _as_number,
-    "boolean": lambda value, _: value if isinstance(value, bool) else None,
+    "boolean": _as_boolean,
     "date": _as_age,
 }

@@ -131,8 +131,10 @@ def _container(container: Json) -> None:
     image = str(container.get("image", ""))
     digest = "@" in image
     tag = image.rpartition("/")[2].partition(":")[2]
-    always = not digest and tag in ("", "latest")
-    container.setdefault("imagePullPolicy", "Always" if always else "IfNotPresent")
+    if not digest and tag in ("", "latest"):
+        container.setdefault("imagePullPolicy", "Always")
+    else:
+        container.setdefault("imagePullPolicy", "IfNotPresent")
 
 
 def _pod_spec(spec: Json) -> None:
@@ -204,7 +206,9 @@ def apply(class_name: str, value: Json) -> None:
             value[field] = copied(default)
     for field, element in _relevant(class_name):
         held = value.get(field)
-        for one in held if isinstance(held, list) else (held,):
+        if not isinstance(held, list):
+            held = [held]
+        for one in held:
             if isinstance(one, dict):
                 apply(element, one)
     computed = COMPUTED.get(class_name)

@@ -126,7 +126,10 @@ def _version_errors(version: Json, field: str, *, single: bool) -> Iterator[Caus
         yield required(f"{field}.schema.openAPIV3Schema")
         return
     # The real server reports errors in a CRD's only schema under spec.validation.
-    root = f"{'spec.validation' if single else field + '.schema'}.openAPIV3Schema"
+    if single:
+        root = "spec.validation.openAPIV3Schema"
+    else:
+        root = f"{field}.schema.openAPIV3Schema"
     errors = [*_structural_errors(schema, root)]
     yield from errors
     if not errors:
@@ -144,19 +147,21 @@ def _version_errors(version: Json, field: str, *, single: bool) -> Iterator[Caus
 
 
 def _structural_errors(schema: Json, field: str, *, inside: str = "") -> Iterator[Cause]:
-    free = schema.get("x-kubernetes-preserve-unknown-fields") or schema.get(
-        "x-kubernetes-int-or-string"
-    )
-    if not schema.get("type") and not free:
-        suffix = {"properties": "object fields", "items": "array items"}.get(
-            inside, "object fields"
-        )
-        where = "at the root" if not inside else f"for specified {suffix}"
+    keeps_unknown = schema.get("x-kubernetes-preserve-unknown-fields")
+    may_be_untyped = keeps_unknown or schema.get("x-kubernetes-int-or-string")
+    if not schema.get("type") and not may_be_untyped:
+        if not inside:
+            where = "at the root"
+        elif inside == "items":
+            where = "for specified array items"
+        else:
+            where = "for specified object fields"
         yield required(f"{field}.type", f"must not be empty {where}")
     format_ = schema.get("format", "")
     if format_ not in validation.FORMATS and format_ not in validation.UNCHECKED_FORMATS:
         yield invalid_value(f"{field}.format", format_, "this format is not emulated")
-    if pattern := schema.get("pattern"):
+    pattern = schema.get("pattern")
+    if pattern:
         try:
             compile_go(pattern)
         except re.error as error:
@@ -168,11 +173,11 @@ def _structural_errors(schema: Json, field: str, *, inside: str = "") -> Iterato
         if inside or name not in ("apiVersion", "kind", "metadata"):
             yield from _structural_errors(below, f"{field}.properties[{name}]", inside="properties")
     for part in ("items", "additionalProperties"):
-        if isinstance(below := schema.get(part), dict):
+        below = schema.get(part)
+        if isinstance(below, dict):
             yield from _structural_errors(below, f"{field}.{part}", inside=part)
-    if schema.get("x-kubernetes-list-type") == "map" and not schema.get(
-        "x-kubernetes-list-map-keys"
-    ):
+    is_map = schema.get("x-kubernetes-list-type") == "map"
+    if is_map and not schema.get("x-kubernetes-list-map-keys"):
         text = "must not be empty if x-kubernetes-list-type is map"
         yield required(f"{field}.x-kubernetes-list-map-keys", text)
 
@@ -186,5 +191,6 @@ def _default_errors(schema: Json, field: str) -> Iterator[Cause]:
     for name, below in schema.get("properties", {}).items():
         yield from _default_errors(below, f"{field}.properties[{name}]")
     for part in ("items", "additionalProperties"):
-        if isinstance(below := schema.get(part), dict):
+        below = schema.get(part)
+        if isinstance(below, dict):
             yield from _default_errors(below, f"{field}.{part}")

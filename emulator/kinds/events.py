@@ -6,6 +6,7 @@ the newer group wants a controller, an action and a time.
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Iterator, Mapping
 
 from emulator.contracts import Json
@@ -35,7 +36,7 @@ _ALWAYS: Json = {
 
 def _complete(event: Json, names: Mapping[str, str]) -> None:
     for part, empty in _ALWAYS.items():
-        event.setdefault(names.get(part, part), dict(empty) if isinstance(empty, dict) else empty)
+        event.setdefault(names.get(part, part), copy.copy(empty))
     event.setdefault(names.get("involvedObject", "involvedObject"), {})
 
 

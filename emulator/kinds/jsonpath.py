@@ -84,21 +84,30 @@ def _every(value: Any) -> Iterator[Any]:
 
 
 def _filter(key: list[str], operator: str, literal: str) -> Step:
-    wanted: Any = (
-        literal[1:-1]
-        if literal[0] in "'\""
-        else {"true": True, "false": False}.get(literal, literal)
-    )
+    wanted: Any
+    if literal[0] in "'\"":
+        wanted = literal[1:-1]
+    else:
+        wanted = {"true": True, "false": False}.get(literal, literal)
+    wants_equal = operator == "=="
 
     def step(value: Any) -> Iterator[Any]:
-        for element in value if isinstance(value, list) else ():
-            held = element
-            for part in key:
-                held = held.get(part) if isinstance(held, dict) else None
-            shown = (
-                str(held) if isinstance(held, int | float) and not isinstance(held, bool) else held
-            )
-            if (shown == wanted) == (operator == "=="):
+        if not isinstance(value, list):
+            return
+        for element in value:
+            is_equal = _filtered_field(element, key) == wanted
+            if is_equal == wants_equal:
                 yield element
 
     return step
+
+
+def _filtered_field(value: Any, key: list[str]) -> Any:
+    """Return the field that a filter compares. A number becomes text, like the filter's literal."""
+    for part in key:
+        if not isinstance(value, dict):
+            return None
+        value = value.get(part)
+    if isinstance(value, int | float) and not isinstance(value, bool):
+        return str(value)
+    return value

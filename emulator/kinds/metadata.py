@@ -41,25 +41,26 @@ _VALUE_TEXT = (
 _ANNOTATION_BYTES = 256 * 1024
 
 
+def _format_errors(text: str, max_length: int, pattern: str, message: str) -> list[str]:
+    """Validate a text's length and pattern. `message` is the error if it does not match."""
+    errors = []
+    if len(text) > max_length:
+        errors.append(f"must be no more than {max_length} characters")
+    if not re.fullmatch(pattern, text):
+        errors.append(message)
+    return errors
+
+
 def subdomain_errors(name: str) -> list[str]:
-    errors = ["must be no more than 253 characters"] if len(name) > 253 else []
-    if re.fullmatch(_SUBDOMAIN, name):
-        return errors
-    return [*errors, SUBDOMAIN_TEXT]
+    return _format_errors(name, 253, _SUBDOMAIN, SUBDOMAIN_TEXT)
 
 
 def label_errors(name: str) -> list[str]:
-    errors = ["must be no more than 63 characters"] if len(name) > 63 else []
-    if re.fullmatch(_LABEL, name):
-        return errors
-    return [*errors, LABEL_TEXT]
+    return _format_errors(name, 63, _LABEL, LABEL_TEXT)
 
 
 def dns1035_errors(name: str) -> list[str]:
-    errors = ["must be no more than 63 characters"] if len(name) > 63 else []
-    if re.fullmatch(r"[a-z]([-a-z0-9]*[a-z0-9])?", name):
-        return errors
-    return [*errors, DNS1035_TEXT]
+    return _format_errors(name, 63, r"[a-z]([-a-z0-9]*[a-z0-9])?", DNS1035_TEXT)
 
 
 def path_segment_errors(name: str) -> list[str]:
@@ -88,10 +89,7 @@ def qualified_errors(name: str) -> list[str]:
 
 
 def label_value_errors(value: str) -> list[str]:
-    errors = ["must be no more than 63 characters"] if len(value) > 63 else []
-    if re.fullmatch(_VALUE, value):
-        return errors
-    return [*errors, _VALUE_TEXT]
+    return _format_errors(value, 63, _VALUE, _VALUE_TEXT)
 
 
 def labels(found: Json, field: str) -> Iterator[Cause]:
@@ -123,7 +121,10 @@ def _owners(references: list[Json]) -> Iterator[Cause]:
     for reference in references:
         for part in ("apiVersion", "kind", "name", "uid"):
             if not reference.get(part):
-                text = "version must not be empty" if part == "apiVersion" else "must not be empty"
+                if part == "apiVersion":
+                    text = "version must not be empty"
+                else:
+                    text = "must not be empty"
                 yield invalid_value(f"{field}.{part}", "", text)
     controllers = [one for one in references if one.get("controller")]
     if len(controllers) > 1:

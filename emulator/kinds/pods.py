@@ -193,10 +193,7 @@ def _immutable_part(spec: Json) -> Json:
     }
     immutable: Json = {name: part for name, part in spec.items() if name not in mutable}
     for part in ("containers", "initContainers"):
-        immutable[part] = [
-            {name: value for name, value in one.items() if name != "image"}
-            for one in spec.get(part, [])
-        ]
+        immutable[part] = [_without(container, "image") for container in spec.get(part, [])]
     if spec.get("schedulingGates"):
         for part in ("schedulingGates", "nodeSelector", "affinity"):
             immutable.pop(part, None)
@@ -204,14 +201,13 @@ def _immutable_part(spec: Json) -> Json:
 
 
 def _only_added(before: list[Json], after: list[Json]) -> bool:
-    def bare(tolerations: list[Json]) -> list[Json]:
-        return [
-            {key: value for key, value in one.items() if key != "tolerationSeconds"}
-            for one in tolerations
-        ]
+    """Return whether every earlier toleration is still there, whatever its tolerationSeconds."""
+    kept = [_without(toleration, "tolerationSeconds") for toleration in after]
+    return all(_without(toleration, "tolerationSeconds") in kept for toleration in before)
 
-    now = bare(after)
-    return all(one in now for one in bare(before))
+
+def _without(mapping: Json, key: str) -> Json:
+    return {name: value for name, value in mapping.items() if name != key}
 
 
 def spec_errors(spec: Json, field: str) -> Iterator[Cause]:
@@ -278,11 +274,10 @@ def bound(pod: Json, node: str, annotations: Json, now: str) -> Json:
     name = pod["metadata"]["name"]
     taken = pod["spec"].get("nodeName")
     if taken or pod["metadata"].get("deletionTimestamp"):
-        text = (
-            f'pod {name} is already assigned to node "{taken}"'
-            if taken
-            else f"pod {name} is being deleted, cannot be assigned to a host"
-        )
+        if taken:
+            text = f'pod {name} is already assigned to node "{taken}"'
+        else:
+            text = f"pod {name} is being deleted, cannot be assigned to a host"
         message = f'Operation cannot be fulfilled on pods/binding "{name}": {text}'
         raise failure(409, "Conflict", message, {"name": name, "kind": "pods/binding"})
     pod = copied(pod)

@@ -33,7 +33,7 @@ class KindRegistry:
     def replace(self, group: str, plural: str, kinds: Iterable[Custom]) -> None:
         """Serve exactly these versions of a CRD."""
         with self._lock:
-            stale = [key for key in self._kinds if (key[0], key[2]) == (group, plural)]
+            stale = [key for key in self._kinds if key[0] == group and key[2] == plural]
             for key in stale:
                 del self._kinds[key]
             self._kinds.update({_key(kind.resource): kind for kind in kinds})
@@ -47,7 +47,8 @@ class KindRegistry:
         found = self._kinds.get((group, version, plural))
         if found is None:
             if (group, version, plural) in RESOURCES:
-                raise not_emulated(f"{plural}.{group}" if group else plural)
+                qualified = f"{plural}.{group}" if group else plural
+                raise not_emulated(qualified)
             raise self.missing(group, version)
         return found
 
@@ -56,7 +57,7 @@ class KindRegistry:
         group, _, version = api_version.rpartition("/")
         for found in self.kinds():
             resource = found.resource
-            if (resource.group, resource.version, resource.kind) == (group, version, kind):
+            if resource.group == group and resource.version == version and resource.kind == kind:
                 return found
         return None
 

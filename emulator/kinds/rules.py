@@ -70,11 +70,11 @@ def as_rules_see(schema: Json, *, root: bool = True) -> Json:
         own = _OF_EVERY_OBJECT | own
         names = _OF_EVERY_OBJECT["metadata"]["properties"] | own["metadata"]["properties"]
         own["metadata"] = own["metadata"] | {"properties": names}
-    elements = {
-        part: as_rules_see(below, root=False)
-        for part in ("items", "additionalProperties")
-        if isinstance(below := schema.get(part), dict)
-    }
+    elements = {}
+    for part in ("items", "additionalProperties"):
+        below = schema.get(part)
+        if isinstance(below, dict):
+            elements[part] = as_rules_see(below, root=False)
     return schema | elements | {"properties": own}
 
 
@@ -97,7 +97,8 @@ def compile_errors(schema: Json, field: str) -> Iterator[Cause]:
     for name, below in schema.get("properties", {}).items():
         yield from compile_errors(below, f"{field}.properties[{name}]")
     for part in ("items", "additionalProperties"):
-        if isinstance(below := schema.get(part), dict):
+        below = schema.get(part)
+        if isinstance(below, dict):
             yield from compile_errors(below, f"{field}.{part}")
 
 
@@ -105,9 +106,12 @@ def _rule(declared: Json, schema: Json) -> _Rule:
     variables = {"self": schema, "oldSelf": schema}
     expression = compile_expression(declared["rule"], variables)
     text = declared.get("messageExpression")
+    message_expression = None
+    if text:
+        message_expression = compile_expression(text, variables)
     return _Rule(
         expression=expression,
-        message_expression=compile_expression(text, variables) if text else None,
+        message_expression=message_expression,
         message=declared.get("message") or f"failed rule: {declared['rule']}",
         reason=declared.get("reason") or "FieldValueInvalid",
         field_path=declared.get("fieldPath", ""),
@@ -123,15 +127,18 @@ def _level(schema: Json) -> _Level | None:
     properties = {name: level for name, level in below.items() if level is not None}
     items = schema.get("items")
     additional = schema.get("additionalProperties")
-    item_level = _level(items) if isinstance(items, dict) else None
-    additional_level = _level(additional) if isinstance(additional, dict) else None
+    item_level = None
+    if isinstance(items, dict):
+        item_level = _level(items)
+    additional_level = None
+    if isinstance(additional, dict):
+        additional_level = _level(additional)
     if not (rules or properties or item_level or additional_level):
         return None
-    keys = (
-        schema.get("x-kubernetes-list-map-keys", ())
-        if schema.get("x-kubernetes-list-type") == "map"
-        else ()
-    )
+    if schema.get("x-kubernetes-list-type") == "map":
+        keys = schema.get("x-kubernetes-list-map-keys", ())
+    else:
+        keys = ()
     return _Level(rules, properties, item_level, tuple(keys), additional_level)
 
 
@@ -147,9 +154,8 @@ def _evaluate(level: _Level, value: Any, old: Any, field: str) -> Iterator[Cause
         for name, held in value.items():
             below = level.properties.get(name) or level.additional
             if below is not None:
-                yield from _evaluate(
-                    below, held, before.get(name), f"{field}.{name}" if field else name
-                )
+                where = f"{field}.{name}" if field else name
+                yield from _evaluate(below, held, before.get(name), where)
     elif isinstance(value, list) and level.items is not None:
         for index, element in enumerate(value):
             yield from _evaluate(
@@ -162,12 +168,18 @@ def _correlated(level: _Level, element: Any, old: Any) -> Any:
     if not level.map_keys or not isinstance(old, list):
         return None
     key = [element.get(name) for name in level.map_keys]
-    return next((one for one in old if [one.get(name) for name in level.map_keys] == key), None)
+    for candidate in old:
+        if [candidate.get(name) for name in level.map_keys] == key:
+            return candidate
+    return None
 
 
 def _verdict(rule: _Rule, value: Any, old: Any, field: str) -> Cause | None:
     scope = {"self": value, "oldSelf": old}
-    where = f"{field}{rule.field_path}" if field else rule.field_path.removeprefix(".")
+    if field:
+        where = f"{field}{rule.field_path}"
+    else:
+        where = rule.field_path.removeprefix(".")
     try:
         if rule.expression.eval(scope) is True:
             return None

@@ -15,7 +15,7 @@ class CsiDrivers(Builtin):
     """CSIDrivers, whose attachRequired and volumeLifecycleModes are immutable."""
 
     def bumps_generation(self, object_: Json, old: Json) -> bool:
-        """Return whether kubelets must notice the change. The first such change sets generation."""
+        """Return whether the spec has changed. A CSIDriver has no generation until then."""
         return bool(object_["spec"] != old["spec"])
 
     def validate_fields(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
@@ -72,11 +72,9 @@ class CsiNodes(Builtin):
 
     def validate_fields(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
         names: set[str] = set()
-        before = (
-            {driver["name"]: driver for driver in old["spec"].get("drivers") or ()}
-            if old is not None
-            else {}
-        )
+        before = {}
+        if old is not None:
+            before = {driver["name"]: driver for driver in old["spec"].get("drivers") or ()}
         for index, driver in enumerate(object_["spec"]["drivers"] or ()):
             field = f"spec.drivers[{index}]"
             if not driver.get("name"):

@@ -18,11 +18,13 @@ def prune(schema: Json, object_: Json) -> list[str]:
 
 def _prune(schema: Json, value: Any, path: str, dropped: list[str]) -> None:
     if isinstance(value, dict):
-        keep = _TYPE_META if schema.get("x-kubernetes-embedded-resource") else ()
+        keep: tuple[str, ...] = ()
+        if schema.get("x-kubernetes-embedded-resource"):
+            keep = _TYPE_META
         _prune_object(schema, value, path, dropped, keep)
-    elif isinstance(value, list) and isinstance(items := schema.get("items"), dict):
+    elif isinstance(value, list) and isinstance(schema.get("items"), dict):
         for index, element in enumerate(value):
-            _prune(items, element, f"{path}[{index}]", dropped)
+            _prune(schema["items"], element, f"{path}[{index}]", dropped)
 
 
 def _prune_object(
@@ -48,9 +50,9 @@ def default(schema: Json, value: Any) -> None:
     """Fill in defaults; a null that is not allowed counts as absent."""
     if isinstance(value, dict):
         _default_object(schema, value)
-    elif isinstance(value, list) and isinstance(items := schema.get("items"), dict):
+    elif isinstance(value, list) and isinstance(schema.get("items"), dict):
         for element in value:
-            default(items, element)
+            default(schema["items"], element)
 
 
 def _default_object(schema: Json, value: Json) -> None:

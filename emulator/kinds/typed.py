@@ -125,15 +125,7 @@ def _value(type_: str, value: Any, at: tuple[str, str], field_errors: list[str])
         case "map":
             if not isinstance(value, dict):
                 raise _mismatch(value, at, f"map[string]{_go_type(element)}")
-            return {
-                key: _value(
-                    element,
-                    one,
-                    (at[0], f"{at[1]}.{key}" if element[0].isupper() else at[1]),
-                    field_errors,
-                )
-                for key, one in value.items()
-            }
+            return _map(element, value, at, field_errors)
         case "time" | "micro" | "bytes" | "quantity":
             return _special(family, value, at)
         case "str" | "bool" | "int" | "float":
@@ -142,6 +134,17 @@ def _value(type_: str, value: Any, at: tuple[str, str], field_errors: list[str])
             if not isinstance(value, dict):
                 raise _mismatch(value, at, _go_type(type_))
             return _object(type_, value, at[1], field_errors)
+
+
+def _map(element: str, value: Json, at: tuple[str, str], field_errors: list[str]) -> Json:
+    """Decode the values of a map. A key is part of an error's path only if they are objects."""
+    class_name, path = at
+    holds_objects = element[0].isupper()
+    cleaned = {}
+    for key, one in value.items():
+        where = f"{path}.{key}" if holds_objects else path
+        cleaned[key] = _value(element, one, (class_name, where), field_errors)
+    return cleaned
 
 
 def _scalar(family: str, value: Any, at: tuple[str, str]) -> Any:
@@ -176,30 +179,43 @@ def _checked_base64(value: str) -> str:
     try:
         base64.b64decode(raw, validate=True)
     except binascii.Error:
-        body = raw.rstrip(b"=")
-        wrong = next((index for index, byte in enumerate(body) if byte not in _BASE64), len(body))
+        wrong = _first_invalid_base64(raw.rstrip(b"="))
         raise UndecodableError(f"illegal base64 data at input byte {wrong}") from None
     return value
+
+
+def _first_invalid_base64(data: bytes) -> int:
+    """Return the index of the first byte outside the alphabet, or the length if there is none."""
+    for index, byte in enumerate(data):
+        if byte not in _BASE64:
+            return index
+    return len(data)
 
 
 def normalize_time(value: str, *, micro: bool = False) -> str:
     """Return an RFC 3339 time in UTC, to the second or the microsecond.
 
     Raises:
-        UndecodableError: in Go's words, naming the first piece that cannot be read.
+        UndecodableError: the time is invalid; the message is that of Go's parser.
     """
-    layout = f"{_LAYOUT}.000000Z07:00" if micro else f"{_LAYOUT}Z07:00"
+    if micro:
+        layout = f"{_LAYOUT}.000000Z07:00"
+        precision = "microseconds"
+    else:
+        layout = f"{_LAYOUT}Z07:00"
+        precision = "seconds"
     found = re.match(r"(\d{4}-\d\d-\d\d[Tt]\d\d:\d\d:\d\d)(\.\d+)?([Zz]|[+-]\d\d:\d\d)$", value)
     if found is None:
-        rest, piece = (value, "2006") if not re.match(r"\d{4}", value) else (value[4:], "-")
-        raise _bad_time(value, layout, rest, piece)
+        if re.match(r"\d{4}", value):
+            raise _bad_time(value, layout, value[4:], "-")
+        raise _bad_time(value, layout, value, "2006")
     if micro and not re.fullmatch(r"\.\d{6}", found[2] or ""):
         raise _bad_time(value, layout, (found[2] or "") + found[3], ".000000")
     try:
         parsed = datetime.fromisoformat(value.upper()).astimezone(UTC)
     except ValueError:
         raise _bad_time(value, layout, value, "2006") from None
-    return parsed.isoformat(timespec="microseconds" if micro else "seconds").replace("+00:00", "Z")
+    return parsed.isoformat(timespec=precision).replace("+00:00", "Z")
 
 
 def _bad_time(value: str, layout: str, rest: str, piece: str) -> UndecodableError:

@@ -162,8 +162,12 @@ class Kubelet:
         """Give a Pod the lowest free IP address of the node."""
         taken = set(self._machine.runtime.addresses.values())
         network = self._machine.pod_network
-        free = (f"{network}.{number}" for number in range(2, 255))
-        address = next((a for a in free if a not in taken), self._description.address)
+        address = self._description.address  # the node's own, if all others are taken
+        for number in range(2, 255):
+            candidate = f"{network}.{number}"
+            if candidate not in taken:
+                address = candidate
+                break
         self._machine.runtime.addresses.setdefault(uid, address)
 
     def _heartbeat_loop(self) -> None:

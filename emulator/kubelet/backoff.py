@@ -24,11 +24,13 @@ class Backoff:
 
     def failed(self, operation: str, now: float) -> None:
         """Note that an operation failed now."""
-        again = operation == self._operation and self._wait_seconds
-        doubled = min(2 * self._wait_seconds, LONGEST_SECONDS) if again else FIRST_SECONDS
+        if operation == self._operation and self._wait_seconds:
+            self._wait_seconds = min(2 * self._wait_seconds, LONGEST_SECONDS)
+        else:
+            self._wait_seconds = FIRST_SECONDS
         self._operation = operation
-        self._wait_seconds = doubled
-        ticks = math.floor((now + doubled - self.started) / self.tick_seconds + 1e-6) + 1
+        due = now + self._wait_seconds
+        ticks = math.floor((due - self.started) / self.tick_seconds + 1e-6) + 1
         self._not_before = self.started + ticks * self.tick_seconds
 
     def succeeded(self) -> None:

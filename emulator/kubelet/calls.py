@@ -62,9 +62,10 @@ class Deadlines:
         """Return the timeout for the next call of a method."""
         with self._lock:
             seconds, times = self._shortened.get(method, (usual_seconds, 0))
-            if times:
-                self._shortened[method] = (seconds, times - 1)
-            return seconds if times else usual_seconds
+            if not times:
+                return usual_seconds
+            self._shortened[method] = (seconds, times - 1)
+            return seconds
 
 
 class PluginCalls:
@@ -183,7 +184,9 @@ def _to_call_error(error: grpc.RpcError, path: Path) -> CallError:
         description = "context deadline exceeded"
     if code == "Unavailable" and description.startswith("failed to connect to all addresses"):
         why = re.search(r"connect: ([^()]+?) \(\d+\)", description)
-        cause = (why[1] if why else "connection refused").lower()
+        cause = "connection refused"
+        if why:
+            cause = why[1].lower()
         dialing = f"transport: Error while dialing: dial unix {path}: connect: {cause}"
         description = f'connection error: desc = "{dialing}"'
     if code == "Unavailable" and description in {

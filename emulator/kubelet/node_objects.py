@@ -155,11 +155,11 @@ class NodeObjects:
 
     def _new_node(self) -> Json:
         name = self.name
-        arch_and_os = {"arch": "amd64", "os": "linux"}
         well_known = {
-            f"{prefix}kubernetes.io/{key}": value
-            for prefix in ("", "beta.")
-            for key, value in arch_and_os.items()
+            "kubernetes.io/arch": "amd64",
+            "kubernetes.io/os": "linux",
+            "beta.kubernetes.io/arch": "amd64",
+            "beta.kubernetes.io/os": "linux",
         }
         return {
             "apiVersion": "v1",

@@ -37,7 +37,10 @@ def status(pod: Json, times: ContainerTimes, context: StatusContext, now: float)
     before = pod.get("status", {})
     phase = _phase(times)
     observed = _observed(pod, context)
-    address = context.address if pod["spec"].get("hostNetwork") else context.pod_address
+    if pod["spec"].get("hostNetwork"):
+        address = context.address
+    else:
+        address = context.pod_address
     result: Json = {
         **observed,
         "phase": phase,
@@ -73,8 +76,12 @@ def _observed(pod: Json, context: StatusContext) -> Json:
 
 def _conditions(pod: Json, times: ContainerTimes, context: StatusContext, now: float) -> list[Json]:
     ended = times.finished is not None
-    sandbox = not ended and (times.running or context.volumes_ready)
-    ready: Json = {"status": "True" if times.running else "False"}
+    sandbox = {"status": "False"}
+    if not ended and (times.running or context.volumes_ready):
+        sandbox["status"] = "True"
+    ready: Json = {"status": "False"}
+    if times.running:
+        ready["status"] = "True"
     if ended:
         ready["reason"] = "PodCompleted"
     elif not times.running:
@@ -85,7 +92,7 @@ def _conditions(pod: Json, times: ContainerTimes, context: StatusContext, now: f
     if ended:
         initialized["reason"] = "PodCompleted"
     wanted = {
-        "PodReadyToStartContainers": {"status": "True" if sandbox else "False"},
+        "PodReadyToStartContainers": sandbox,
         "Initialized": initialized,
         "Ready": ready,
         "ContainersReady": ready,
@@ -97,8 +104,11 @@ def _conditions(pod: Json, times: ContainerTimes, context: StatusContext, now: f
 
 def _condition(pod: Json, kind: str, content: Json, context: StatusContext, now: float) -> Json:
     before: Sequence[Json] = pod.get("status", {}).get("conditions") or ()
-    same = next((c for c in before if c["type"] == kind and c["status"] == content["status"]), None)
-    since = same["lastTransitionTime"] if same and same.get("lastTransitionTime") else time(now)
+    since = time(now)
+    for condition in before:
+        if condition["type"] == kind and condition["status"] == content["status"]:
+            since = condition.get("lastTransitionTime") or since
+            break
     return {
         "type": kind,
         **_observed(pod, context),

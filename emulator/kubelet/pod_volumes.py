@@ -52,7 +52,10 @@ class PodVolumes:
         """Set up the mounted volumes; `failed` gets the name and error of each failed attempt."""
         spec = pod["spec"]
         containers = [*spec["containers"], *(spec.get("initContainers") or ())]
-        used = {m["name"] for c in containers for m in c.get("volumeMounts") or ()}
+        used = set()
+        for container in containers:
+            for mount in container.get("volumeMounts") or ():
+                used.add(mount["name"])
         for volume in spec.get("volumes") or ():
             name = volume["name"]
             if name in used and not _ALWAYS_READY & volume.keys():
@@ -65,7 +68,12 @@ class PodVolumes:
 
     def clean_up_orphan(self) -> None:
         """Tear down an orphaned Pod's volumes, then remove its folder."""
-        self.changed = lambda: self.remove_folder() if self.absent else None
+
+        def remove_if_absent() -> None:
+            if self.absent:
+                self.remove_folder()
+
+        self.changed = remove_if_absent
         self.release()
 
     def stop(self) -> None:

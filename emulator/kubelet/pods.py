@@ -183,15 +183,21 @@ class PodWorker:
 
     def _record_start(self, container: Json) -> None:
         """Record the Pulled, Created and Started events."""
-        new_wording = self._minor >= 35
         image = container["image"]
         name = container["name"]
         pulled = f'Container image "{image}" already present on machine'
-        messages = {
-            "Pulled": pulled + (" and can be accessed by the pod" if new_wording else ""),
-            "Created": "Container created" if new_wording else f"Created container {name}",
-            "Started": "Container started" if new_wording else f"Started container {name}",
-        }
+        if self._minor >= 35:
+            messages = {
+                "Pulled": f"{pulled} and can be accessed by the pod",
+                "Created": "Container created",
+                "Started": "Container started",
+            }
+        else:
+            messages = {
+                "Pulled": pulled,
+                "Created": f"Created container {name}",
+                "Started": f"Started container {name}",
+            }
         for reason, message in messages.items():
             self._recorder.normal(self._first, reason, message, _path(container))
 

@@ -174,13 +174,13 @@ class Publisher:
         except ApiError as error:
             if error.code != 404:
                 raise VolumeError(str(error)) from error
-            modes = None
+            why = "no CSIDriver object"
         else:
             modes = spec.get("volumeLifecycleModes") or ["Persistent"]
             if "Ephemeral" in modes:
                 return spec
-        listed = " ".join(f'"{mode}"' for mode in modes or ())
-        why = "no CSIDriver object" if modes is None else f"only supports [{listed}]"
+            listed = " ".join(f'"{mode}"' for mode in modes)
+            why = f"only supports [{listed}]"
         raise VolumeError(
             "kubernetes.io/csi: mounter.SetupAt failed to check volume lifecycle mode: "
             f'volume mode "Ephemeral" not supported by driver {name} ({why})'
@@ -243,18 +243,22 @@ class Publisher:
         if not wanted:
             return
         tokens = {one["audience"]: self._token(pod, one) for one in wanted}
-        where = (
-            request.secrets if spec.get("serviceAccountTokenInSecrets") else request.volume_context
-        )
+        if spec.get("serviceAccountTokenInSecrets"):
+            where = request.secrets
+        else:
+            where = request.volume_context
         where[_TOKENS] = json.dumps(tokens, separators=(",", ":"))
 
     def _token(self, pod: Json, wanted: Json) -> Json:
         metadata = pod["metadata"]
+        audiences = []
+        if wanted["audience"]:
+            audiences.append(wanted["audience"])
         body: Json = {
             "apiVersion": "authentication.k8s.io/v1",
             "kind": "TokenRequest",
             "spec": {
-                "audiences": [wanted["audience"]] if wanted["audience"] else [],
+                "audiences": audiences,
                 "expirationSeconds": wanted.get("expirationSeconds", _TOKEN_SECONDS),
                 "boundObjectRef": {
                     "kind": "Pod", "apiVersion": "v1",

@@ -169,7 +169,8 @@ class Plugins:
             text = f"no handler registered for plugin type: {info.type} at socket {path}"
             raise _RefusedError(text)
         endpoint = info.endpoint or str(path)
-        if (reason := _version_error(info.supported_versions)) is not None:
+        reason = _version_error(info.supported_versions)
+        if reason is not None:
             raise _RefusedError(
                 f"plugin validation failed with err: validation failed for CSI Driver {info.name} "
                 f"at endpoint {endpoint}: kubernetes.io/csi: ValidatePlugin for CSI driver "

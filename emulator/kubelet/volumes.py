@@ -118,17 +118,16 @@ class Volume:
     def _due(self) -> tuple[str, float]:
         """Return the next operation ("" for none) and the seconds until it is due."""
         now = self._clock.monotonic()
-        operation = "set up" if self._wanted is not None else "take down"
-        wait = self._backoff.seconds_left(operation, now)
         if self._wanted is None:
             if self._state is VolumeState.ABSENT:
-                return ("", 0.0)
-            return (operation, wait)
+                return "", 0.0
+            return "take down", self._backoff.seconds_left("take down", now)
+        wait = self._backoff.seconds_left("set up", now)
         if self._state is not VolumeState.PUBLISHED:
-            return operation, wait
+            return "set up", wait
         if self._republish_at is None:
             return "", 0.0
-        return operation, max(wait, self._republish_at - now)
+        return "set up", max(wait, self._republish_at - now)
 
     def _attempt(self, operation: str) -> None:
         with self._condition:
@@ -164,7 +163,10 @@ class Volume:
                 self._state = VolumeState.ABSENT
             return
         self._backoff.succeeded()
-        self._state = VolumeState.PUBLISHED if operation == "set up" else VolumeState.ABSENT
+        if operation == "set up":
+            self._state = VolumeState.PUBLISHED
+        else:
+            self._state = VolumeState.ABSENT
         self._republish_at = None
         if self._wanted is not None and self._publisher.republishes(self._wanted[1]):
             gap = _REPUBLISH_SECONDS[min(self._republished, len(_REPUBLISH_SECONDS) - 1)]

@@ -100,7 +100,8 @@ class Documents:
     def _groups(self) -> dict[str, list[tuple[Resource, Json | None]]]:
         groups: dict[str, list[tuple[Resource, Json | None]]] = {}
         for resource in self._api.resources():
-            key = f"{'apis' if resource.group else 'api'}/{resource.api_version}"
+            root = "apis" if resource.group else "api"
+            key = f"{root}/{resource.api_version}"
             groups.setdefault(key, []).append((resource, self._api.schema(resource)))
         return groups
 

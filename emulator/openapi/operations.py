@@ -66,14 +66,16 @@ _PRETTY = _parameter("pretty", "string", "Indent the response.")
 
 def paths(resource: Resource) -> dict[str, Json]:
     """Return the path items of a resource and of its status and scale."""
-    root = (
-        f"/apis/{resource.group}/{resource.version}"
-        if resource.group
-        else f"/api/{resource.version}"
-    )
-    place = [_NAMESPACE] if resource.namespaced else []
-    within = f"{root}/namespaces/{{namespace}}" if resource.namespaced else root
-    collection = f"{within}/{resource.plural}"
+    if resource.group:
+        root = f"/apis/{resource.group}/{resource.version}"
+    else:
+        root = f"/api/{resource.version}"
+    if resource.namespaced:
+        place = [_NAMESPACE]
+        collection = f"{root}/namespaces/{{namespace}}/{resource.plural}"
+    else:
+        place = []
+        collection = f"{root}/{resource.plural}"
     found = {
         collection: _item(
             resource, {"get": "list", "post": "create", "delete": "deletecollection"}, place
@@ -108,10 +110,10 @@ def _item(
 
 
 def _operation(resource: Resource, method: str, verb: str, part: str) -> Json:
-    name = schema_name(resource)
-    response = f"{name}List" if verb == "list" else f"{META}Status" if "delete" in verb else name
-    if part == "scale":
-        response = "io.k8s.api.autoscaling.v1.Scale"
+    response = _response_schema(resource, verb, part)
+    subject = resource.kind
+    if part:
+        subject = f"{part} of {resource.kind}"
     parameters = {
         "create": _WRITE,
         "update": _WRITE,
@@ -122,7 +124,7 @@ def _operation(resource: Resource, method: str, verb: str, part: str) -> Json:
         "deletecollection": _LIST,
     }[verb]
     operation: Json = {
-        "description": f"{verb} {part + ' of ' if part else ''}{resource.kind}",
+        "description": f"{verb} {subject}",
         "operationId": f"{verb}{resource.kind}{part.capitalize()}",
         "parameters": parameters,
         "responses": {
@@ -136,14 +138,26 @@ def _operation(resource: Resource, method: str, verb: str, part: str) -> Json:
             "version": resource.version,
         },
     }
-    body = {"post": (_JSON, _YAML), "put": (_JSON, _YAML), "patch": _patch_types(resource)}.get(
-        method
-    )
+    media_types = {"post": (_JSON, _YAML), "put": (_JSON, _YAML), "patch": _patch_types(resource)}
+    body = media_types.get(method)
     if body:
-        wanted = reference(f"{META}Patch") if method == "patch" else reference(response)
+        if method == "patch":
+            wanted = reference(f"{META}Patch")
+        else:
+            wanted = reference(response)
         content = {media_type: {"schema": wanted} for media_type in body}
         operation["requestBody"] = {"content": content, "required": True}
     return operation
+
+
+def _response_schema(resource: Resource, verb: str, part: str) -> str:
+    if part == "scale":
+        return "io.k8s.api.autoscaling.v1.Scale"
+    if verb == "list":
+        return f"{schema_name(resource)}List"
+    if "delete" in verb:
+        return f"{META}Status"
+    return schema_name(resource)
 
 
 def _patch_types(resource: Resource) -> tuple[str, ...]:

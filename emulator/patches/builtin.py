@@ -172,5 +172,5 @@ def list_keys(name: str, parent: str) -> tuple[str, ...]:
     if name == "ports":
         return _PORT_KEYS.get(parent, ())
     if name == "addresses" and parent != "status":
-        return ()  # those of a Node have types, those of Endpoints are one value
+        return ()  # a Node's addresses are keyed by type, but those of Endpoints are atomic
     return LIST_KEYS.get(name, ())

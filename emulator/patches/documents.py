@@ -82,21 +82,31 @@ def _operate(root: list[Any], operation: Json) -> None:
         _take(root, path)
     elif kind == "test":
         found = _find(root, path)
-        if not _same(None if found is MISSING else found, operation.get("value")):
+        if found is MISSING:
+            found = None
+        if not _same(found, operation.get("value")):
             raise rejected()
     elif kind in {"add", "replace"}:
         if "value" not in operation:
             raise rejected()
         _put(root, path, copy.deepcopy(operation["value"]), insert=kind == "add")
     elif kind in {"move", "copy"}:
-        source = operation.get("from")
-        value = _find(root, source) if isinstance(source, str) else MISSING
-        if value is MISSING:
-            raise rejected()
-        value = _take(root, str(source)) if kind == "move" else copy.deepcopy(value)
-        _put(root, path, value, insert=True)
+        _put(root, path, _moved_or_copied(root, operation), insert=True)
     else:
         raise rejected()
+
+
+def _moved_or_copied(root: list[Any], operation: Json) -> Any:
+    """Return the value at an operation's `from`, which a move also removes."""
+    source = operation.get("from")
+    if not isinstance(source, str):
+        raise rejected()
+    value = _find(root, source)
+    if value is MISSING:
+        raise rejected()
+    if operation["op"] == "move":
+        return _take(root, source)
+    return copy.deepcopy(value)
 
 
 def _same(left: Any, right: Any) -> bool:

@@ -48,7 +48,9 @@ class FieldSet:
         for element in sorted(self.members | self.children.keys()):
             child = self.children.get(element)
             below = child.to_wire() if child else {}
-            wire[element] = {".": {}, **below} if below and element in self.members else below
+            if below and element in self.members:
+                below = {".": {}, **below}
+            wire[element] = below
         return wire
 
     def insert(self, path: Path) -> None:
@@ -83,7 +85,10 @@ class FieldSet:
     def difference(self, other: FieldSet) -> FieldSet:
         result = FieldSet(self.members - other.members)
         for element, child in self.children.items():
-            rest = child.difference(other.children[element]) if element in other.children else child
+            if element in other.children:
+                rest = child.difference(other.children[element])
+            else:
+                rest = child
             if rest:
                 result.children[element] = rest
         return result

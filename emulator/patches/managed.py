@@ -53,9 +53,13 @@ Managed = dict[FieldOwner, ManagedEntry]
 
 def read(entries: object) -> Managed:
     """Read managedFields. What cannot be read counts as absent, as in the real server."""
+    if not isinstance(entries, list):
+        return {}
     managed: Managed = {}
-    for wire in entries if isinstance(entries, list) else ():
-        content = wire.get("fieldsV1") if isinstance(wire, dict) else None
+    for wire in entries:
+        if not isinstance(wire, dict):
+            return {}
+        content = wire.get("fieldsV1")
         if not isinstance(content, dict) or wire.get("operation") not in {UPDATE, APPLY}:
             return {}
         version = str(wire.get("apiVersion", ""))
@@ -73,7 +77,9 @@ def read(entries: object) -> Managed:
 
 def owner(manager: str, operation: str, api_version: str, subresource: str) -> FieldOwner:
     """Return the identity under which a write's fields are owned."""
-    return FieldOwner(manager, operation, api_version if operation == UPDATE else "", subresource)
+    if operation != UPDATE:
+        api_version = ""
+    return FieldOwner(manager, operation, api_version, subresource)
 
 
 def write(managed: Managed) -> list[Json]:
@@ -118,7 +124,9 @@ def disown(managed: Managed, writer: FieldOwner | None, change: Comparison) -> M
     lost = change.modified.union(change.added).union(change.removed)
     result: Managed = {}
     for who, entry in managed.items():
-        left = entry.owned if who == writer else entry.owned.difference(lost)
+        left = entry.owned
+        if who != writer:
+            left = left.difference(lost)
         if left:
             result[who] = ManagedEntry(left, entry.api_version, entry.time)
     return result

@@ -43,7 +43,7 @@ class FieldPatcher:
     """Patches and field ownership. Thread-safe."""
 
     def __init__(self) -> None:
-        # Keyed by identity, and holding the schema so that its identity stays taken.
+        # Keyed by id(). Each entry keeps its schema alive, so that the id is not reused.
         self._shapes: dict[int, tuple[Json, MergeShape]] = {}
 
     def patch(self, target: Target, patch: Patch, current: Json) -> Json:
@@ -77,14 +77,15 @@ class FieldPatcher:
         """
         shape = self._shape(target.resource, write.schema)
         config = _config(target.resource, patch.body, shape)
-        live = _empty(target.resource) if current is None else _unmanaged(current)
+        live = _live(target.resource, current)
         entries = self._entries_before_apply(target, current, live, write)
         version = target.resource.api_version
         everything = typed.owned(config, shape)
         applied_fields = _writable(target, everything)
         writer = managed.owner(write.manager, APPLY, version, write.subresource)
         last = entries.get(writer)
-        entries[writer] = ManagedEntry(applied_fields, version, last.time if last else write.time)
+        applied_at = last.time if last else write.time
+        entries[writer] = ManagedEntry(applied_fields, version, applied_at)
         merged: Json = typed.merge(live, config, shape)
         if last is not None:
             merged = typed.prune(merged, shape, last.owned, everything.union(_all_owned(entries)))
@@ -103,14 +104,17 @@ class FieldPatcher:
         entries = _starting_point(current, sent, write.subresource)
         if entries is None:
             return
-        live = _empty(target.resource) if current is None else _unmanaged(current)
+        live = _live(target.resource, current)
         change = self._change(target, live, updated, self._shape(target.resource, write.schema))
         entries = managed.disown(entries, None, change)
         gained = change.added.union(change.modified)
         if gained:
             version = target.resource.api_version
             writer = managed.owner(write.manager, UPDATE, version, write.subresource)
-            before = entries[writer].owned if writer in entries else FieldSet()
+            if writer in entries:
+                before = entries[writer].owned
+            else:
+                before = FieldSet()
             entries[writer] = ManagedEntry(before.union(gained), version, write.time)
         if entries:
             metadata["managedFields"] = managed.write(entries)
@@ -199,9 +203,10 @@ def _config(resource: Resource, body: Any, shape: MergeShape) -> Json:
     found = typed.field_errors(config, shape)
     if found:
         name = f"{metadata.get('namespace', '')}/{metadata.get('name', '')}"
-        listed = (
-            found[0] if len(found) == 1 else "errors:\n" + "\n".join(f"  {one}" for one in found)
-        )
+        if len(found) == 1:
+            listed = found[0]
+        else:
+            listed = "errors:\n" + "\n".join(f"  {one}" for one in found)
         kind = f"{resource.group}/{resource.version}, Kind={resource.kind}"
         raise failure(500, "", f"failed to create typed patch object ({name}; {kind}): {listed}")
     return config
@@ -224,9 +229,18 @@ def _starting_point(current: Json | None, sent: Any, subresource: str) -> Manage
     return None
 
 
+def _live(resource: Resource, current: Json | None) -> Json:
+    """Return the stored object without managedFields, or an empty object for a create."""
+    if current is None:
+        return _empty(resource)
+    return _unmanaged(current)
+
+
 def _empty(resource: Resource) -> Json:
-    blank = {} if resource.custom else copied(builtin.EMPTY.get(resource.kind, {}))
-    return {"apiVersion": resource.api_version, "kind": resource.kind, "metadata": {}, **blank}
+    empty: Json = {"apiVersion": resource.api_version, "kind": resource.kind, "metadata": {}}
+    if not resource.custom:
+        empty |= copied(builtin.EMPTY.get(resource.kind, {}))
+    return empty
 
 
 def _unmanaged(document: Json) -> Json:

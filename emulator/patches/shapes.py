@@ -194,21 +194,28 @@ class SchemaShape:
 
 def _mismatch(kind: str, value: Any) -> str:
     """Return the error for a value that does not have a JSON schema type, or ""."""
-    if value is None or not kind:
+    if value is None or not kind or _has_type(kind, value):
         return ""
-    if kind in {"object", "array"}:
-        noun = "map" if kind == "object" else "list"
-        fits = isinstance(value, dict if kind == "object" else list)
-        if fits:
-            return ""
-        return f"expected {noun}, got &{{{value}}}"
-    if isinstance(value, _SCALAR_TYPES[kind]) and (kind == "boolean") == isinstance(value, bool):
-        return ""
+    if kind == "object":
+        return f"expected map, got &{{{value}}}"
+    if kind == "array":
+        return f"expected list, got &{{{value}}}"
     if kind == "string":
         return f"expected string, got &value.valueUnstructured{{Value:{value}}}"
     if kind == "boolean":
         return f"expected boolean, got &{{{value}}}"
     return f"expected numeric (int or float), got {_GO_TYPES[type(value)]}"
+
+
+def _has_type(kind: str, value: Any) -> bool:
+    if kind == "object":
+        return isinstance(value, dict)
+    if kind == "array":
+        return isinstance(value, list)
+    if not isinstance(value, _SCALAR_TYPES[kind]):
+        return False
+    # Python takes a boolean for an integer, and JSON does not.
+    return kind == "boolean" or not isinstance(value, bool)
 
 
 def root_shape(schema: Json | None, api_version: str, kind: str) -> MergeShape:

@@ -67,14 +67,17 @@ def _merge_key(name: str, parent: str) -> str:
 
 def _merge_value(target: Any, patch: Any, name: str, parent: str) -> Any:
     if isinstance(patch, dict):
-        return _merge_map(target if isinstance(target, dict) else {}, patch, name)
+        if not isinstance(target, dict):
+            target = {}
+        return _merge_map(target, patch, name)
     if isinstance(patch, list):
+        if not isinstance(target, list):
+            target = []
         key = _merge_key(name, parent)
         if key:
-            return _merge_list(target if isinstance(target, list) else [], patch, key, name)
+            return _merge_list(target, patch, key, name)
         if name in builtin.STRATEGIC_SETS:
-            existing = target if isinstance(target, list) else []
-            return [*existing, *(item for item in patch if item not in existing)]
+            return target + [item for item in patch if item not in target]
     return _without_directives(patch)
 
 
@@ -91,9 +94,7 @@ def _merge_list(target: list[Any], patch: list[Any], key: str, name: str) -> lis
             continue
         if key not in item:
             raise bad_request(f"map: {item} does not contain declared merge key: {key}")
-        at = next(
-            (index for index, existing in enumerate(merged) if existing.get(key) == item[key]), None
-        )
+        at = _index_of(merged, key, item[key])
         if item.get("$patch") == "delete":
             if at is not None:
                 del merged[at]
@@ -104,6 +105,13 @@ def _merge_list(target: list[Any], patch: list[Any], key: str, name: str) -> lis
     return merged
 
 
+def _index_of(items: list[Any], key: str, value: Any) -> int | None:
+    for index, item in enumerate(items):
+        if item.get(key) == value:
+            return index
+    return None
+
+
 def _ordered(items: list[Any], order: list[Any], key: str) -> list[Any]:
     """Sort items into the patch's order. An unlisted item stays after its predecessor."""
     names = [_identity(entry, key) for entry in order]
@@ -111,7 +119,10 @@ def _ordered(items: list[Any], order: list[Any], key: str) -> list[Any]:
     result = sorted(named, key=lambda item: names.index(_identity(item, key)))
     for at, item in enumerate(items):
         if _identity(item, key) not in names:
-            result.insert(result.index(items[at - 1]) + 1 if at else 0, item)
+            position = 0
+            if at > 0:
+                position = result.index(items[at - 1]) + 1
+            result.insert(position, item)
     return result
 
 

@@ -56,7 +56,10 @@ def owned(document: Any, shape: MergeShape) -> FieldSet:
     """Return the paths that applying a document owns: leaves, list items and map keys."""
     result = FieldSet()
     for element, (content, below) in (_parts(document, shape) or {}).items():
-        inside = owned(content, below) if _parts(content, below) else FieldSet()
+        if _parts(content, below):
+            inside = owned(content, below)
+        else:
+            inside = FieldSet()
         if inside:
             result.children[element] = inside
         is_field = element.startswith("f:") and shape.declares(element[2:])
@@ -164,7 +167,8 @@ def _merge_lists(live: list[Any], config: list[Any], shape: MergeShape) -> list[
             earlier = waiting.pop(0)
             if earlier not in new:
                 merged[earlier] = copied(old[earlier][0])
-        merged[element] = merge(old[element][0] if element in old else ABSENT, content, below)
+        live_item = old[element][0] if element in old else ABSENT
+        merged[element] = merge(live_item, content, below)
     for element in waiting:
         if element not in new:
             merged[element] = copied(old[element][0])
@@ -183,7 +187,11 @@ def prune(document: Any, shape: MergeShape, dropped: FieldSet, kept: FieldSet) -
     result: dict[str, Any] = {}
     for element, (content, below) in (_parts(document, shape) or {}).items():
         is_field = element.startswith("f:") and shape.declares(element[2:])
-        if kept.holds(element) if is_field else element in kept.members:
+        if is_field:
+            is_kept = kept.holds(element)
+        else:
+            is_kept = element in kept.members
+        if is_kept:
             remaining = prune(content, below, dropped.below(element), kept.below(element))
         elif dropped.holds(element):
             continue
