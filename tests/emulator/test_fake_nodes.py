@@ -31,7 +31,7 @@ def without_time(node: dict[str, Any]) -> Any:
 
 
 def test_a_fake_node_looks_like_a_real_one() -> None:
-    """Its Node, CSINode and configz equal those of a node with a kubelet and the same driver."""
+    """A fake node has the same Node, CSINode and configz as a node with a kubelet."""
     with Cluster() as cluster:
         cluster.add_node("machine")
         cluster.fake_nodes.add("fake", labels={"pool": "a"}, drivers=[DRIVER])

@@ -77,8 +77,7 @@ def test_a_thread_that_loses_the_cpu_before_it_releases_its_condition_is_not_idl
     assert asleep == {thread.native_id}
 
 
-def test_busy_callback() -> None:
-    """The process is not idle while `busy` is true."""
+def test_the_wait_continues_while_the_busy_callback_is_true() -> None:
     left = [3]
 
     def busy() -> bool:
@@ -89,6 +88,5 @@ def test_busy_callback() -> None:
     assert left[0] <= 0
 
 
-def test_timeout() -> None:
-    """The wait returns False on timeout."""
+def test_the_wait_returns_false_on_timeout() -> None:
     assert not wait_until_idle(lambda: True, timeout_seconds=0.01)

@@ -21,7 +21,7 @@ from tests.house.charts import (
     render_with_helm,
 )
 
-# Helm 3 and 4 have one template engine: the older shows it by the values that use most of it.
+# Helm 3 and 4 share their template engine, so Helm 3 gets only the values that exercise it most.
 _ENGINES: Final = {"4": tuple(VALUES), "3": ("everything set", "volumes completed here and there")}
 
 

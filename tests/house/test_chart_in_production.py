@@ -25,7 +25,7 @@ from tests.house.charts import (
     render_with_helm,
 )
 
-# Odd to YAML, and all of them names that Kubernetes takes.
+# Valid Kubernetes names that a YAML parser might not read as strings.
 ODD_NAMES: Final = ("true", "null", "on", "e1")
 ENGINES: Final = (
     ours,
@@ -439,7 +439,7 @@ def test_aggregated_roles_cover_tenant_kinds(*, consumers: bool) -> None:
 
 
 def test_webhooks_do_not_intercept_the_control_plane() -> None:
-    """They match only our own kinds, and Pods outside kube-system and our own namespace."""
+    """The webhooks match only our kinds, and Pods outside kube-system and our own namespace."""
     objects = ours({"volumeWebhook": {"enabled": True}})
     for kind in ("MutatingWebhookConfiguration", "ValidatingWebhookConfiguration"):
         # Without it AKS edits the selectors, and every upgrade with Helm 4 conflicts.

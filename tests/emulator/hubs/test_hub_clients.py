@@ -182,7 +182,7 @@ def test_refusals_raise_the_librarys_exceptions(
 def test_snapshot_over_tls(
     clock: ManualClock, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Both hosts serve HTTPS with certificates of one authority."""
+    """The hub and its content host serve HTTPS with certificates from the same CA."""
     authority = Authority("hub-ca")
     ca = tmp_path / "ca.pem"
     ca.write_text(authority.certificate_pem)

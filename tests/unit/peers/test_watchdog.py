@@ -35,7 +35,7 @@ def add_silent_peers(cluster, count, state="Ready", digest=MANIFEST.digest):
 
 
 def break_ranges(cluster, monkeypatch, way):
-    """Make file requests fail on all peers, while listings and progress reports still work."""
+    """Make all peers send files slowly or not at all, while their other responses still work."""
     link = MemorySource(cluster.clock, FILES, bytes_per_second=SIZE / 2000)
     if way == "hang":
         link.silent_from = 0
