@@ -49,7 +49,7 @@ _YEAR_SECONDS: Final = 365 * 24 * 3600
 
 
 def host_fault(error: OSError) -> HostFault:
-    """Return what our ports raise for an OSError, for the emulated mounts and disks to raise."""
+    """Convert an OSError of an emulated mount or disk to the product's exception."""
     return HostFault(os.strerror(error.errno or 0), detail=str(error))
 
 
@@ -94,7 +94,7 @@ class _EmbeddedPorts:
 
     def read(self, address: str, port: int, *, timeout_seconds: float) -> bytes:
         """Return the running downloads of the plugin whose Pod has an address."""
-        if address == "127.0.0.1":  # no emulated kubelet gives this out: a test listens there
+        if address == "127.0.0.1":  # never a Pod's address, but a test's own server
             return self._port.read(address, port, timeout_seconds=timeout_seconds)
         nodes = {
             pod.get("status", {}).get("podIP"): pod["spec"].get("nodeName")
@@ -163,10 +163,19 @@ class Embedded:
         self._cluster.apply([namespace, *self._objects])
 
     def start_worker(self) -> None:
-        """Start the worker and put it behind its Service; its webhooks are up on return."""
+        """Start the worker and route its Service to it. Its webhooks are ready on return."""
         kubeconfig = self._cluster.kubeconfig(self._account(WORKER_ACCOUNT))
-        served = self._served(PUBLIC_API)
-        flags = dict(arg.partition("=")[::2] for arg in self._worker_container()["args"])
+        public_api_service = ""
+        if self._served(PUBLIC_API):
+            public_api_service = PUBLIC_API
+        container = self._worker_container()
+        public_api_port = None
+        if len(container["ports"]) > 1:
+            public_api_port = 0  # any free port
+        flags = {}
+        for argument in container["args"]:
+            flag, _, value = argument.partition("=")
+            flags[flag] = value
         options = WorkerOptions(
             namespace=self.namespace,
             model_manager_service_account=PLUGIN_ACCOUNT,
@@ -175,8 +184,8 @@ class Embedded:
             webhook_service=WORKER_ACCOUNT,
             webhook_configuration=RELEASE,
             pod_webhook_configuration=flags.get("--pod-webhook-configuration", ""),
-            public_api_service=PUBLIC_API if served else "",
-            public_api_port=0 if len(self._worker_container()["ports"]) > 1 else None,
+            public_api_service=public_api_service,
+            public_api_port=public_api_port,
             runs_consumers="--run-consumers" in flags,
             watches_own_secrets="--watch-own-secrets" in flags,
             warm_ups=self._warm_up_options(),
@@ -194,12 +203,14 @@ class Embedded:
         self._worker = worker
         routes = self._cluster.webhooks.routes
         routes[self.namespace, WORKER_ACCOUNT] = ("127.0.0.1", int(worker.url.rpartition(":")[2]))
-        if served:
+        if public_api_service:
             self.route_public_api()
 
     def route_public_api(self) -> None:
-        """Put the public API behind its Service, at the port where the worker serves it now."""
-        port = self._worker.public_api_port if self._worker else 0
+        """Route the public API's Service to the worker's current port."""
+        port = 0
+        if self._worker:
+            port = self._worker.public_api_port
         self._cluster.webhooks.routes[self.namespace, PUBLIC_API] = ("127.0.0.1", port)
 
     def start_plugin(self, node: Node) -> EmbeddedPlugin:
@@ -220,7 +231,8 @@ class Embedded:
         )
         kube = connect(str(kubeconfig))
         # The emulator has its own types for mounts and usage, with the same fields.
-        mounts, disk = cast(Mounts, node.mounts), cast(Disk, node.disk)
+        mounts = cast(Mounts, node.mounts)
+        disk = cast(Disk, node.disk)
         plugin = Plugin(options, clock=self._cluster.clock, kube=kube, mounts=mounts, disk=disk)
         plugin.start()
         registrar = Registrar(node.csi_socket, node.plugins_registry)
@@ -269,12 +281,13 @@ class Embedded:
         return f"system:serviceaccount:{self.namespace}:{name}"
 
     def _wait_for_address(self, name: str) -> str:
-        """Return a Pod's address. That the cluster looks idle does not prove that it has one."""
+        """Wait for a Pod's IP address, which even an idle cluster may not have assigned yet."""
         deadline = time.monotonic() + _POD_START_SECONDS
         while True:
             self._cluster.settle()
             status = self._cluster.client.get("v1", "Pod", name, namespace=self.namespace)["status"]
-            if address := status.get("podIP"):
+            address = status.get("podIP")
+            if address:
                 return str(address)
             if time.monotonic() > deadline:
                 raise TimeoutError(f"the emulated kubelet gave Pod {name} no address: {status}")
@@ -295,7 +308,9 @@ class Embedded:
             streams_per_source=limits.get("streamsPerSource", OFF.streams_per_source),
         )
         simulated = isinstance(self._cluster.clock, ManualClock)
-        return options.in_simulated_time() if simulated else options
+        if simulated:
+            return options.in_simulated_time()
+        return options
 
     def project_peer_token(self, node: str) -> Path:
         """Write a new peer token for a node's plugin, and return its file. Nothing renews it."""
@@ -311,7 +326,7 @@ class Embedded:
         return file
 
     def _plugin_pod(self, node: Node) -> Json:
-        """Create the Pod that the DaemonSet's controller would, in place of an earlier one."""
+        """Create or replace a node's plugin Pod, as the DaemonSet controller would."""
         name = f"{PLUGIN_ACCOUNT}-{node.name}"
         client = self._cluster.client
         options = DeleteOptions(grace_period_seconds=0)

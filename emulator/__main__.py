@@ -76,7 +76,9 @@ def main(argv: Sequence[str] | None = None) -> int:
 def _message(error: Exception) -> str:
     """Return an error's message without the errno prefix."""
     if isinstance(error, OSError) and error.strerror:
-        return f"{error.filename}: {error.strerror}" if error.filename else error.strerror
+        if error.filename:
+            return f"{error.filename}: {error.strerror}"
+        return error.strerror
     return str(error)
 
 
@@ -127,11 +129,12 @@ def _declare_up(up: argparse.ArgumentParser) -> None:
         ),
         ("--fault", "COMMAND", "inject a fault at startup, as `fault` does"),
     ):
+        value_type = _path if metavar == "FILE" else str
         up.add_argument(
             flag,
             action="append",
             default=[],
-            type=_path if metavar == "FILE" else str,
+            type=value_type,
             metavar=metavar,
             help=f"{text}; may be repeated",
         )
@@ -164,7 +167,9 @@ def _up(arguments: argparse.Namespace, stack: ExitStack) -> None:
             kubernetes=arguments.kubernetes,
         )
     routes = dict(map(_route, arguments.route))
-    clock = ManualClock() if arguments.clock is not None else None
+    clock = None
+    if arguments.clock is not None:
+        clock = ManualClock()
     cluster = stack.enter_context(Cluster(kubernetes=arguments.kubernetes, clock=clock))
     cluster.webhooks.routes.update(routes)
     if clock is not None:
@@ -204,7 +209,8 @@ def _fault(arguments: argparse.Namespace, _: ExitStack) -> None:
     try:
         control = json.loads(arguments.file.read_text(encoding="utf-8"))
         address = urlsplit(control["url"])
-        host, port = address.hostname or "", address.port or 0
+        host = address.hostname or ""
+        port = address.port or 0
         headers = {"Authorization": "Bearer {token}".format_map(control)}
     except OSError as error:
         raise UsageError(
@@ -257,7 +263,8 @@ def _path(text: str) -> Path:
 
 
 def _label(text: str) -> str:
-    if errors := label_errors(text):
+    errors = label_errors(text)
+    if errors:
         raise argparse.ArgumentTypeError(f"{text!r}: {errors[0]}")
     return text
 

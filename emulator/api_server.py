@@ -70,8 +70,10 @@ class ApiServer:
         connectors: Mapping[tuple[str, str, str], Connector] | None = None,
     ) -> None:
         """Omitted parts are not served; without an authenticator every request is anonymous."""
-        self._api, self._authenticator = api, authenticator
-        self._discovery, self._aggregation = discovery, aggregation
+        self._api = api
+        self._authenticator = authenticator
+        self._discovery = discovery
+        self._aggregation = aggregation
         self._connectors = connectors or {}
         self._common_headers = [
             ("Cache-Control", "no-cache, private"),
@@ -104,12 +106,14 @@ class ApiServer:
             listener(f"{request.method} {request.path}: {message}")
 
     def _dispatch(self, request: Request, audit: str) -> Response:
-        authenticator = self._authenticator
-        caller = authenticator.authenticate(request) if authenticator else ANONYMOUS
+        caller = ANONYMOUS
+        if self._authenticator:
+            caller = self._authenticator.authenticate(request)
         route = parse(request.method, request.path, request.query)
         self._api.authorize(route.access(caller))
-        aggregation = self._aggregation
-        forwarded = aggregation.forward(caller, request, audit) if aggregation else None
+        forwarded = None
+        if self._aggregation:
+            forwarded = self._aggregation.forward(caller, request, audit)
         if forwarded is not None:
             if _is_waiting_for_policies(forwarded):
                 self._report_gap(request, _NO_MUTATING_POLICIES)
@@ -118,7 +122,9 @@ class ApiServer:
             return self._non_resource(request)
         resource = self._api.resource(route.group, route.version, route.plural)
         namespace = route.namespace if resource.namespaced else ""
-        name = route.name if route.verb not in ("list", "watch") else ""
+        name = ""
+        if route.verb not in ("list", "watch"):
+            name = route.name
         target = Target(resource, namespace, name, route.subresource)
         connector = self._connectors.get((route.group, route.plural, route.subresource))
         if connector is not None:
@@ -126,9 +132,10 @@ class ApiServer:
         return self._resource(caller, target, route, request)
 
     def _non_resource(self, request: Request) -> Response:
-        response = self._discovery.handle(request) if self._discovery else None
-        if response is not None:
-            return response
+        if self._discovery:
+            response = self._discovery.handle(request)
+            if response is not None:
+                return response
         first = request.path.split("/")[1]
         if first in _UNSERVED_PATHS:
             raise not_emulated(f"/{first}")
@@ -172,15 +179,18 @@ class ApiServer:
         write_options(route, kind)
         body, field_errors = decode_object(request.body, content_type, target.resource)
         options = write_options(route, kind, field_errors)
-        verb = self._api.create if route.verb == "create" else self._api.update
-        return verb(caller, target, body, options)
+        if route.verb == "create":
+            return self._api.create(caller, target, body, options)
+        return self._api.update(caller, target, body, options)
 
 
 class _ResponseEncoder:
     """Encodes results in the format that the request accepts."""
 
     def __init__(self, api: Api, target: Target, route: Route, form: tables.ResponseFormat) -> None:
-        self._api, self._target, self._form = api, target, form
+        self._api = api
+        self._target = target
+        self._form = form
         self._pretty = route.flag("pretty") is True
         self._tabulator: tables.TableBuilder | None = None
         if form.shape == "Table" and not target.subresource:
@@ -239,7 +249,7 @@ class _ResponseEncoder:
 
 
 class _Tables:
-    """Tables of a watch: only the first has a heading."""
+    """Converts a watch's objects to Tables. Only the first has column definitions."""
 
     def __init__(self, tabulator: tables.TableBuilder) -> None:
         self._tabulator = tabulator

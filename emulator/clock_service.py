@@ -25,7 +25,7 @@ from emulator.idle import runnable
 
 
 class _JsonConnection:
-    """JSON values over a socket, one a line."""
+    """Sends and receives JSON values over a socket, one per line."""
 
     def __init__(self, sock: socket.socket) -> None:
         self._socket = sock
@@ -40,7 +40,7 @@ class _JsonConnection:
         return json.loads(line) if line else None
 
     def peer(self) -> int:
-        """Return the process at the other end, 0 where the kernel does not tell."""
+        """Return the pid of the other end, or 0 if the kernel does not report it."""
         if not hasattr(socket, "SO_PEERCRED"):
             return 0
         size = struct.calcsize("3i")
@@ -91,8 +91,10 @@ class _Follower:
         self._connection = connection
         self._times = times
         self._tasks = f"/proc/{pid}/task"
-        # Linux' name for the CPU time of all threads of a process: clock_getcpuclockid(3).
-        self._cpu_clock = None if pid in {0, os.getpid()} else (~pid << 3) | 2
+        self._cpu_clock: int | None = None
+        if pid not in {0, os.getpid()}:
+            # Linux's clock id for the CPU time of a whole process; see clock_getcpuclockid(3).
+            self._cpu_clock = (~pid << 3) | 2
         self._cpu_time = 0
         self.gone = threading.Event()
 
@@ -104,11 +106,14 @@ class _Follower:
         except OSError:
             self.gone.set()
             return False
-        before, self._cpu_time = self._cpu_time, cpu_time
+        before = self._cpu_time
+        self._cpu_time = cpu_time
         return before != cpu_time or runnable(self._tasks)
 
     def next_deadline(self) -> float:
-        return math.inf if self.gone.is_set() else float(self._times.numbers[1])
+        if self.gone.is_set():
+            return math.inf
+        return float(self._times.numbers[1])
 
     def set_time(self, elapsed: float) -> None:
         self._times.numbers[0] = elapsed
@@ -127,7 +132,8 @@ class ClockService:
     """Serves a clock on a unix socket, from `start` to `stop`."""
 
     def __init__(self, clock: ManualClock, path: Path) -> None:
-        self._clock, self._path = clock, path
+        self._clock = clock
+        self._path = path
         self._listener: socket.socket | None = None
         self._lock = threading.Lock()
         self._connections: dict[_JsonConnection, threading.Thread] = {}
@@ -204,7 +210,8 @@ class ClockService:
 
     def _follow(self, connection: _JsonConnection) -> None:
         """Register a follower until it disconnects."""
-        now, elapsed = self._clock.now(), self._clock.monotonic()
+        now = self._clock.now()
+        elapsed = self._clock.monotonic()
         with self._lock:
             self._served += 1
             file = self._path.with_name(f"{self._path.name}.{self._served}")

@@ -35,9 +35,13 @@ def new_condition(kind: str, status: str, reason: str, message: str, since: str)
 
 
 def condition_of(object_: Json, kind: str) -> Json:
-    """Return a condition of an object's status; an empty one, of status "", when it has none."""
-    conditions = (object_.get("status") or {}).get("conditions") or ()
-    return next((one for one in conditions if one["type"] == kind), {"status": ""})
+    """Return a condition from an object's status. A missing one has the status ""."""
+    status = object_.get("status") or {}
+    conditions: list[Json] = status.get("conditions") or []
+    for condition in conditions:
+        if condition["type"] == kind:
+            return condition
+    return {"status": ""}
 
 
 class Clock(Protocol):
@@ -47,7 +51,7 @@ class Clock(Protocol):
         """Return seconds since the epoch, UTC."""
 
     def monotonic(self) -> float:
-        """Return seconds that never go back."""
+        """Return the seconds of a monotonic clock."""
 
     def wait(self, condition: threading.Condition, seconds: float | None) -> None:
         """Wait on a held condition until it is notified or `seconds` passed; may return early."""
@@ -102,7 +106,9 @@ class Resource:
     @property
     def api_version(self) -> str:
         """Return what objects of this resource carry as apiVersion."""
-        return f"{self.group}/{self.version}" if self.group else self.version
+        if self.group:
+            return f"{self.group}/{self.version}"
+        return self.version
 
     @property
     def collection(self) -> tuple[str, str]:
@@ -112,7 +118,9 @@ class Resource:
     @property
     def qualified(self) -> str:
         """Return `plural.group` as messages name it; the bare plural in the core group."""
-        return f"{self.plural}.{self.group}" if self.group else self.plural
+        if self.group:
+            return f"{self.plural}.{self.group}"
+        return self.plural
 
 
 @dataclass(frozen=True, slots=True)
@@ -170,7 +178,7 @@ class Decision:
 
 
 class Authorizer(Protocol):
-    """Decides who may do what."""
+    """Decides whether a caller may make a request."""
 
     def decide(self, access: Access) -> Decision:
         """Authorize one request; never raises."""
@@ -273,7 +281,7 @@ class Admission(Protocol):
         """
 
     def validate(self, attributes: Attributes, warn: Callable[[str], None]) -> None:
-        """Refuse by raising; runs after validation and the version check."""
+        """Raise ApiError to deny the write. This runs after validation and the version check."""
 
 
 @dataclass(frozen=True, slots=True)

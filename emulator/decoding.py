@@ -83,7 +83,9 @@ def decode_patch(body: bytes, content_type: str) -> Any:
 
 def _yaml(body: bytes) -> Any:
     try:
-        return json.loads(body) if body.lstrip()[:1] == b"{" else _yaml_without_times(body)
+        if body.lstrip()[:1] == b"{":
+            return json.loads(body)
+        return _yaml_without_times(body)
     except (yaml.YAMLError, ValueError) as error:
         raise bad_request(f"error decoding YAML: {error}") from None
 
@@ -104,7 +106,9 @@ _YamlLoader.yaml_implicit_resolvers = {
 
 def _unrecognized(resource: Resource, body: bytes, reason: str) -> str:
     text = body.decode("utf-8", "replace")
-    short = (f"{text[:30]} ..." if len(text) > 30 else text) if text else "<empty>"
+    short = text or "<empty>"
+    if len(text) > 30:
+        short = f"{text[:30]} ..."
     return (
         f"the object provided is unrecognized (must be of type {resource.kind}): couldn't get "
         f"version/kind; json parse error: {reason} ({short})"
@@ -112,7 +116,7 @@ def _unrecognized(resource: Resource, body: bytes, reason: str) -> str:
 
 
 def _go_error(body: bytes) -> str:
-    """Return what Go's decoder says of a body that is no JSON."""
+    """Return the error message of Go's decoder for invalid JSON."""
     try:
         json.loads(body)
     except json.JSONDecodeError as error:
@@ -125,7 +129,7 @@ def _go_error(body: bytes) -> str:
 
 
 class _Repeats:
-    """Notices objects that name a field twice while a body is decoded."""
+    """Detects duplicate keys while a JSON body is decoded."""
 
     def __init__(self) -> None:
         self.found = False
@@ -150,7 +154,7 @@ def _json(body: bytes, resource: Resource) -> tuple[Any, tuple[str, ...]]:
 
 
 class _Pairs(list[tuple[str, Any]]):
-    """An object as the pairs it was written in."""
+    """A JSON object as a list of key-value pairs, which preserves duplicate keys."""
 
 
 def _repeated(value: Any, path: str) -> Iterator[str]:
@@ -168,7 +172,7 @@ def _repeated(value: Any, path: str) -> Iterator[str]:
 
 
 def write_options(route: Route, kind: str, field_errors: tuple[str, ...] = ()) -> WriteOptions:
-    """Return write parameters; `kind` names them in a refusal. Raises ApiError 422."""
+    """Parse a write's query parameters. Errors name them as `kind`. Raises ApiError 422."""
     errors = [*_dry_run_errors(route.query.get("dryRun", ()))]
     validation = route.parameter("fieldValidation")
     if validation not in ("", "Ignore", "Strict", "Warn"):
@@ -246,7 +250,9 @@ def read_delete_options(sent: Json) -> DeleteOptions:
 def _parameter(name: str, value: str) -> Any:
     if name == "gracePeriodSeconds":
         return _integer(value)
-    return value.lower() in ("true", "1") if name == "orphanDependents" else value
+    if name == "orphanDependents":
+        return value.lower() in ("true", "1")
+    return value
 
 
 def _integer(value: str) -> int:
@@ -258,19 +264,20 @@ def _integer(value: str) -> int:
 
 def list_options(route: Route) -> ListOptions:
     """Return list and watch parameters. Raises ApiError 400."""
-    timeout = route.parameter("timeoutSeconds")
-    limit = route.parameter("limit")
+    limit = _integer(route.parameter("limit") or "0")
+    timeout = _integer(route.parameter("timeoutSeconds") or "0")
+    timeout_seconds = float(timeout) if timeout > 0 else None
     selectors = [route.parameter("fieldSelector")]
     if route.name and route.verb == "watch":  # the legacy /watch/ path names the object
         selectors.append(f"metadata.name={route.name}")
     return ListOptions(
         label_selector=route.parameter("labelSelector"),
         field_selector=",".join(filter(None, selectors)),
-        limit=_integer(limit) if limit else 0,
+        limit=limit,
         continue_token=route.parameter("continue"),
         resource_version=route.parameter("resourceVersion"),
         resource_version_match=route.parameter("resourceVersionMatch"),
-        timeout_seconds=float(_integer(timeout)) if timeout and _integer(timeout) > 0 else None,
+        timeout_seconds=timeout_seconds,
         allow_watch_bookmarks=bool(route.flag("allowWatchBookmarks")),
         send_initial_events=route.flag("sendInitialEvents"),
     )

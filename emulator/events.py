@@ -48,7 +48,9 @@ class Recorder:
         """`component` and `host` are the source of the events."""
         self._client = client
         self._clock = clock
-        self._source = {"component": component, **({"host": host} if host else {})}
+        self._source = {"component": component}
+        if host:
+            self._source["host"] = host
         self._host = host
         self._lock = threading.Lock()
         self._similar: dict[Key, _Similar] = {}
@@ -98,7 +100,7 @@ class Recorder:
                 self._written.pop(key, None)
 
     def _combined(self, alike: Key, message: str, now: float) -> tuple[Key, str]:
-        """Return the key that an event counts under, and the message it shows."""
+        """Return an event's deduplication key and message, after combining similar events."""
         record = self._similar.get(alike)
         if record is None or now - record.latest > _SIMILAR_SECONDS:
             record = self._similar[alike] = _Similar()
@@ -113,7 +115,8 @@ class Recorder:
     def _allowed(self, subject: str, now: float) -> bool:
         bucket = self._buckets.setdefault(subject, _TokenBucket(_BURST, now))
         refilled = bucket.left + (now - bucket.since) * _REFILL_PER_SECOND
-        bucket.left, bucket.since = min(refilled, _BURST), now
+        bucket.left = min(refilled, _BURST)
+        bucket.since = now
         if bucket.left < 1:
             return False
         bucket.left -= 1

@@ -49,8 +49,11 @@ class Server:
         port: int = 0,
         tls: ssl.SSLContext | None = None,
     ) -> None:
-        self._handler, self._name, self._tls = handler, name, tls
-        self._host, self.port = host, port
+        self._handler = handler
+        self._name = name
+        self._tls = tls
+        self._host = host
+        self.port = port
         self._acceptor: threading.Thread | None = None
         self._connections: dict[socket.socket, threading.Thread] = {}
         self._live: dict[int, Callable[[], object]] = {}  # bodies to close, by their descriptors
@@ -58,7 +61,8 @@ class Server:
     @property
     def url(self) -> str:
         """Scheme, host and port, without a final slash."""
-        return f"{'https' if self._tls else 'http'}://{self._host}:{self.port}"
+        scheme = "https" if self._tls else "http"
+        return f"{scheme}://{self._host}:{self.port}"
 
     def start(self) -> Self:
         """Listen and serve. Raises OSError."""
@@ -72,7 +76,7 @@ class Server:
         return self
 
     def stop(self, drain_seconds: float = 5.0) -> None:
-        """End idle connections and live bodies now, and the others after `drain_seconds`."""
+        """Close idle connections and endless streams now, and the rest after `drain_seconds`."""
         if self._acceptor is None:
             return
         self._stopping = True
@@ -97,12 +101,13 @@ class Server:
         self.stop()
 
     def _accept(self) -> None:
-        """Give each new connection a thread, and close live bodies whose client hung up."""
+        """Start a thread for each new connection, and close streams whose client has gone."""
         listener = self._listener.fileno()
         while not self._stopping:
             ready = {descriptor for descriptor, _ in self._poll.poll()}
             for descriptor in ready - {listener}:
-                if close := self._live.get(descriptor):
+                close = self._live.get(descriptor)
+                if close:
                     close()
             if listener in ready:
                 with suppress(OSError):

@@ -33,7 +33,7 @@ ALLOCATABLE = {"cpu": "64", "memory": "256Gi", "ephemeral-storage": "900Gi", "po
 
 @dataclass(frozen=True, slots=True)
 class NodeOptions:
-    """How a new node differs from the usual one.
+    """The optional settings of a new node.
 
     Args:
         allocatable: resources in addition to cpu, memory and Pods.
@@ -122,11 +122,15 @@ class Node:
     @property
     def drivers(self) -> frozenset[str]:
         """Return the names of the CSI drivers that kubelet has registered now."""
-        return self._kubelet.drivers if self._kubelet is not None else frozenset()
+        if self._kubelet is not None:
+            return self._kubelet.drivers
+        return frozenset()
 
     def configz(self) -> Json | None:
         """Return what the configz endpoint shows; None while no kubelet runs."""
-        return configuration(self.configuration) if self._kubelet is not None else None
+        if self._kubelet is None:
+            return None
+        return configuration(self.configuration)
 
     def start_kubelet(self) -> None:
         """Start kubelet unless it is running; this also brings back a removed node."""
@@ -169,7 +173,7 @@ class Node:
 
         Args:
             method: as CSI names it, such as NodePublishVolume.
-            seconds: of the cluster's clock; kubelet's own are 120.
+            seconds: the timeout on the cluster's clock, instead of kubelet's 120.
         """
         self._deadlines.shorten(method, seconds, times)
 
@@ -221,8 +225,9 @@ class Node:
         mount = self.mounts.mount_at(target)
         if mount is None:
             raise LookupError(f"nothing is mounted at {target}")
-        kernel = isinstance(self.mounts, NodeKernelMounts)
-        return PodMount(target if kernel else Path(mount.root), read_only=mount.read_only)
+        if isinstance(self.mounts, NodeKernelMounts):
+            return PodMount(target, read_only=mount.read_only)
+        return PodMount(Path(mount.root), read_only=mount.read_only)
 
 
 def _check_length(socket: Path) -> None:

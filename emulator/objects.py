@@ -22,7 +22,7 @@ HISTORY = 4096
 
 
 class Event:
-    """One event of a watch; one instance serves every watch that sees the same."""
+    """A watch event. Watches share one instance, so that it is encoded only once."""
 
     __slots__ = ("_line", "object", "type")
 
@@ -90,7 +90,7 @@ def encoded_event(type_: str, object_: Json) -> bytes:
 
 
 def versioned(object_: Json, version: int) -> Json:
-    """Return a shallow copy at another version."""
+    """Return a shallow copy of an object with another resourceVersion."""
     return {**object_, "metadata": {**object_["metadata"], "resourceVersion": str(version)}}
 
 
@@ -140,10 +140,14 @@ class ObjectCollection:
 
     def span(self, namespace: str, start: str = "") -> range:
         """Return the index range of a namespace's keys ("" for all), from `start` on."""
-        low = bisect_left(self.keys, f"{namespace}/") if namespace else 0
-        # "0" is the character after "/".
-        high = bisect_left(self.keys, f"{namespace}0") if namespace else len(self.keys)
-        return range(max(low, bisect_left(self.keys, start)) if start else low, high)
+        low = 0
+        high = len(self.keys)
+        if namespace:
+            low = bisect_left(self.keys, f"{namespace}/")
+            high = bisect_left(self.keys, f"{namespace}0")  # "0" is the character after "/"
+        if start:
+            low = max(low, bisect_left(self.keys, start))
+        return range(low, high)
 
     def since(self, version: int) -> Iterator[Change]:
         """Yield the kept changes after a version, in order."""
@@ -163,7 +167,10 @@ class ObjectCollection:
 
 
 class ObjectStore:
-    """Collections under one version counter. Thread-safe; listeners must not block."""
+    """Holds all collections and their shared resourceVersion.
+
+    It is thread-safe, and its listeners must not block.
+    """
 
     def __init__(self) -> None:
         self.lock = threading.RLock()
@@ -191,7 +198,9 @@ class ObjectStore:
 
     def get(self, key: CollectionKey, namespace: str, name: str) -> Json | None:
         collection = self._collections.get(key)
-        return collection.objects.get(f"{namespace}/{name}") if collection else None
+        if not collection:
+            return None
+        return collection.objects.get(f"{namespace}/{name}")
 
     def all(self, key: CollectionKey, namespace: str = "") -> list[Json]:
         """Return every object of a collection, or of one namespace in it, in order."""
@@ -220,14 +229,16 @@ class ObjectStore:
             collection.objects[object_key] = object_
             if expected is None:
                 insort(collection.keys, object_key)
-            type_ = "ADDED" if expected is None else "MODIFIED"
+                type_ = "ADDED"
+            else:
+                type_ = "MODIFIED"
             self._publish(
                 collection, Change(type_, key, object_key, self.version, expected, object_)
             )
             return object_
 
     def remove(self, key: CollectionKey, expected: Json) -> Json | None:
-        """Delete an object; return its last state at the new version, None as in `put`."""
+        """Delete an object and return its last state, or None if another write came first."""
         metadata = expected["metadata"]
         object_key = f"{metadata.get('namespace', '')}/{metadata['name']}"
         with self.lock:

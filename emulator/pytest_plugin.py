@@ -42,14 +42,16 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, Any]:
 
 @pytest.fixture
 def cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
-    """Give a test a started cluster, with nodes named node-1 and so on; it goes with the test."""
+    """Start a cluster for one test, with nodes named node-1, node-2 and so on."""
     options: dict[str, Any] = {}
     for mark in request.node.iter_markers(_MARK):
         options = {**mark.kwargs, **options}
     unknown = options.keys() - _KNOWN
     if unknown:
         raise pytest.UsageError(f"{_MARK} takes {', '.join(sorted(_KNOWN))}, not {unknown}")
-    clock = ManualClock() if options.get("manual_clock") else None
+    clock = None
+    if options.get("manual_clock"):
+        clock = ManualClock()
     kubernetes = options.get("kubernetes", "1.30")
     with Cluster(kubernetes=kubernetes, clock=clock, seed=options.get("seed")) as started:
         for number in range(1, options.get("nodes", 1) + 1):

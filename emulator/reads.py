@@ -1,4 +1,4 @@
-"""get and list: versions, pages, continue tokens."""
+"""Implements get and list, with resource versions and pagination."""
 
 from __future__ import annotations
 
@@ -58,7 +58,8 @@ class Reads:
 
     def list(self, target: Target, options: ListOptions) -> ListResult:
         """Return one page. Raises ApiError 400, 410, 422, 504."""
-        state, kind = self._state, self._state.kind(target.resource)
+        state = self._state
+        kind = self._state.kind(target.resource)
         check_list_options(options, watch=False)
         chosen = selection(kind, options.label_selector, options.field_selector)
         page = self._page(target, options)
@@ -69,21 +70,25 @@ class Reads:
             collection = state.store.collection(collection_of(target.resource))
             if collection is None:
                 raise state.registry.missing(target.resource.group, target.resource.version)
-            version = state.store.version if page.version is None else page.version
+            version = page.version
+            if version is None:
+                version = state.store.version
             keys, objects = _contents(collection, target, page, state.store.version)
             found, position = _take(keys, objects, chosen, limit)
+        if found and kind.convert(found[0]) is not found[0]:
+            found = [kind.convert(one) for one in found]
         rest = len(keys) - position
-        more = limit and rest > 0
-        converted = (
-            [kind.convert(one) for one in found]
-            if found and kind.convert(found[0]) is not found[0]
-            else found
-        )
+        continue_token = ""
+        remaining = None
+        if limit and rest > 0:
+            continue_token = _token(version, keys[position - 1], target.namespace)
+            if not chosen:
+                remaining = rest
         return ListResult(
-            items=converted,
+            items=found,
             resource_version=str(version),
-            continue_token=_token(version, keys[position - 1], target.namespace) if more else "",
-            remaining=rest if more and not chosen else None,
+            continue_token=continue_token,
+            remaining=remaining,
         )
 
     def _page(self, target: Target, options: ListOptions) -> _ListStart:
@@ -91,19 +96,22 @@ class Reads:
             if options.resource_version not in ("", "0"):
                 raise bad_request("specifying resource version is not allowed when using continue")
             version, start = _read_token(options.continue_token)
-            prefix = (
-                f"{target.namespace}/"
-                if target.namespace
-                else ("" if target.resource.namespaced else "/")
-            )
-            return _ListStart(None if version < 0 else version, prefix + start)
+            if target.namespace:
+                start = f"{target.namespace}/{start}"
+            elif not target.resource.namespaced:
+                start = f"/{start}"
+            if version < 0:
+                return _ListStart(None, start)
+            return _ListStart(version, start)
         version = parsed_version(options.resource_version, "resourceVersion")
         if not version:
             return _ListStart(None)
         self._state.await_version(version)
         exact = options.resource_version_match == "Exact"
         legacy = not options.resource_version_match and options.limit > 0
-        return _ListStart(version if exact or legacy else None)
+        if exact or legacy:
+            return _ListStart(version)
+        return _ListStart(None)
 
 
 def _contents(
@@ -129,7 +137,7 @@ def _contents(
 def _take(
     keys: Sequence[str], objects: dict[str, Json], chosen: Selection, limit: int
 ) -> tuple[list[Json], int]:
-    """Return the selected objects up to the limit (0: all), and how many keys were used up."""
+    """Return up to `limit` matching objects (0 for all), and the number of keys scanned."""
     if not chosen:
         taken = keys[:limit] if limit else keys
         return [objects[key] for key in taken], len(taken)
@@ -145,7 +153,7 @@ def _take(
 
 
 def _token(version: int, last_key: str, namespace: str) -> str:
-    start = last_key.removeprefix(f"{namespace}/") if namespace else last_key.removeprefix("/")
+    start = last_key.removeprefix(f"{namespace}/")
     return _encoded(version, f"/{start}\0")
 
 
@@ -159,14 +167,14 @@ def _read_token(token: str) -> tuple[int, str]:
         raw = base64.urlsafe_b64decode(token + "=" * (-len(token) % 4))
         text = raw.decode("utf-8", "replace")
         fields = json.loads(text)
-        version, start = int(fields["rv"]), str(fields["start"])
+        version = int(fields["rv"])
+        start = str(fields["start"])
     except json.JSONDecodeError as error:
         at = error.doc[error.pos : error.pos + 1]
-        reason = (
-            f"invalid character '{at}' looking for beginning of value"
-            if at
-            else "unexpected end of JSON input"
-        )
+        if at:
+            reason = f"invalid character '{at}' looking for beginning of value"
+        else:
+            reason = "unexpected end of JSON input"
         raise bad_request(f"invalid continue token: continue key is not valid: {reason}") from None
     except (binascii.Error, ValueError, KeyError, TypeError):
         text = (
@@ -188,13 +196,17 @@ def parsed_version(text: str, field: str = "") -> int:
 
 def check_list_options(options: ListOptions, *, watch: bool) -> None:
     """Raise ApiError 422 for parameters that do not go together."""
-    errors = _watch_option_errors(options) if watch else _option_errors(options)
+    if watch:
+        errors = _watch_option_errors(options)
+    else:
+        errors = _option_errors(options)
     if errors:
         raise invalid("meta.k8s.io", "ListOptions", "", errors)
 
 
 def _option_errors(options: ListOptions) -> list[Cause]:
-    field, match = "resourceVersionMatch", options.resource_version_match
+    field = "resourceVersionMatch"
+    match = options.resource_version_match
     if options.send_initial_events is not None:
         return [refused_field("sendInitialEvents", "sendInitialEvents is forbidden for list")]
     if not match:
@@ -208,14 +220,19 @@ def _option_errors(options: ListOptions) -> list[Cause]:
         return [not_supported(field, match, ("Exact", "NotOlderThan", ""))]
     elif match == "Exact" and options.resource_version == "0":
         error = f'{field} "exact" is forbidden for resourceVersion "0"'
-    return [refused_field(field, error)] if error else []
+    if not error:
+        return []
+    return [refused_field(field, error)]
 
 
 def _watch_option_errors(options: ListOptions) -> list[Cause]:
-    field, initial = "resourceVersionMatch", options.send_initial_events
+    field = "resourceVersionMatch"
+    initial = options.send_initial_events
     error = ""
     if options.resource_version_match and initial is None:
         error = f"{field} is forbidden for watch unless sendInitialEvents is provided"
     elif initial is not None and options.resource_version_match != "NotOlderThan":
         error = f"sendInitialEvents requires setting {field} to NotOlderThan"
-    return [refused_field(field, error)] if error else []
+    if not error:
+        return []
+    return [refused_field(field, error)]

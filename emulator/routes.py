@@ -57,7 +57,9 @@ class Route:
 
     def flag(self, name: str) -> bool | None:
         """Return a boolean query parameter, None when it is not there."""
-        return self.parameter(name).lower() in _TRUE if name in self.query else None
+        if name not in self.query:
+            return None
+        return self.parameter(name).lower() in _TRUE
 
 
 def parse(method: str, path: str, query: str) -> Route:
@@ -68,11 +70,15 @@ def parse(method: str, path: str, query: str) -> Route:
         parameters = {name: tuple(values) for name, values in found.items()}
     verb = _VERBS.get(method, "")
     parts = [unquote(part) for part in path.strip("/").split("/") if part]
-    outside = Route(method.lower(), "/" + "/".join(parts) if parts else "/", parameters)
+    outside = Route(method.lower(), "/" + "/".join(parts), parameters)
     if len(parts) > 2 and parts[0] == "api":
-        group, version, rest = "", parts[1], parts[2:]
+        group = ""
+        version = parts[1]
+        rest = parts[2:]
     elif len(parts) > 3 and parts[0] == "apis":
-        group, version, rest = parts[1], parts[2], parts[3:]
+        group = parts[1]
+        version = parts[2]
+        rest = parts[3:]
     else:
         return outside
     legacy_watch = rest[0] == "watch" and len(rest) > 1
@@ -84,19 +90,23 @@ def parse(method: str, path: str, query: str) -> Route:
         and len(rest) > 2
         and not (len(rest) == 3 and rest[2] in _NAMESPACE_PARTS)
     ):
-        namespace, rest = rest[1], rest[2:]
-    plural, name, subresource, *below = (*rest[:3], *[""] * (3 - len(rest)), *rest[3:])
+        namespace = rest[1]
+        rest = rest[2:]
+    padded = [*rest, "", ""]
+    plural, name, subresource = padded[:3]
+    if not namespace and not group and plural == "namespaces":
+        namespace = name
     return Route(
         verb=_request_verb(verb, name, parameters, legacy_watch=legacy_watch),
         path=outside.path,
         query=parameters,
         group=group,
         version=version,
-        namespace=namespace or (name if (group, plural) == ("", "namespaces") else ""),
+        namespace=namespace,
         plural=plural,
         name=name or _selected_name(verb, parameters),
         subresource=subresource,
-        rest="/".join(below),
+        rest="/".join(rest[3:]),
     )
 
 
@@ -108,11 +118,13 @@ def _request_verb(
     if verb == "get" and not name:
         watched = parameters.get("watch", ("false",))[0].lower() in _TRUE
         return "watch" if watched else "list"
-    return "deletecollection" if verb == "delete" and not name else verb
+    if verb == "delete" and not name:
+        return "deletecollection"
+    return verb
 
 
 def _selected_name(verb: str, parameters: Mapping[str, tuple[str, ...]]) -> str:
-    """Return the one name that a list's field selector allows: access is decided by it."""
+    """Return the name that a list's field selector requires, which is used for authorization."""
     selector = parameters.get("fieldSelector", ("",))[0]
     if verb != "get" or "," in selector or not selector.startswith("metadata.name="):
         return ""

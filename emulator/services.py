@@ -69,7 +69,7 @@ class Routes(MutableMapping[tuple[str, str], tuple[str, int]]):
 
 @dataclass(frozen=True, slots=True)
 class Address:
-    """Where a program is reached, and under which name its certificate must be valid."""
+    """A server's address, and the name that its certificate must be valid for."""
 
     host: str
     port: int
@@ -125,14 +125,15 @@ FAILURES = (OSError, http.client.HTTPException)
 
 
 def reason(error: Exception, address: Address) -> str:
-    """Return a failed call as a Go client words it."""
+    """Return the message that a Go client gives for a connection error."""
     if isinstance(error, http.client.HTTPException):
         return "EOF"
     if isinstance(error, TimeoutError):
         return "context deadline exceeded"
     if isinstance(error, ssl.SSLCertVerificationError):
-        unknown = error.verify_code in _UNKNOWN_AUTHORITY
-        detail = "certificate signed by unknown authority" if unknown else error.verify_message
+        detail = error.verify_message
+        if error.verify_code in _UNKNOWN_AUTHORITY:
+            detail = "certificate signed by unknown authority"
         return f"tls: failed to verify certificate: x509: {detail}"
     if isinstance(error, ConnectionRefusedError):
         return f"dial tcp {address.host}:{address.port}: connect: connection refused"

@@ -52,17 +52,21 @@ class WriteSteps:
         return patcher.patch(write.target, patch, current)
 
     def field_write(self, write: Write) -> FieldWrite:
+        operation = "Apply" if write.applied else "Update"
+        written_at = ""
+        if write.target.subresource != "scale":
+            written_at = self._state.now()
         return FieldWrite(
             manager=write.options.field_manager or write.caller.manager,
-            operation="Apply" if write.applied else "Update",
-            time="" if write.target.subresource == "scale" else self._state.now(),
+            operation=operation,
+            time=written_at,
             subresource=write.target.subresource,
             force=write.options.force,
             schema=write.kind.schema,
         )
 
     def track_and_mutate(self, write: Write, old: Json | None, object_: Json) -> Json:
-        """Record the fields' owners, then let the server's own plugins and webhooks change it."""
+        """Update an object's managed fields, and then run mutating admission on it."""
         admission = self._state.admission
         if not write.silent and not write.applied:
             self._state.patcher.track(write.target, old, object_, self.field_write(write))
@@ -90,7 +94,8 @@ class WriteSteps:
         errors = write.kind.validate(object_, old, write.target.subresource)
         write.warnings.extend(write.kind.warnings(object_))
         if errors:
-            resource, name = write.target.resource, object_["metadata"].get("name", "")
+            resource = write.target.resource
+            name = object_["metadata"].get("name", "")
             raise invalid(_group_in_messages(resource.group), resource.kind, name, errors)
 
     def validate(self, write: Write, old: Json | None, object_: Json) -> None:
@@ -103,12 +108,19 @@ class WriteSteps:
         """Return the admission attributes of a write."""
         name = (object_ or old or {"metadata": {}})["metadata"].get("name", "")
         kind = "CreateOptions" if write.operation == "CREATE" else "UpdateOptions"
+        target = write.target
+        if target.name != name:
+            target = replace(target, name=name)
+        if write.shown and object_:
+            object_ = write.shown(object_)
+        if write.shown and old:
+            old = write.shown(old)
         return Attributes(
             caller=write.caller,
             operation=write.operation,
-            target=write.target if write.target.name == name else replace(write.target, name=name),
-            object=write.shown(object_) if write.shown and object_ else object_,
-            old_object=write.shown(old) if write.shown and old else old,
+            target=target,
+            object=object_,
+            old_object=old,
             options=write.options.to_wire(kind),
             dry_run=write.options.dry_run,
         )
@@ -118,7 +130,8 @@ class WriteSteps:
         if not field_errors or write.options.field_validation == "Ignore":
             return
         if write.options.field_validation == "Strict":
-            kind, version = write.target.resource.kind, write.target.resource.version
+            kind = write.target.resource.kind
+            version = write.target.resource.version
             text = (
                 f'{kind} in version "{version}" cannot be handled as a {kind}: strict decoding '
                 f"error: "
@@ -141,4 +154,6 @@ def preserve_metadata(metadata: Json, old: Json) -> None:
 
 def _group_in_messages(group: str) -> str:
     # The real server validates events.k8s.io Events as core ones, so messages name no group.
-    return "" if group == "events.k8s.io" else group
+    if group == "events.k8s.io":
+        return ""
+    return group

@@ -1,4 +1,4 @@
-"""create, update and patch, in the steps that `api` lists."""
+"""Implements create, update and patch. The `api` module lists the steps of a write."""
 
 from __future__ import annotations
 
@@ -71,7 +71,8 @@ class Writes:
 
     def patch(self, caller: Caller, target: Target, patch: Patch, options: WriteOptions) -> Outcome:
         """Patch an object or its status; an apply creates what is not there. Raises ApiError."""
-        state, kind = self._state, self._state.kind(target.resource)
+        state = self._state
+        kind = self._state.kind(target.resource)
         applies = patch.type == APPLY
         if applies and not options.field_manager:
             cause = required("fieldManager", "is required for apply patch")
@@ -105,7 +106,7 @@ class Writes:
         silent: bool = False,
         shown: Callable[[Json], Json] | None = None,
     ) -> Json:
-        """Change a stored object by a function, as the server's own parts do. Raises ApiError."""
+        """Update a stored object with a function, for internal callers. Raises ApiError."""
         kind = self._state.kind(target.resource)
         write = Write(caller, target, kind, options, [], "UPDATE", silent=silent, shown=shown)
 
@@ -121,9 +122,9 @@ class Writes:
 
     def _applied_creation(self, write: Write, patch: Patch) -> Outcome:
         target = write.target
-        uid = (
-            (patch.body.get("metadata") or {}).get("uid") if isinstance(patch.body, dict) else None
-        )
+        uid = None
+        if isinstance(patch.body, dict):
+            uid = (patch.body.get("metadata") or {}).get("uid")
         if uid:
             text = (
                 f"uid mismatch: the provided object specified uid {uid}, and no existing object "
@@ -137,10 +138,13 @@ class Writes:
 
     def _creation(self, write: Write, object_: Json) -> Outcome:
         metadata = object_["metadata"]
-        prefix = "" if metadata.get("name") else metadata.get("generateName", "")
+        prefix = ""
+        if not metadata.get("name"):
+            prefix = metadata.get("generateName", "")
         for attempt in range(_NAME_ATTEMPTS):
-            draft = copied(object_) if prefix else object_
+            draft = object_
             if prefix:
+                draft = copied(object_)
                 draft["metadata"]["name"] = prefix + self._state.suffix(prefix)
             try:
                 return Outcome(self._created(write, draft), 201, tuple(write.warnings))
@@ -152,7 +156,9 @@ class Writes:
         raise AssertionError  # unreachable: the last attempt returns or raises
 
     def _created(self, write: Write, object_: Json) -> Json:
-        state, kind, metadata = self._state, write.kind, object_["metadata"]
+        state = self._state
+        kind = write.kind
+        metadata = object_["metadata"]
         sent_version = metadata.pop("resourceVersion", "")
         for part in ("deletionTimestamp", "deletionGracePeriodSeconds", "selfLink", "generation"):
             metadata.pop(part, None)
@@ -206,7 +212,8 @@ class Writes:
         self, write: Write, stored: Json, object_: Json, *, replaces: bool = False
     ) -> Json | None:
         """Validate and store a decoded copy; return None when another write came first."""
-        kind, target = write.kind, write.target
+        kind = write.kind
+        target = write.target
         old = kind.convert(stored)
         kind.set_defaults(object_)
         if replaces:
@@ -222,7 +229,8 @@ class Writes:
         return self._replaced(write, stored, object_)
 
     def _replaced(self, write: Write, stored: Json, object_: Json) -> Json | None:
-        kind, store = write.kind, self._state.store
+        kind = write.kind
+        store = self._state.store
         old = kind.convert(stored)
         object_["metadata"]["resourceVersion"] = old["metadata"]["resourceVersion"]
         key = collection_of(write.target.resource)
@@ -237,7 +245,9 @@ class Writes:
             return object_
         _check_size(object_)
         put = store.put(key, kind.store_form(object_), stored)
-        return None if put is None else kind.convert(put)
+        if put is None:
+            return None
+        return kind.convert(put)
 
 
 def _check_identity(target: Target, object_: Json) -> None:
@@ -265,7 +275,7 @@ def _check_identity(target: Target, object_: Json) -> None:
 
 
 def _check_uid(target: Target, given: Json, old: Json) -> None:
-    """Refuse to replace another object of the same name. Raises ApiError 409."""
+    """Reject an update whose uid differs from the stored object's. Raises ApiError 409."""
     resource = target.resource
     if given.get("uid") and given["uid"] != old["uid"]:
         place = "/".join(
@@ -280,7 +290,7 @@ def _check_uid(target: Target, given: Json, old: Json) -> None:
 
 
 def _check_version(kind: Kind, target: Target, given: Json, old: Json) -> None:
-    """Compare the version that a write was made for with the stored one. Raises ApiError."""
+    """Check a write's resourceVersion against the stored one. Raises ApiError."""
     resource = target.resource
     version = parsed_version(given.get("resourceVersion", ""))
     if not version and not kind.unconditional_update:

@@ -59,7 +59,7 @@ class DemoCluster:
         self._exits = ExitStack()
 
     def __enter__(self) -> Self:
-        """Start the cluster; `install` brings the implementation."""
+        """Start the cluster. The worker and the plugins are started later, by `install`."""
         self._exits.callback(self._kubectl.close)
         self._exits.callback(self._scraper.close)
         try:
@@ -75,7 +75,7 @@ class DemoCluster:
         return self
 
     def __exit__(self, *_: object) -> None:
-        """Stop everything; a second Ctrl-C meanwhile would leave the model on the disk."""
+        """Stop everything, and ignore Ctrl-C meanwhile so that the model is removed from disk."""
         numbers = (signal.SIGINT, signal.SIGTERM)
         handlers = {number: signal.signal(number, signal.SIG_IGN) for number in numbers}
         try:
@@ -104,7 +104,7 @@ class DemoCluster:
         return values[settings.HUGGING_FACE_ENDPOINT.name]
 
     def _use_hub(self, hub: RemoteHub, namespace: str) -> dict[str, str]:
-        """Return the Settings for the user's hub, whose authorities go into a ConfigMap."""
+        """Return the Settings for the user's hub, and store its CA certificates in a ConfigMap."""
         values = {settings.HUGGING_FACE_ENDPOINT.name: hub.endpoint}
         if hub.ca_pem:
             bundle = new_object("v1", "ConfigMap", _AUTHORITIES, namespace)
@@ -157,7 +157,9 @@ class DemoCluster:
         def probe() -> Json | None:
             headers = {"Accept": _TABLE}
             answer = self._kubectl.call("GET", server + path, token=token, headers=headers)
-            found: Json = json.loads(answer.body) if answer.status == HTTPStatus.OK else {}
+            if answer.status != HTTPStatus.OK:
+                return None
+            found: Json = json.loads(answer.body)
             return found or None
 
         return self.until(probe, f"{path} answers", RESPONSE_SECONDS)
@@ -172,8 +174,12 @@ class DemoCluster:
 
     def _counter(self, node: str, name: str, label: str) -> Counter[str]:
         page = str(self._get_from_plugin(node, "/metrics"), "utf-8")
-        samples = (one for family in text_string_to_metric_families(page) for one in family.samples)
-        return Counter({one.labels[label]: int(one.value) for one in samples if one.name == name})
+        counts: Counter[str] = Counter()
+        for family in text_string_to_metric_families(page):
+            for sample in family.samples:
+                if sample.name == name:
+                    counts[sample.labels[label]] = int(sample.value)
+        return counts
 
     def downloads(self, node: str) -> list[Json]:
         """Return the downloads that run on a node now."""
@@ -189,7 +195,9 @@ class DemoCluster:
 
 def new_object(api_version: str, kind: str, name: str, namespace: str = "") -> Json:
     """Return an object that has only its type and its name."""
-    metadata: Json = {"name": name, "namespace": namespace} if namespace else {"name": name}
+    metadata: Json = {"name": name}
+    if namespace:
+        metadata["namespace"] = namespace
     return {"apiVersion": api_version, "kind": kind, "metadata": metadata}
 
 

@@ -1,4 +1,4 @@
-"""What the demo measured: as a summary for the screen, and as the object of `--json`."""
+"""The demo's measurements, as a summary for the terminal and as the output of `--json`."""
 
 from __future__ import annotations
 
@@ -64,7 +64,9 @@ class Outcome:
 
     def show(self, screen: Screen) -> None:
         """Print the model, and where each node got it from."""
-        hub = f"{self.hub} (emulated)" if self.emulated_hub else self.hub
+        hub = self.hub
+        if self.emulated_hub:
+            hub += " (emulated)"
         screen.rows([], [["model", f"{self.repository}, {self.size}"], ["from", hub]])
         screen.say("")
         screen.rows(

@@ -38,7 +38,7 @@ class Credentials:
     """Maps static tokens and service account tokens to users."""
 
     def __init__(self, accounts: ServiceAccounts, audiences: Sequence[str]) -> None:
-        """`audiences` are the API server's own."""
+        """`audiences` are the token audiences that the API server itself accepts."""
         self._accounts = accounts
         self.audiences = tuple(audiences)
         self._lock = threading.Lock()
@@ -74,7 +74,8 @@ class RequestAuthenticator:
         self, credentials: Credentials, authorizer: Authorizer, features: Features
     ) -> None:
         """The authorizer decides whether a caller may impersonate."""
-        self._credentials, self._authorizer = credentials, authorizer
+        self._credentials = credentials
+        self._authorizer = authorizer
         self._features = features
 
     def authenticate(self, request: Request) -> Caller:
@@ -119,7 +120,10 @@ class RequestAuthenticator:
                 raise self._impersonation_denied(caller, access, decision.reason, request)
         if name.startswith(PREFIX) and not groups:
             groups = account_groups(name.removeprefix(PREFIX).partition(":")[0])
-        everyone = "system:unauthenticated" if name == ANONYMOUS.name else AUTHENTICATED
+        if name == ANONYMOUS.name:
+            everyone = "system:unauthenticated"
+        else:
+            everyone = AUTHENTICATED
         if everyone not in groups:
             groups = (*groups, everyone)
         return Caller(name, groups, uid, extra, caller.user_agent)

@@ -40,11 +40,15 @@ class NodeAuthorizer:
     """Authorizes kubelets; other users and denied requests go on to RBAC."""
 
     def __init__(self, objects: ObjectStore, rbac: Rbac) -> None:
-        self._objects, self._rbac = objects, rbac
+        self._objects = objects
+        self._rbac = rbac
 
     def decide(self, access: Access) -> Decision:
         node = node_name(access.caller)
-        own = self._decide(node, access) if node else Decision(allowed=False)
+        if node:
+            own = self._decide(node, access)
+        else:
+            own = Decision(allowed=False)
         if own.allowed:
             return own
         general = self._rbac.decide(access)
@@ -80,9 +84,9 @@ class NodeAuthorizer:
     def _gets(self, node: str, access: Access) -> Decision:
         if access.verb != "get":
             return _deny("can only get individual resources of this type")
-        return (
-            _deny("cannot get subresource") if access.subresource else self._related(node, access)
-        )
+        if access.subresource:
+            return _deny("cannot get subresource")
+        return self._related(node, access)
 
     def _tokens(self, node: str, access: Access) -> Decision:
         if access.verb != "create" or access.subresource != "token":
@@ -119,7 +123,7 @@ class NodeAuthorizer:
 
 
 def node_name(caller: Caller) -> str:
-    """Return the node that a caller is the kubelet of, or ""."""
+    """Return the name of the caller's node if the caller is a kubelet, and "" otherwise."""
     if NODES_GROUP in caller.groups and caller.name.startswith(PREFIX):
         return caller.name.removeprefix(PREFIX)
     return ""

@@ -44,7 +44,9 @@ class Rbac:
                 return Decision(allowed=True, reason=f"RBAC: allowed by {granted.binding_text}")
         if not errors:
             return Decision(allowed=False)
-        listed = errors[0] if len(errors) == 1 else "[" + ", ".join(errors) + "]"
+        listed = ", ".join(errors)
+        if len(errors) > 1:
+            listed = f"[{listed}]"
         return Decision(allowed=False, reason=f"RBAC: {listed}")
 
     def granted(self, caller: Caller, namespace: str) -> Iterator[Granted]:
@@ -62,7 +64,9 @@ class Rbac:
         if subject is None:
             return
         role = binding["roleRef"]
-        name = binding["metadata"]["name"] + (f"/{namespace}" if namespace else "")
+        name = binding["metadata"]["name"]
+        if namespace:
+            name += f"/{namespace}"
         subject_text = _described(subject, namespace)
         binding_text = f'{kind} "{name}" of {role["kind"]} "{role["name"]}" to {subject_text}'
         rules = self._rules(role, namespace)
@@ -123,7 +127,8 @@ def _path_matches(pattern: str, path: str) -> bool:
 
 def _matching(subjects: Sequence[Json], caller: Caller, namespace: str) -> Json | None:
     for subject in subjects:
-        kind, name = subject.get("kind"), subject.get("name")
+        kind = subject.get("kind")
+        name = subject.get("name")
         if kind == "User" and name == caller.name:
             return subject
         if kind == "Group" and name in caller.groups:

@@ -52,8 +52,12 @@ class TokenRequests:
         admission: Admission | None = None,
     ) -> None:
         """`audiences` is the default for requests that name none."""
-        self._accounts, self._objects, self._tracker = accounts, objects, tracker
-        self._audiences, self._features, self._admission = audiences, features, admission
+        self._accounts = accounts
+        self._objects = objects
+        self._tracker = tracker
+        self._audiences = audiences
+        self._features = features
+        self._admission = admission
 
     def __call__(
         self, caller: Caller, target: Target, body: Json, options: WriteOptions
@@ -124,8 +128,11 @@ class TokenRequests:
     def _bound(self, reference: Any, target: Target) -> dict[str, BoundObject]:
         if not reference:
             return {}
-        kind, version = reference.get("kind", ""), reference.get("apiVersion", "")
-        resource = _BINDABLE.get(kind) if version == "v1" else None
+        kind = reference.get("kind", "")
+        version = reference.get("apiVersion", "")
+        resource = None
+        if version == "v1":
+            resource = _BINDABLE.get(kind)
         if resource is None or (kind == "Node" and not self._features.token_binds_node):
             group, _, bare = version.rpartition("/")
             raise bad_request(f"cannot bind token to object of type {group}/{bare}, Kind={kind}")
@@ -143,10 +150,13 @@ class TokenRequests:
         if reference.get("uid") not in {None, uid}:
             raise conflict("", kind, name, _UID_MISMATCH.format(reference["uid"]))
         bound = {kind.lower(): BoundObject(name, uid)}
-        node = found["spec"].get("nodeName") if kind == "Pod" else ""
+        if kind != "Pod":
+            return bound
+        node = found["spec"].get("nodeName")
         if node and self._features.token_names_node:
             known = self._objects.get(("", "nodes"), "", node)
-            bound["node"] = BoundObject(node, known["metadata"]["uid"] if known else "")
+            node_uid = known["metadata"]["uid"] if known else ""
+            bound["node"] = BoundObject(node, node_uid)
         return bound
 
 

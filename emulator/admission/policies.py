@@ -49,8 +49,10 @@ class Policies:
         self._check_policy(attributes)
         for binding in self._state.store.all(_BINDINGS):
             policy = self._state.store.get(_POLICIES, "", binding["spec"].get("policyName", ""))
-            match = self._match(policy, binding, attributes) if policy is not None else None
-            if policy is not None and match is not None:
+            if policy is None:
+                continue
+            match = self._match(policy, binding, attributes)
+            if match is not None:
                 self._evaluate(policy, binding, match, attributes, warn)
 
     def _match(self, policy: Json, binding: Json, attributes: Attributes) -> Match | None:
@@ -72,7 +74,9 @@ class Policies:
             found = matching([configuration], attributes, self._state)
             if not found:
                 return None
-        return found[0] if conditions_match(found[0], attributes) else None
+        if not conditions_match(found[0], attributes):
+            return None
+        return found[0]
 
     def _evaluate(
         self,
@@ -144,7 +148,8 @@ class Policies:
 
     def _check_policy(self, attributes: Attributes) -> None:
         """Reject a policy that uses unsupported features or does not compile."""
-        policy, resource = attributes.object, attributes.target.resource
+        policy = attributes.object
+        resource = attributes.target.resource
         if resource.collection != _POLICIES or policy is None or attributes.target.subresource:
             return
         spec = policy.get("spec") or {}

@@ -45,7 +45,9 @@ class NodeRestriction:
             ("storage.k8s.io", "csinodes"): _csi_node,
             ("coordination.k8s.io", "leases"): _lease,
         }.get(attributes.target.resource.collection)
-        reason = check(node, attributes) if check else ""
+        if check is None:
+            return None
+        reason = check(node, attributes)
         if reason:
             raise forbidden(attributes.target.resource, _name(attributes), reason)
         return None
@@ -58,7 +60,8 @@ class NodeRestriction:
     def _node(self, node: str, attributes: Attributes) -> str:
         if _name(attributes) != node:
             return f'node "{node}" is not allowed to modify node "{_name(attributes)}"'
-        old, new = attributes.old_object, attributes.object
+        old = attributes.old_object
+        new = attributes.object
         if attributes.operation != "UPDATE" or old is None or new is None:
             return ""
         forbidden_labels = sorted(filter(_is_restricted, _changed_labels(old, new)))
@@ -71,7 +74,8 @@ class NodeRestriction:
     def _pod(self, node: str, attributes: Attributes) -> str:
         pod = attributes.old_object or attributes.object or {}
         bound = (pod.get("spec") or {}).get("nodeName") == node
-        who, own = f'node "{node}"', "pods with spec.nodeName set to itself"
+        who = f'node "{node}"'
+        own = "pods with spec.nodeName set to itself"
         if attributes.operation == "DELETE" and not bound:
             return f"{who} can only delete {own}"
         if attributes.target.subresource == "status" and not bound:
@@ -112,7 +116,9 @@ class NodeRestriction:
     def _drivers(self, pod: Json) -> Iterable[Json]:
         for volume in pod["spec"].get("volumes") or ():
             name = (volume.get("csi") or {}).get("driver")
-            driver = self._store.get(("storage.k8s.io", "csidrivers"), "", name) if name else None
+            if not name:
+                continue
+            driver = self._store.get(("storage.k8s.io", "csidrivers"), "", name)
             if driver is not None:
                 yield driver
 
@@ -135,7 +141,8 @@ def _name(attributes: Attributes) -> str:
 
 
 def _changed_labels(old: Json, new: Json) -> set[str]:
-    before, after = old["metadata"].get("labels") or {}, new["metadata"].get("labels") or {}
+    before = old["metadata"].get("labels") or {}
+    after = new["metadata"].get("labels") or {}
     return {key for key in before.keys() | after.keys() if before.get(key) != after.get(key)}
 
 

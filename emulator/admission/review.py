@@ -32,9 +32,13 @@ class WebhookResponse:
 def request(attributes: Attributes, shown_as: Resource, uid: str) -> Json:
     """Return the review of a write, in the version of the resource that the webhook wants."""
     own = attributes.target.resource
-    content = attributes.object if attributes.object is not None else attributes.old_object
+    content = attributes.object
+    if content is None:
+        content = attributes.old_object
     requested = _kind(content, own)
-    kind = requested if shown_as == own else {**requested, "version": shown_as.version}
+    kind = requested
+    if shown_as != own:
+        kind = {**requested, "version": shown_as.version}
     subresource = attributes.target.subresource
     review: Json = {"uid": uid, "kind": kind, "resource": _resource(shown_as)}
     if subresource:
@@ -61,7 +65,9 @@ def request(attributes: Attributes, shown_as: Resource, uid: str) -> Json:
 
 def parse_response(body: Any, uid: str, *, mutating: bool) -> WebhookResponse:
     """Parse a webhook's response. Raises WebhookError if it violates the protocol."""
-    response = body.get("response") if isinstance(body, dict) else None
+    response = None
+    if isinstance(body, dict):
+        response = body.get("response")
     if not isinstance(response, dict):
         raise _invalid("webhook response was absent")
     if response.get("uid") != uid:
@@ -86,12 +92,16 @@ def denial(webhook: str, status: Json | None) -> ApiError:
     result["status"] = "Failure"
     why = result.get("message") or result.get("reason")
     denied = f"admission webhook {shown(webhook)} denied the request"
-    result["message"] = f"{denied}: {why}" if why else f"{denied} without explanation"
+    if why:
+        result["message"] = f"{denied}: {why}"
+    else:
+        result["message"] = f"{denied} without explanation"
     return ApiError(result)
 
 
 def _patch(response: Json, *, mutating: bool) -> Any:
-    encoded, kind = response.get("patch"), response.get("patchType")
+    encoded = response.get("patch")
+    kind = response.get("patchType")
     if not mutating:
         for name, value in (("patch", encoded), ("patchType", kind)):
             if value:
@@ -117,9 +127,11 @@ def _invalid(reason: str) -> WebhookError:
 
 def _kind(content: Json | None, resource: Resource) -> Json:
     """Return the kind of the request body; that of a subresource may differ from its parent's."""
-    version, kind = resource.api_version, resource.kind
+    version = resource.api_version
+    kind = resource.kind
     if content is not None:
-        version, kind = content.get("apiVersion", version), content.get("kind", kind)
+        version = content.get("apiVersion", version)
+        kind = content.get("kind", kind)
     group, _, bare = version.rpartition("/")
     return {"group": group, "version": bare, "kind": kind}
 

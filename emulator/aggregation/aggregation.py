@@ -31,7 +31,8 @@ class Aggregation:
 
     def __init__(self, client: Client, clock: Clock, proxy: FrontProxy, routes: Routes) -> None:
         """`client` acts as the API server itself; `routes` stand in for Services."""
-        self._client, self._proxy = client, proxy
+        self._client = client
+        self._proxy = proxy
         self._store = client.api.store
         self._backends = Backends(self._store, routes, proxy, clock)
         self._local = LocalServices(client)
@@ -60,13 +61,15 @@ class Aggregation:
         """Yield the group versions of extension servers, available or not."""
         for found, available in self._services():
             spec = found["spec"]
-            resources = self._availability.served(found["metadata"]["name"])
+            resources = tuple(self._availability.served(found["metadata"]["name"]))
+            if not available:
+                resources = ()
             yield RemoteVersion(
                 group=spec["group"],
                 version=spec["version"],
                 priorities=(spec["groupPriorityMinimum"], spec["versionPriority"]),
                 available=available,
-                resources=tuple(resources) if available else (),
+                resources=resources,
             )
 
     def forward(self, caller: Caller, request: Request, audit_id: str) -> Response | None:
@@ -107,7 +110,7 @@ class Aggregation:
     def _outgoing(
         self, caller: Caller, request: Request, address: Address, audit_id: str
     ) -> BackendRequest:
-        """Return the request as the other server gets it."""
+        """Build the request that is forwarded to the extension server."""
         host = f"{address.host}:{address.port}"
         before = request.headers.get_all("X-Forwarded-For")
         kept = [
@@ -125,7 +128,9 @@ class Aggregation:
             ("X-Forwarded-Uri", request.path),
             *self._proxy.headers(caller),
         ]
-        target = f"{request.path}?{request.query}" if request.query else request.path
+        target = request.path
+        if request.query:
+            target += f"?{request.query}"
         return BackendRequest(request.method, target, tuple(headers), request.body)
 
 

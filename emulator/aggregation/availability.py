@@ -39,8 +39,10 @@ class AvailabilityController:
         routes: Routes,
     ) -> None:
         """`client` acts as the API server itself."""
-        self._client, self._clock = client, clock
-        self._backends, self._local = backends, local
+        self._client = client
+        self._clock = clock
+        self._backends = backends
+        self._local = local
         self._store: ObjectStore = client.api.store
         self._routes = routes
         self._wake = threading.Condition()
@@ -109,12 +111,13 @@ class AvailabilityController:
             with self._wake:
                 if name in self._due or not self._is_remote(name):
                     continue  # already queued again, or needs no periodic check
-                backoff = min(
-                    self._backoffs.get(name, _FIRST_RETRY_SECONDS) * 2, _LONGEST_RETRY_SECONDS
-                )
-                self._backoffs[name] = _FIRST_RETRY_SECONDS if reached else backoff
-                resync = _RESYNC_HEARTBEATS * self._client.api.heartbeat_seconds
-                wait = resync if reached else backoff
+                if reached:
+                    self._backoffs[name] = _FIRST_RETRY_SECONDS
+                    wait = _RESYNC_HEARTBEATS * self._client.api.heartbeat_seconds
+                else:
+                    previous = self._backoffs.get(name, _FIRST_RETRY_SECONDS)
+                    wait = min(previous * 2, _LONGEST_RETRY_SECONDS)
+                    self._backoffs[name] = wait
                 self._due[name] = self._clock.monotonic() + wait
 
     def _is_remote(self, name: str) -> bool:
@@ -122,15 +125,18 @@ class AvailabilityController:
         return found is not None and bool(found["spec"].get("service"))
 
     def _next(self) -> str | None:
-        """Wait for the next name that is due; None when stopped."""
+        """Wait until an APIService is due for a check and return its name, or None when stopped."""
         with self._wake:
             while not self._stopped:
                 now = self._clock.monotonic()
                 name = min(self._due, key=self._due.__getitem__, default=None)
-                if name is not None and self._due[name] <= now:
+                if name is None:
+                    self._clock.wait(self._wake, None)
+                elif self._due[name] > now:
+                    self._clock.wait(self._wake, self._due[name] - now)
+                else:
                     del self._due[name]
                     return name
-                self._clock.wait(self._wake, None if name is None else self._due[name] - now)
         return None
 
     def _check(self, name: str) -> bool:
@@ -140,13 +146,8 @@ class AvailabilityController:
             self._local.reconcile(name)
             return True
         reason, message = self._state(found["spec"], name)
-        condition = new_condition(
-            "Available",
-            "True" if reason == "Passed" else "False",
-            reason,
-            message,
-            time(self._clock.now()),
-        )
+        status = "True" if reason == "Passed" else "False"
+        condition = new_condition("Available", status, reason, message, time(self._clock.now()))
         self._write(found, condition)
         return reason == "Passed" or reason in _WAITING
 
@@ -172,7 +173,8 @@ class AvailabilityController:
 
     def _network_error(self, spec: Json) -> tuple[str, str] | None:
         """Return reason and message if the Service, its port or its endpoints are missing."""
-        namespace, name = spec["service"]["namespace"], spec["service"]["name"]
+        namespace = spec["service"]["namespace"]
+        name = spec["service"]["name"]
         what = f'service/{name} in "{namespace}"'
         service = self._store.get(("", "services"), namespace, name)
         if service is None:
@@ -194,7 +196,10 @@ class AvailabilityController:
         return "MissingEndpoints", text
 
     def _write(self, found: Json, condition: Json) -> None:
-        """Set the condition; the time stays when the status does. Raises ApiError."""
+        """Set the Available condition.
+
+        Its transition time changes only with its status. Raises ApiError.
+        """
         before = condition_of(found, "Available")
         if before["status"] == condition["status"]:
             condition["lastTransitionTime"] = before["lastTransitionTime"]
@@ -210,7 +215,9 @@ _WAITING = frozenset(("ServiceNotFound", "ServicePortError", "EndpointsNotFound"
 
 def _service_of(api_service: Json) -> tuple[str, str] | None:
     service = api_service["spec"].get("service")
-    return (service["namespace"], service["name"]) if service else None
+    if not service:
+        return None
+    return (service["namespace"], service["name"])
 
 
 def _ready(endpoints: Json | None, port_name: str) -> bool:
@@ -232,5 +239,7 @@ def _resources(body: bytes) -> list[Json]:
         listed: Any = json.loads(body)
     except ValueError:
         return []
-    resources = listed.get("resources") if isinstance(listed, dict) else None
-    return [one for one in resources or () if isinstance(one, dict) and "name" in one]
+    if not isinstance(listed, dict):
+        return []
+    resources = listed.get("resources") or ()
+    return [one for one in resources if isinstance(one, dict) and "name" in one]

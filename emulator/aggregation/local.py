@@ -8,7 +8,8 @@ from emulator.discovery.lists import GROUP_PRIORITIES
 from emulator.objects import ObjectStore
 
 DEFINITIONS = ("apiextensions.k8s.io", "customresourcedefinitions")
-CUSTOM_GROUP_PRIORITY, CUSTOM_VERSION_PRIORITY = 1000, 100
+CUSTOM_GROUP_PRIORITY = 1000
+CUSTOM_VERSION_PRIORITY = 100
 _MANAGED = "kube-aggregator.kubernetes.io/automanaged"
 
 
@@ -20,12 +21,13 @@ class LocalServices:
         self._store: ObjectStore = client.api.store
 
     def install(self) -> None:
-        """Create those of the built-in groups."""
+        """Create the APIServices of the built-in groups."""
         served = {(one.group, one.version) for one in self._client.api.resources()}
         for group, version in sorted(served):
             priority = GROUP_PRIORITIES.get(group)
             if priority:
-                self._create(group, version, "onstart", (priority, 15 if group else 1))
+                version_priority = 15 if group else 1
+                self._create(group, version, "onstart", (priority, version_priority))
 
     def names_for(self, definition: Json) -> list[str]:
         """Return the names of the APIServices of a CRD."""
@@ -44,13 +46,16 @@ class LocalServices:
             self._client.delete("apiregistration.k8s.io/v1", "APIService", name)
 
     def _declared(self, group: str, version: str) -> bool:
-        """Return whether a definition that is established serves this version."""
-        return any(
-            one["spec"]["group"] == group
-            and condition_of(one, "Established")["status"] == "True"
-            and any(v["name"] == version and v.get("served") for v in one["spec"]["versions"])
-            for one in self._store.all(DEFINITIONS)
-        )
+        """Return whether an established CRD serves this version."""
+        for definition in self._store.all(DEFINITIONS):
+            spec = definition["spec"]
+            if spec["group"] != group:
+                continue
+            if condition_of(definition, "Established")["status"] != "True":
+                continue
+            if any(one["name"] == version and one.get("served") for one in spec["versions"]):
+                return True
+        return False
 
     def _create(self, group: str, version: str, managed: str, priorities: tuple[int, int]) -> None:
         self._client.create(

@@ -28,13 +28,14 @@ class OpenApiAggregator:
         self, backends: Backends, services: Callable[[], Iterable[tuple[Json, bool]]]
     ) -> None:
         """`services` yields every APIService of another server, and whether it is available."""
-        self._backends, self._services = backends, services
+        self._backends = backends
+        self._services = services
         self._lock = threading.Lock()
         self._last_good: dict[tuple[str, str], Json] = {}  # by APIService and path
         self._fetching = threading.Lock()
 
     def index(self) -> dict[str, Json]:
-        """Return the entries of the other servers in the index of version 3."""
+        """Return the extension servers' entries for the OpenAPI v3 index."""
         found = {}
         with self._fetching:
             for spec, document in self._documents("/openapi/v3"):
@@ -54,7 +55,7 @@ class OpenApiAggregator:
         merge(swagger, self._swaggers())
 
     def _swaggers(self) -> Iterator[Json]:
-        """Yield each server's document of version 2, with nothing but its group version's paths."""
+        """Yield each server's OpenAPI v2 document, reduced to the paths of its group version."""
         for spec, document in self._documents("/openapi/v2"):
             prefix = f"/apis/{spec['group']}/{spec['version']}/"
             paths = {
@@ -68,7 +69,9 @@ class OpenApiAggregator:
     def _documents(self, path: str) -> Iterator[tuple[Json, Json]]:
         for service, available in self._services():
             name = service["metadata"]["name"], path
-            document = self._fetch(service["spec"], path) if available else None
+            document = None
+            if available:
+                document = self._fetch(service["spec"], path)
             with self._lock:
                 if document is not None:
                     self._last_good[name] = document
@@ -80,19 +83,26 @@ class OpenApiAggregator:
         """Fetch a document; return None on failure."""
         try:
             status, body = self._backends.get(spec, path, caller=AGGREGATOR)
-            found = json.loads(body) if status == 200 else {} if status == 404 else None
+            if status == 404:
+                return {}
+            if status != 200:
+                return None
+            found = json.loads(body)
         except (BackendError, ServiceError, ValueError):
             return None
-        return found if isinstance(found, dict) else None
+        if not isinstance(found, dict):
+            return None
+        return found
 
 
 def merge(document: Json, others: Iterable[Mapping[str, Any]]) -> None:
-    """Add other documents of version 2 to one; a definition that differs gets a name of its own."""
+    """Merge other OpenAPI v2 documents into one, renaming definitions that conflict."""
     definitions: Json = document["definitions"]
     for other in others:
         names = {}
         for name, definition in other["definitions"].items():
-            free, number = name, 1
+            free = name
+            number = 1
             while free in definitions and definitions[free] != definition:
                 number += 1
                 free = f"{name}_v{number}"
@@ -115,13 +125,14 @@ def _used(root: Any, definitions: Mapping[str, Any]) -> Json:
 
 
 def _references(value: Any) -> Iterator[str]:
-    children = (
-        value.values() if isinstance(value, dict) else value if isinstance(value, list) else ()
-    )
-    for child in children:
-        yield from _references(child)
-    if isinstance(value, dict) and isinstance(value.get("$ref"), str):
-        yield value["$ref"].removeprefix(_DEFINITIONS)
+    if isinstance(value, list):
+        for child in value:
+            yield from _references(child)
+    elif isinstance(value, dict):
+        for child in value.values():
+            yield from _references(child)
+        if isinstance(value.get("$ref"), str):
+            yield value["$ref"].removeprefix(_DEFINITIONS)
 
 
 def _renamed(value: Any, names: Mapping[str, str]) -> Any:

@@ -32,10 +32,11 @@ def field_of(value: Any, name: str) -> Any:
 
 
 def indexed(operand: Eval, index: Eval) -> Eval:
-    """Return the evaluation of operand[index]."""
+    """Return a function that evaluates `operand[index]`."""
 
     def evaluate(scope: Scope) -> Any:
-        value, key = operand(scope), index(scope)
+        value = operand(scope)
+        key = index(scope)
         try:
             if isinstance(value, list) and isinstance(key, int) and key < 0:
                 raise EvaluationError(f"index out of bounds: {key}")
@@ -55,19 +56,22 @@ def _short_circuit(left: Eval, right: Eval, decides: bool) -> Eval:  # noqa: FBT
             if as_bool(right(scope)) == decides:
                 return decides
             raise
-        return first if first == decides else as_bool(right(scope))
+        if first == decides:
+            return first
+        return as_bool(right(scope))
 
     return evaluate
 
 
 def combine(operator: str, left: Eval, right: Eval) -> Eval:
-    """Return the evaluation of a binary operator."""
+    """Return a function that evaluates a binary operator."""
     if operator in ("||", "&&"):
         return _short_circuit(left, right, operator == "||")
     function = _OPERATORS[operator]
 
     def evaluate(scope: Scope) -> Any:
-        first, second = left(scope), right(scope)
+        first = left(scope)
+        second = right(scope)
         try:
             return function(first, second)
         except (TypeError, ValueError, ZeroDivisionError):
@@ -94,7 +98,9 @@ def _ordered(compare: Callable[[Any, Any], bool]) -> Callable[[Any, Any], bool]:
 def _divide(first: Any, second: Any) -> Any:
     if isinstance(first, int) and isinstance(second, int):
         quotient = abs(first) // abs(second)
-        return quotient if (first < 0) == (second < 0) else -quotient
+        if (first < 0) == (second < 0):
+            return quotient
+        return -quotient
     return first / second
 
 
@@ -115,7 +121,7 @@ _OPERATORS: Mapping[str, Callable[[Any, Any], Any]] = {
 
 
 def call(name: str, function: Callable[..., Any], arguments: list[Eval]) -> Eval:
-    """Return the evaluation of a function call."""
+    """Return a function that evaluates a CEL function call."""
 
     def evaluate(scope: Scope) -> Any:
         try:

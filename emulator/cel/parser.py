@@ -71,7 +71,7 @@ class CompileError(ValueError):
 
 @dataclass(frozen=True, slots=True)
 class CompiledNode:
-    """A compiled part: how to evaluate it, and the schema of the result, where it is known."""
+    """A compiled subexpression: its evaluator and, if known, the schema of its result."""
 
     eval: Eval
     schema: Json | None = None
@@ -100,16 +100,18 @@ def _constant(value: Any) -> CompiledNode:
 
 
 class _CelParser:
-    """Recursive descent; one token of lookahead."""
+    """A recursive descent parser with one token of lookahead."""
 
     def __init__(self, source: str, schemas: dict[str, Json | None]) -> None:
-        self.source, self.schemas, self.used = source, schemas, set[str]()
+        self.source = source
+        self.schemas = schemas
+        self.used: set[str] = set()
         self.position = self.start = 0
         self.kind = self.text = ""
         self.advance()
 
     def fail(self, message: str, at: int | None = None, *, certain: bool = True) -> NoReturn:
-        """Raise a CompileError that points at a column; `certain` if a real server would too."""
+        """Raise a CompileError at a column. `certain` means that a real server fails too."""
         if not certain or _OTHER_SYNTAX.search(self.source):
             message = f"{message}; {MISTAKE_OR_GAP}"
         column = self.start if at is None else at
@@ -121,7 +123,9 @@ class _CelParser:
     def advance(self) -> None:
         rest = self.source[self.position :]
         if not rest.strip():
-            self.start, self.kind, self.text = len(self.source), "end", "<EOF>"
+            self.start = len(self.source)
+            self.kind = "end"
+            self.text = "<EOF>"
             return
         found = _TOKEN.match(self.source, self.position)
         if found is None:
@@ -130,14 +134,13 @@ class _CelParser:
         self.kind = next(
             name for name in ("float", "int", "string", "name", "op") if found[name] is not None
         )
-        self.text, self.start, self.position = found[self.kind], found.start(self.kind), found.end()
+        self.text = found[self.kind]
+        self.start = found.start(self.kind)
+        self.position = found.end()
         if self.kind == "string":
-            body = self.text[1:-1]
-            self.text = (
-                body
-                if found["raw"]
-                else re.sub(r"\\(.)", lambda one: _ESCAPES.get(one[1], one[0]), body)
-            )
+            self.text = self.text[1:-1]
+            if not found["raw"]:
+                self.text = re.sub(r"\\(.)", lambda one: _ESCAPES.get(one[1], one[0]), self.text)
 
     def take(self, text: str) -> bool:
         """Consume an operator if it is next."""
@@ -152,18 +155,23 @@ class _CelParser:
             self.fail(f"Syntax error: mismatched input '{self.text}' expecting '{text}'")
 
     def ternary(self) -> CompiledNode:
-        """condition ? yes : no"""
+        """Parse `condition ? yes : no`."""
         condition = self.binary(0)
         if not self.take("?"):
             return condition
         yes = self.ternary()
         self.expect(":")
         no = self.ternary()
-        test, then, otherwise = condition.eval, yes.eval, no.eval
-        return CompiledNode(lambda scope: then(scope) if as_bool(test(scope)) else otherwise(scope))
+
+        def evaluate(scope: Scope) -> Any:
+            if as_bool(condition.eval(scope)):
+                return yes.eval(scope)
+            return no.eval(scope)
+
+        return CompiledNode(evaluate)
 
     def binary(self, level: int) -> CompiledNode:
-        """One level of binary operators."""
+        """Parse the binary operators of one precedence level."""
         if level == len(_LEVELS):
             return self.unary()
         left = self.binary(level + 1)
@@ -175,7 +183,7 @@ class _CelParser:
         return left
 
     def unary(self) -> CompiledNode:
-        """! and -"""
+        """Parse the unary operators `!` and `-`."""
         if self.take("!"):
             inner = self.unary().eval
             return CompiledNode(lambda scope: not as_bool(inner(scope)))
@@ -185,7 +193,7 @@ class _CelParser:
         return self.member()
 
     def member(self) -> CompiledNode:
-        """A primary and what follows it: .field, [index], .method(...)"""
+        """Parse a primary expression followed by `.field`, `[index]` or `.method(...)`."""
         node = self.primary()
         while True:
             at = self.start
@@ -194,20 +202,22 @@ class _CelParser:
                 if self.kind != "name":
                     self.fail(f"Syntax error: mismatched input '{name}'")
                 self.advance()
-                node = self.method(node, name) if self.take("(") else self.select(node, name, at)
+                if self.take("("):
+                    node = self.method(node, name)
+                else:
+                    node = self.select(node, name, at)
             elif self.take("["):
                 index = self.ternary()
                 self.expect("]")
-                items = (node.schema or {}).get("items") or (node.schema or {}).get(
-                    "additionalProperties"
-                )
+                container = node.schema or {}
+                items = container.get("items") or container.get("additionalProperties")
                 schema = items if isinstance(items, dict) else None
                 node = CompiledNode(indexed(node.eval, index.eval), schema)
             else:
                 return node
 
     def select(self, operand: CompiledNode, name: str, at: int) -> CompiledNode:
-        """operand.name, checked against the schema."""
+        """Compile `operand.name`, and check the name against the schema."""
         field = re.sub(r"__(dot|dash|slash|underscores)__", lambda one: _UNESCAPED[one[0]], name)
         if field == name:
             field = _ESCAPED_KEYWORD.sub(r"\1", name)
@@ -227,7 +237,7 @@ class _CelParser:
         return CompiledNode(lambda scope: field_of(evaluate(scope), field), below, (operand, field))
 
     def arguments(self) -> list[CompiledNode]:
-        """The rest of an argument list."""
+        """Parse the rest of an argument list."""
         found: list[CompiledNode] = []
         while not self.take(")"):
             found.append(self.ternary())
@@ -237,7 +247,7 @@ class _CelParser:
         return found
 
     def method(self, operand: CompiledNode, name: str) -> CompiledNode:
-        """operand.name(...): a macro or a function on a receiver."""
+        """Parse `operand.name(...)`, which is a macro or a method call."""
         if self.kind == "end":
             self.fail(f"Syntax error: mismatched input '<EOF>' expecting {_STARTS_OR_END}")
         if name in MACROS:
@@ -251,7 +261,7 @@ class _CelParser:
         return CompiledNode(call(name, function, [receiver, *arguments]))
 
     def macro(self, operand: CompiledNode, name: str) -> CompiledNode:
-        """operand.exists(x, predicate) and its relatives."""
+        """Parse a macro such as `operand.exists(x, predicate)`."""
         variable = self.text
         self.advance()
         self.expect(",")
@@ -271,8 +281,9 @@ class _CelParser:
         return CompiledNode(MACROS[name](operand.eval, variable, body))
 
     def primary(self) -> CompiledNode:
-        """A literal, a name, a call, or an expression in parentheses."""
-        kind, text = self.kind, self.text
+        """Parse a literal, a name, a call, or an expression in parentheses."""
+        kind = self.kind
+        text = self.text
         if self.take("("):
             node = self.ternary()
             self.expect(")")
@@ -289,7 +300,7 @@ class _CelParser:
         return _constant(_READS[kind](text))
 
     def name(self, name: str) -> CompiledNode:
-        """A literal word, a function call or a variable."""
+        """Parse a keyword literal, a function call or a variable."""
         if name in _WORDS:
             return _constant(_WORDS[name])
         at = self.start
@@ -307,7 +318,7 @@ class _CelParser:
         return CompiledNode(lambda scope: scope[name], self.schemas[name])
 
     def has(self) -> CompiledNode:
-        """has(operand.field)"""
+        """Parse `has(operand.field)`."""
         argument = self.ternary()
         self.expect(")")
         if argument.path is None:
@@ -322,7 +333,7 @@ class _CelParser:
         return CompiledNode(present)
 
     def list_literal(self) -> CompiledNode:
-        """[a, b]"""
+        """Parse a list such as `[a, b]`."""
         parts: list[Eval] = []
         while not self.take("]"):
             parts.append(self.ternary().eval)
@@ -332,7 +343,7 @@ class _CelParser:
         return CompiledNode(lambda scope: [part(scope) for part in parts])
 
     def map_literal(self) -> CompiledNode:
-        """{a: b}"""
+        """Parse a map such as `{a: b}`."""
         parts: list[tuple[Eval, Eval]] = []
         while not self.take("}"):
             key = self.ternary().eval

@@ -27,7 +27,7 @@ class Literal:
 
 @dataclass(frozen=True, slots=True)
 class FieldReference:
-    """A path of fields, from the dot (no variable), a variable or an expression in parentheses."""
+    """A field path that starts at `.`, at a variable or at an expression in parentheses."""
 
     start: Expression | str
     path: Path = ()
@@ -35,7 +35,7 @@ class FieldReference:
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """A function, or a method that a reference leads to, with its arguments."""
+    """A function or method call with its arguments."""
 
     function: str | FieldReference
     arguments: tuple[Expression, ...]
@@ -123,7 +123,8 @@ class _TemplateParser:
     """One pass over the pieces of a template, with the open blocks on a stack."""
 
     def __init__(self, name: str, source: str) -> None:
-        self._name, self._source = name, source
+        self._name = name
+        self._source = source
         self._line = 1
         self._top: list[Node] = []
         self._defines: dict[str, list[Node]] = {}
@@ -131,7 +132,7 @@ class _TemplateParser:
         self._open: list[Block | None] = []  # one for each `end` to come; None for a define
 
     def run(self) -> tuple[list[Node], dict[str, list[Node]]]:
-        """Read the pieces in order."""
+        """Parse the template's text and actions in order."""
         for text, action in _pieces(self._source):
             if "{{" in text:
                 raise self._error(
@@ -152,7 +153,9 @@ class _TemplateParser:
         tokens = list(self._tokens(body))
         if not tokens:
             raise self._error("an action is empty")
-        keyword = tokens[0].text if tokens[0].kind == "word" else ""
+        keyword = ""
+        if tokens[0].kind == "word":
+            keyword = tokens[0].text
         if keyword in _UNSUPPORTED:
             raise self._error(f"{{{{ {keyword} }}}} is not supported by this renderer")
         if keyword in {"if", "with", "range"}:
@@ -215,7 +218,8 @@ class _TemplateParser:
         self._lists[-1].append(node)
 
     def _tokens(self, body: str) -> Iterator[_Token]:
-        position, end = 0, len(body.rstrip())
+        position = 0
+        end = len(body.rstrip())
         while position < end:
             match = _TOKEN.match(body, position)
             if match is None or match.lastgroup is None:
@@ -240,7 +244,10 @@ class _TemplateParser:
         return result
 
     def _command(self, operands: tuple[Expression, ...], piped: Expression | None) -> Expression:
-        head, arguments = operands[0], operands[1:] + (() if piped is None else (piped,))
+        head = operands[0]
+        arguments = operands[1:]
+        if piped is not None:
+            arguments += (piped,)
         if isinstance(head, Call) and isinstance(head.function, str) and not head.arguments:
             return Call(head.function, arguments)
         if not arguments:
@@ -250,7 +257,7 @@ class _TemplateParser:
         raise self._error("only a function takes arguments")
 
     def _arguments(self, tokens: Sequence[_Token]) -> tuple[Expression, ...]:
-        """Read operands side by side; a bare word is a function call without arguments as yet."""
+        """Parse space-separated operands. A bare word becomes a call without arguments."""
         operands: list[Expression] = []
         rest = list(tokens)
         while rest:
@@ -258,14 +265,17 @@ class _TemplateParser:
             if token.text == "(":
                 start = self._pipeline(self._until_closed(rest))
                 path = _adjacent_fields(rest)
-                operands.append(
-                    FieldReference(start, path) if path or isinstance(start, Call) else start
-                )
+                if path or isinstance(start, Call):
+                    operands.append(FieldReference(start, path))
+                else:
+                    operands.append(start)
             elif token.kind == "variable":
                 operands.append(FieldReference(token.text, _adjacent_fields(rest)))
             elif token.kind == "field":
-                first = () if token.text == "." else (token.text[1:],)
-                operands.append(FieldReference("", first + _adjacent_fields(rest)))
+                path = _adjacent_fields(rest)
+                if token.text != ".":
+                    path = (token.text[1:], *path)
+                operands.append(FieldReference("", path))
             elif token.kind == "string":
                 operands.append(Literal(_unquoted(token.text)))
             elif token.kind == "number":
@@ -279,10 +289,10 @@ class _TemplateParser:
         return tuple(operands)
 
     def _until_closed(self, rest: list[_Token]) -> list[_Token]:
-        """Take the tokens up to the parenthesis that closes the one just taken."""
+        """Consume the tokens up to the matching closing parenthesis."""
         depth = 1
         for index, token in enumerate(rest):
-            depth += {"(": 1, ")": -1}.get(token.text, 0) if token.kind == "symbol" else 0
+            depth += _depth_change(token)
             if not depth:
                 taken = rest[:index]
                 del rest[: index + 1]
@@ -294,15 +304,25 @@ class _TemplateParser:
 
 
 def _pieces(source: str) -> Iterator[tuple[str, re.Match[str] | None]]:
-    """Yield the text before each action, trimmed by its dashes, with the action; the rest last."""
-    position, trim = 0, False
+    """Yield each action with the text before it, trimmed as `{{-` and `-}}` ask.
+
+    The text after the last action comes last.
+    """
+    position = 0
+    trim = False
     for action in _ACTION.finditer(source):
         text = source[position : action.start()]
-        text = text.lstrip() if trim else text
-        yield text.rstrip() if action[1] else text, action
-        position, trim = action.end(), bool(action[3])
+        if trim:
+            text = text.lstrip()
+        if action[1]:
+            text = text.rstrip()
+        yield text, action
+        position = action.end()
+        trim = bool(action[3])
     rest = source[position:]
-    yield rest.lstrip() if trim else rest, None
+    if trim:
+        rest = rest.lstrip()
+    yield rest, None
 
 
 def _declared(tokens: Sequence[_Token]) -> tuple[tuple[str, ...], Sequence[_Token]]:
@@ -317,17 +337,25 @@ def _declared(tokens: Sequence[_Token]) -> tuple[tuple[str, ...], Sequence[_Toke
 
 def _split(tokens: Sequence[_Token], separator: str) -> Iterator[Sequence[_Token]]:
     """Split at a separator outside parentheses."""
-    depth, begin = 0, 0
+    depth = 0
+    begin = 0
     for index, token in enumerate(tokens):
-        depth += {"(": 1, ")": -1}.get(token.text, 0) if token.kind == "symbol" else 0
+        depth += _depth_change(token)
         if token.kind == "symbol" and token.text == separator and not depth:
             yield tokens[begin:index]
             begin = index + 1
     yield tokens[begin:]
 
 
+def _depth_change(token: _Token) -> int:
+    """Return 1 for an opening parenthesis, -1 for a closing one, and 0 for any other token."""
+    if token.kind != "symbol":
+        return 0
+    return {"(": 1, ")": -1}.get(token.text, 0)
+
+
 def _adjacent_fields(rest: list[_Token]) -> Path:
-    """Take the fields that follow without a blank."""
+    """Consume the `.field` tokens that follow without whitespace."""
     path: list[str] = []
     while rest and rest[0].kind == "field" and rest[0].adjacent and rest[0].text != ".":
         path.append(rest.pop(0).text[1:])
@@ -335,4 +363,6 @@ def _adjacent_fields(rest: list[_Token]) -> Path:
 
 
 def _unquoted(text: str) -> str:
-    return text[1:-1] if text.startswith("`") else str(json.loads(text))
+    if text.startswith("`"):
+        return text[1:-1]
+    return str(json.loads(text))

@@ -14,7 +14,7 @@ from emulator.chart.errors import ChartError
 from emulator.chart.functions import Value
 from emulator.contracts import Json
 
-# libyaml's where the wheel has it: every installation parses the chart.
+# Prefer the faster libyaml loader, because every installation parses the chart.
 LOADER = yaml.CSafeLoader if hasattr(yaml, "CSafeLoader") else yaml.SafeLoader
 
 
@@ -76,7 +76,7 @@ def check(chart: Path, values: Mapping[str, Value]) -> None:
 
 
 def _setting(text: str) -> Json:
-    """Read KEY=VALUE, its key a path with dots."""
+    """Parse KEY=VALUE, where KEY is a dotted path."""
     key, equals, value = text.partition("=")
     words = key.split(".")
     if not equals or not all(words):

@@ -28,19 +28,24 @@ class DefinitionController:
     """Establishes and finalizes CRDs."""
 
     def __init__(self, state: State, writes: Writes, deletion: Deletion) -> None:
-        self._state, self._writes, self._deletion = state, writes, deletion
+        self._state = state
+        self._writes = writes
+        self._deletion = deletion
         self._resource = state.registry.find(*_COLLECTION[:1], "v1", _COLLECTION[1]).resource
         self.work = WorkQueue("definitions")
 
     def establish(self, name: str) -> None:
-        """Accept or refuse a definition's names, say so in its status, and serve it."""
+        """Check a CRD's names for conflicts, update its status, and serve it if they are free."""
         definition = self._state.store.get(_COLLECTION, "", name)
         if definition is None:
             return
         conflict = self._conflict(definition)
         names = definition["spec"]["names"]
         status = definition.get("status") or {}
-        accepted = names if conflict is None else {"plural": names["plural"], "kind": ""}
+        if conflict is None:
+            accepted = names
+        else:
+            accepted = {"plural": names["plural"], "kind": ""}
         conditions = self._conditions(status.get("conditions") or [], conflict)
         stored = list(status.get("storedVersions") or [])
         stored += [
@@ -84,7 +89,7 @@ class DefinitionController:
                 self._state.store.rewrite(key, kind.reread)
 
     def _conflict(self, definition: Json) -> tuple[str, str] | None:
-        """Return reason and message when another definition of the group has one of the names."""
+        """Return a reason and message if another CRD of the group uses one of the names."""
         spec = definition["spec"]
         for other in self._state.store.all(_COLLECTION):
             same = other["metadata"]["name"] == definition["metadata"]["name"]
@@ -117,10 +122,10 @@ class DefinitionController:
         conditions = []
         for type_, status, reason, message in wanted:
             current = known.pop(type_, None)
-            same = current is not None and current["status"] == status
-            since = (
-                current["lastTransitionTime"] if current is not None and same else self._state.now()
-            )
+            if current is not None and current["status"] == status:
+                since = current["lastTransitionTime"]
+            else:
+                since = self._state.now()
             conditions.append(new_condition(type_, status, reason, message, since))
         return [*conditions, *known.values()]
 

@@ -36,7 +36,9 @@ class GarbageCollector:
     """Keeps the owner graph by uid and deletes dependents."""
 
     def __init__(self, state: State, writes: Writes, deletion: Deletion) -> None:
-        self._state, self._writes, self._deletion = state, writes, deletion
+        self._state = state
+        self._writes = writes
+        self._deletion = deletion
         self._keys: dict[str, ObjectKey] = {}  # uid -> where it is
         self._dependents: dict[str, set[str]] = {}  # owner's uid -> uids
         self.work = WorkQueue("garbage")  # uids
@@ -45,7 +47,10 @@ class GarbageCollector:
         """Update the graph and enqueue the affected objects."""
         metadata = change.object["metadata"]
         uid: str = metadata["uid"]
-        before = change.previous["metadata"].get("ownerReferences", ()) if change.previous else ()
+        if change.previous:
+            before = change.previous["metadata"].get("ownerReferences", ())
+        else:
+            before = ()
         for reference in before:
             self._dependents.get(reference["uid"], set()).discard(uid)
         if change.type == "DELETED":
@@ -77,7 +82,9 @@ class GarbageCollector:
         if object_ is None or object_["metadata"]["uid"] != uid:
             return None
         kind = self._state.registry.find_kind(object_["apiVersion"], object_["kind"])
-        return (Target(kind.resource, namespace, name), object_) if kind else None
+        if not kind:
+            return None
+        return (Target(kind.resource, namespace, name), object_)
 
     def _collect(self, target: Target, object_: Json) -> None:
         metadata = object_["metadata"]
@@ -129,9 +136,14 @@ class GarbageCollector:
             self._report(target, object_, reference)
         has_dependents = bool(self._dependents.get(object_["metadata"]["uid"]))
         finalizers = object_["metadata"].get("finalizers", ())
-        policy = "Foreground" if owners.waiting and has_dependents else "Background"
-        if not owners.waiting and (ORPHAN in finalizers or FOREGROUND in finalizers):
-            policy = "Orphan" if ORPHAN in finalizers else "Foreground"
+        if owners.waiting:
+            policy = "Foreground" if has_dependents else "Background"
+        elif ORPHAN in finalizers:
+            policy = "Orphan"
+        elif FOREGROUND in finalizers:
+            policy = "Foreground"
+        else:
+            policy = "Background"
         self._delete(target, object_["metadata"]["uid"], policy)
 
     def _delete(self, target: Target, uid: str, policy: str) -> None:
@@ -143,7 +155,10 @@ class GarbageCollector:
         """Return whether a dependent that blocks its owner's deletion is still there."""
         for dependent in self._dependents.get(uid, ()):
             found = self._object(dependent)
-            references = found[1]["metadata"].get("ownerReferences", ()) if found else ()
+            if not found:
+                continue
+            _, object_ = found
+            references = object_["metadata"].get("ownerReferences", ())
             if any(one["uid"] == uid and one.get("blockOwnerDeletion") for one in references):
                 return True
         return False
@@ -160,14 +175,17 @@ class GarbageCollector:
         """Remove the matching items from a list in an object's metadata."""
 
         def change(object_: Json) -> None:
-            if left := [one for one in object_["metadata"].pop(field, ()) if not matches(one)]:
+            items = object_["metadata"].pop(field, ())
+            left = [one for one in items if not matches(one)]
+            if left:
                 object_["metadata"][field] = left
 
         self._writes.modify(COLLECTOR, target, change)
 
     def _report(self, target: Target, object_: Json, reference: Json) -> None:
         """Record the OwnerRefInvalidNamespace event."""
-        metadata, now = object_["metadata"], self._state.now()
+        metadata = object_["metadata"]
+        now = self._state.now()
         events = self._state.registry.find("", "v1", "events").resource
         owner = (
             f"[{reference['apiVersion']}/{reference['kind']}, namespace: {target.namespace}, "

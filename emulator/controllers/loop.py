@@ -18,7 +18,7 @@ _MAX_PENDING = 1024  # irrelevant changes that may queue up before the thread is
 
 
 class Controller(Protocol):
-    """Reacts to changes."""
+    """The interface of a controller that the loop runs."""
 
     @property
     def work(self) -> WorkQueue:
@@ -32,14 +32,14 @@ class Controller(Protocol):
 
 
 class Loop:
-    """The thread. `start` it once; `close` it to end it."""
+    """The thread that runs the controllers, from `start` to `close`."""
 
     def __init__(self, state: State, controllers: Sequence[Controller]) -> None:
         self._state = state
         self._controllers = controllers
         self._wake = threading.Condition()
         self._changes: deque[Change] = deque()
-        self._due = False  # a change waits that a controller acts on
+        self._due = False  # whether a relevant change is pending
         self._busy = False
         self._closed = False
         self._thread = threading.Thread(target=self._run, name="emulator-controllers", daemon=True)
@@ -83,7 +83,8 @@ class Loop:
                     return
                 batch = list(self._changes)
                 self._changes.clear()
-                self._due, self._busy = False, True
+                self._due = False
+                self._busy = True
             for controller in self._controllers:
                 for change in batch:
                     controller.on_change(change)

@@ -42,7 +42,9 @@ class ContentHost:
         path = f"{_PREFIX}{digest}/{quote(file.path)}"
         expires = int(self._clock.now() + _URL_LIFETIME_SECONDS)
         signature = self._signature(path, expires, only_range)
-        policy = f"&ByteRange={quote(only_range)}" if only_range else ""
+        policy = ""
+        if only_range:
+            policy = f"&ByteRange={quote(only_range)}"
         return f"{path}?Expires={expires}{policy}&Signature={signature}&Key-Pair-Id=EMULATOR"
 
     def reply_to(self, request: Request) -> tuple[HubReply, Subject]:
@@ -53,7 +55,8 @@ class ContentHost:
     def _reply(self, request: Request, digest: str) -> HubReply:
         if request.method not in {"GET", "HEAD"}:
             return _error_reply(405, "MethodNotAllowed", "Only GET and HEAD are served here")
-        if error := self._signature_error(request):
+        error = self._signature_error(request)
+        if error:
             return _error_reply(403, *error)
         with self._lock:
             content = self._contents.get(digest)
@@ -69,7 +72,8 @@ class ContentHost:
     def _signature_error(self, request: Request) -> tuple[str, str] | None:
         """Return the error code and message for an invalid or expired signature."""
         query = parse_qs(request.query)
-        expires, signature = query.get("Expires", [""])[0], query.get("Signature", [""])[0]
+        expires = query.get("Expires", [""])[0]
+        signature = query.get("Signature", [""])[0]
         if not re.fullmatch(r"[0-9]{1,12}", expires):
             return "AccessDenied", "The URL is not signed"
         only_range = query.get("ByteRange", [""])[0]

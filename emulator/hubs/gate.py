@@ -103,7 +103,7 @@ class FaultRules(Generic[Rule]):
                 self.gate = Gate(self._clock)
 
     def set_blocking(self, *, blocking: bool) -> None:
-        """Say whether faults may block requests, which they must not while the server stops."""
+        """Set whether faults may block requests. Blocking is turned off while the server stops."""
         self._blocking = blocking
         self.release()
 
@@ -116,7 +116,8 @@ class FaultRules(Generic[Rule]):
                 if rule.skip > 0:
                     rule.skip -= 1
                     continue
-                rule.times = None if rule.times is None else rule.times - 1
+                if rule.times is not None:
+                    rule.times -= 1
                 rule.hits += 1
                 return rule, self.gate
             return None, self.gate

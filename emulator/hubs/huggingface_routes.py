@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass
 from urllib.parse import unquote
 
@@ -25,7 +26,7 @@ class Problem(Exception):
         reply = json_reply({"error": message}, self.status)
         if self.code:
             reply.headers.append(("X-Error-Code", self.code))
-        printable = "".join(letter if " " <= letter <= "~" else "?" for letter in message)
+        printable = re.sub(r"[^ -~]", "?", message)
         reply.headers.append(("X-Error-Message", printable))
         if self.commit:
             reply.headers.append(("X-Repo-Commit", self.commit))
@@ -34,7 +35,7 @@ class Problem(Exception):
 
 @dataclass(frozen=True, slots=True)
 class HubPath:
-    """A parsed path; the verb is `info`, `tree` or `resolve`; `cached` under resolve-cache."""
+    """A parsed path. The verb is `info`, `tree` or `resolve`, and `cached` marks resolve-cache."""
 
     repository: str
     verb: str
@@ -54,13 +55,19 @@ def split(path: str) -> list[str]:
 def parse(segments: list[str]) -> HubPath:
     """Parse a path. Raises Problem 404 for an unknown one."""
     if segments[:3] == ["api", "resolve-cache", "models"] and len(segments) > 6:
-        name, commit, path = "/".join(segments[3:5]), segments[5], "/".join(segments[6:])
+        name = "/".join(segments[3:5])
+        commit = segments[5]
+        path = "/".join(segments[6:])
         return HubPath(name, "resolve", commit, path, cached=True)
     in_api = segments[:2] == API
-    segments = segments[2:] if in_api else segments
-    verbs = {"revision", "tree"} if in_api else {"resolve"}
+    if in_api:
+        segments = segments[2:]
+        verbs = {"revision", "tree"}
+    else:
+        verbs = {"resolve"}
     for size in (2, 1):  # owner and name, or only a name
-        name, rest = "/".join(segments[:size]), segments[size:]
+        name = "/".join(segments[:size])
+        rest = segments[size:]
         if rest and rest[0] in verbs:
             revision, path = _revision(rest[1:])
             verb = "info" if rest[0] == "revision" else rest[0]

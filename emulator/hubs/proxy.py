@@ -88,7 +88,8 @@ class Proxy:
             ValueError: the authority is malformed.
         """
         parts = urlsplit(f"//{authority}")
-        host, port = parts.hostname or "", parts.port or default_port
+        host = parts.hostname or ""
+        port = parts.port or default_port
         return self._routes.get(f"{host}:{port}", (host, port))
 
     def _tunnel(self, request: Request, entry: LoggedRequest) -> Response:
@@ -115,7 +116,9 @@ class Proxy:
         try:
             host, port = self._address(authority, 80)
             connection = http.client.HTTPConnection(host, port, timeout=_CONNECT_SECONDS)
-            path = request.path + (f"?{request.query}" if request.query else "")
+            path = request.path
+            if request.query:
+                path += f"?{request.query}"
             headers = {
                 name: value
                 for name, value in request.headers.items()

@@ -30,10 +30,13 @@ class HubReply:
 
     def header(self, name: str) -> str:
         """Return a header's value, "" when there is none."""
-        return next((value for key, value in self.headers if key.lower() == name.lower()), "")
+        for key, value in self.headers:
+            if key.lower() == name.lower():
+                return value
+        return ""
 
     def set_header(self, name: str, value: str) -> None:
-        """Replace a header, or add it; an empty value takes it away."""
+        """Set a header. An empty value removes it."""
         self.headers = [pair for pair in self.headers if pair[0].lower() != name.lower()]
         if value:
             self.headers.append((name, value))
@@ -97,12 +100,18 @@ def content_reply(
     condition = request.headers.get("If-Range")
     if request.method != "GET" or match is None or condition not in {None, f'"{etag}"'}:
         return HubReply(200, headers, content, 0, size)
-    first, last = match[1], match[2]
+    first = match[1]
+    last = match[2]
     if first:
-        start, end = int(first), min(int(last) + 1, size) if last else size
+        start = int(first)
+        if last:
+            end = min(int(last) + 1, size)
+        else:
+            end = size
         reversed_range = bool(last) and int(last) < int(first)
     else:
-        start, end = max(size - int(last or 0), 0), size
+        start = max(size - int(last or 0), 0)
+        end = size
         reversed_range = not last
     if reversed_range:
         return HubReply(200, headers, content, 0, size)

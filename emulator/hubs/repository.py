@@ -39,11 +39,14 @@ class LfsRule:
 
     def covers(self, path: str, size_bytes: int) -> bool:
         """Return whether a file is kept outside git."""
+        if size_bytes > self.size_bytes:
+            return True
         name = path.rpartition("/")[2]
-        return size_bytes > self.size_bytes or any(
-            fnmatch.fnmatchcase(path if "/" in pattern else name, pattern)
-            for pattern in self.patterns
-        )
+        for pattern in self.patterns:
+            subject = path if "/" in pattern else name
+            if fnmatch.fnmatchcase(subject, pattern):
+                return True
+        return False
 
 
 @dataclass(frozen=True)
@@ -61,18 +64,22 @@ class CommittedFile:
 
     @cached_property
     def pointer(self) -> bytes:
-        """The LFS pointer that git holds instead."""
+        """The LFS pointer that git stores in place of the content."""
         return git_objects.pointer(self.content.sha256, self.size_bytes)
 
     @cached_property
     def oid(self) -> str:
-        """Git's blob id: the content's, or an LFS file's pointer's."""
-        return git_objects.object_id("blob", self.pointer) if self.lfs else self.content.git_sha1
+        """The git blob id of the content or, for an LFS file, of its pointer."""
+        if self.lfs:
+            return git_objects.object_id("blob", self.pointer)
+        return self.content.git_sha1
 
     @property
     def etag(self) -> str:
         """What identifies the content: SHA-256 for an LFS file, git's blob id otherwise."""
-        return self.content.sha256 if self.lfs else self.oid
+        if self.lfs:
+            return self.content.sha256
+        return self.oid
 
 
 @dataclass(frozen=True)
@@ -135,11 +142,14 @@ class Repository:
         Raises:
             HubError: the folder cannot be served.
         """
-        contents = read_folder(Path(files)) if isinstance(files, Path | str) else files
-        entries = {
-            path: self._file(path, Bytes(content) if isinstance(content, bytes) else content)
-            for path, content in contents.items()
-        }
+        if isinstance(files, Path | str):
+            files = read_folder(Path(files))
+        entries = {}
+        for path, content in files.items():
+            if isinstance(content, bytes):
+                entries[path] = self._file(path, Bytes(content))
+            else:
+                entries[path] = self._file(path, content)
         directories = git_objects.tree_ids({path: file.oid for path, file in entries.items()})
         with self._lock:
             parent = self._refs.get(f"refs/heads/{branch}", Ref("")).commit
@@ -167,7 +177,7 @@ class Repository:
         self._point(f"refs/tags/{name}", Ref(commit, tag_object))
 
     def resolve(self, revision: str) -> Commit | None:
-        """Return what a branch, tag, full ref or full commit id names now."""
+        """Return the commit that a branch, tag, full ref or full commit id resolves to."""
         with self._lock:
             for ref in (f"refs/heads/{revision}", f"refs/tags/{revision}", revision):
                 if ref in self._refs:

@@ -52,22 +52,27 @@ class LoggedRequest:
 
     def line(self) -> str:
         """Return the entry as one line without secrets."""
-        query = f"?{_WITHHELD}" if "signature" in self.query.lower() else ""
-        query = query or (f"?{self.query}" if self.query else "")
-        credential = f" authorization={_WITHHELD}" if self.authorized else ""
-        requested = f" range={self.range}" if self.range else ""
-        target = "".join(_printable(character) for character in self.path + query)
-        return (
-            f"{self.started:.3f} {self.host} {self.method} {target}{requested}{credential}"
-            f" -> {self.status} {self.sent_bytes}B"
-        )
+        target = self.path
+        if "signature" in self.query.lower():
+            target += f"?{_WITHHELD}"
+        elif self.query:
+            target += f"?{self.query}"
+        target = "".join(_printable(character) for character in target)
+        request = f"{self.started:.3f} {self.host} {self.method} {target}"
+        if self.range:
+            request += f" range={self.range}"
+        if self.authorized:
+            request += f" authorization={_WITHHELD}"
+        return f"{request} -> {self.status} {self.sent_bytes}B"
 
 
 _WITHHELD = "(withheld)"
 
 
 def _printable(character: str) -> str:
-    return character if character.isprintable() else f"\\u{ord(character):04x}"
+    if character.isprintable():
+        return character
+    return f"\\u{ord(character):04x}"
 
 
 class RequestLog:
@@ -126,7 +131,7 @@ class RequestLog:
         return sum(entry.sent_bytes for entry in self.entries(path, host=host))
 
     def peak(self, path: str = "*", *, host: str = "*") -> int:
-        """Return the most requests that were in flight when a matching one came."""
+        """Return the highest number of concurrent requests at the arrival of a matching one."""
         return max((entry.in_flight for entry in self.entries(path, host=host)), default=0)
 
     def clear(self) -> None:

@@ -32,7 +32,8 @@ def decode(body: bytes) -> Json:
         raise bad_request("the body is not Kubernetes protobuf: it does not start with k8s\\x00")
     try:
         envelope = _parse(schema.ENVELOPE, body[len(schema.MAGIC) :])
-        api_version, kind = envelope.get("apiVersion", ""), envelope.get("kind", "")
+        api_version = envelope.get("apiVersion", "")
+        kind = envelope.get("kind", "")
         message = schema.message_of(api_version, kind)
         if message is None:
             text = f"{kind!r} of {api_version!r} is not a built-in kind, so it must be sent as JSON"
@@ -60,7 +61,9 @@ def _value(type_: str, value: Any) -> Any:
         case "bytes":
             return base64.b64encode(value).decode()
         case "bool" | "float64" | "int32" | "int64":
-            return int(value) if family == "float64" and value.is_integer() else value
+            if family == "float64" and value.is_integer():
+                value = int(value)
+            return value
         case _:
             return _message(type_, value)
 
@@ -77,7 +80,9 @@ def _message(name: str, message: Any) -> Any:
             found.update(content)
         elif content is not None and (content or field.form != "omitempty"):
             found[field.name] = content
-    return _OWN_JSON[name](found) if name in _OWN_JSON else found
+    if name in _OWN_JSON:
+        return _OWN_JSON[name](found)
+    return found
 
 
 def _time(parts: Json, fraction: str = "") -> str | None:
@@ -94,12 +99,18 @@ def _document(parts: Json) -> Any:
     return json.loads(raw) if raw else None
 
 
+def _int_or_string(parts: Json) -> Any:
+    if parts.get("Type"):
+        return parts.get("StrVal", "")
+    return parts.get("IntVal", 0)
+
+
 _OWN_JSON: Final[Mapping[str, Callable[[Json], Any]]] = {
     "apiextensions.v1.JSON": _document,
     "apiextensions.v1.JSONSchemaPropsOrArray": lambda m: m.get("JSONSchemas", m.get("Schema")),
     "apiextensions.v1.JSONSchemaPropsOrBool": lambda m: m.get("Schema", m.get("Allows", False)),
     "apiextensions.v1.JSONSchemaPropsOrStringArray": lambda m: m.get("Property", m.get("Schema")),
-    "intstr.IntOrString": lambda m: m.get("StrVal", "") if m.get("Type") else m.get("IntVal", 0),
+    "intstr.IntOrString": _int_or_string,
     "meta.v1.FieldsV1": _document,
     "meta.v1.MicroTime": lambda m: _time(m, f".{m.get('nanos', 0) // 1000:06}"),
     "meta.v1.Time": _time,

@@ -21,7 +21,8 @@ _FIELDS_OF: Final[Mapping[str, Callable[[Any], Json]]] = {
 
 def encode(object_: Json) -> bytes:
     """Return a PartialObjectMetadata, a list of them, or a Status as a body."""
-    api_version, kind = object_["apiVersion"], object_["kind"]
+    api_version = object_["apiVersion"]
+    kind = object_["kind"]
     message = schema.message_of(api_version, kind)
     if message is None:
         raise LookupError(f"{kind} of {api_version} has no protobuf form")
@@ -42,7 +43,7 @@ def openapi_v2_document(title: str, version: str) -> bytes:
 
 
 def _delimited(number: int, content: bytes) -> bytes:
-    """Return a field of bytes: a BytesValue with another field number in its first byte."""
+    """Encode a length-delimited field by replacing the field number of a BytesValue."""
     return bytes([number << 3 | 2]) + BytesValue(value=content).SerializeToString()[1:]
 
 
@@ -63,9 +64,15 @@ def _value(type_: str, value: Any) -> Any:
             return value.encode()
         case "bool" | "bytes" | "float64" | "int32" | "int64":
             return value
-    members = _FIELDS_OF[type_](value) if type_ in _FIELDS_OF else value
-    return {
-        field.attribute: _value(field.type, content)
-        for field in schema.fields(type_).values()
-        if (content := members if field.form == "inline" else members.get(field.name)) is not None
-    }
+    members = value
+    if type_ in _FIELDS_OF:
+        members = _FIELDS_OF[type_](value)
+    arguments = {}
+    for field in schema.fields(type_).values():
+        if field.form == "inline":
+            content = members
+        else:
+            content = members.get(field.name)
+        if content is not None:
+            arguments[field.attribute] = _value(field.type, content)
+    return arguments

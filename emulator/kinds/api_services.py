@@ -14,7 +14,7 @@ class ApiServices(Builtin):
     """A local APIService is available from its creation."""
 
     def prepare_for_create(self, object_: Json) -> None:
-        """Reset status; what this server serves itself needs no check."""
+        """Reset the status. A local APIService needs no availability check."""
         super().prepare_for_create(object_)
         if object_.get("spec", {}).get("service"):
             return
@@ -30,7 +30,9 @@ class ApiServices(Builtin):
 
 def _service(api_service: Json, _: float) -> str:
     service = api_service["spec"].get("service")
-    return f"{service['namespace']}/{service['name']}" if service else "Local"
+    if service:
+        return f"{service['namespace']}/{service['name']}"
+    return "Local"
 
 
 def _available(api_service: Json, _: float) -> str:

@@ -42,7 +42,8 @@ class Custom(Kind):
 
     def __init__(self, definition: Json, version: Json, *, terminating: bool = False) -> None:
         spec = definition["spec"]
-        names, subresources = spec["names"], version.get("subresources", {})
+        names = spec["names"]
+        subresources = version.get("subresources", {})
         super().__init__(
             Resource(
                 group=spec["group"],
@@ -128,7 +129,7 @@ class Custom(Kind):
             raise forbidden(self.resource, object_["metadata"].get("name", ""), text)
 
     def prepare_for_status_update(self, object_: Json, old: Json) -> None:
-        """Keep all of the stored object but status; metadata only serves the version check."""
+        """Take only status, resourceVersion and managedFields from the update."""
         status = object_.get("status")
         given = object_["metadata"]
         kept = {**old["metadata"], "resourceVersion": given.get("resourceVersion", "")}
@@ -141,11 +142,13 @@ class Custom(Kind):
             object_["status"] = status
 
     def bumps_generation(self, object_: Json, old: Json) -> bool:
-        """Count every change outside metadata, and outside status where that is a subresource."""
-        ignored = {"metadata", "status"} if self.has_status else {"metadata"}
-        return {name: part for name, part in object_.items() if name not in ignored} != {
-            name: part for name, part in old.items() if name not in ignored
-        }
+        """Return whether anything changed outside metadata and the status subresource."""
+        ignored = {"metadata"}
+        if self.has_status:
+            ignored.add("status")
+        after = {name: part for name, part in object_.items() if name not in ignored}
+        before = {name: part for name, part in old.items() if name not in ignored}
+        return after != before
 
     def validate(self, object_: Json, old: Json | None, subresource: str) -> list[Cause]:
         """Validate; like the real server, report errors of a metadata update twice."""
@@ -177,7 +180,9 @@ class Custom(Kind):
         shown = copied(object_)
         structural.prune(self._schema, shown)
         structural.default(self._schema, shown)
-        return object_ if shown == object_ else shown
+        if shown == object_:
+            return object_
+        return shown
 
     def selectable(self, object_: Json) -> Mapping[str, str]:
         return {name: _selected(path.first(object_)) for name, path in self._fields.items()}
@@ -190,7 +195,7 @@ class Custom(Kind):
         return self._columns
 
     def convert(self, object_: Json) -> Json:
-        """Return a stored object under this apiVersion; strategy None does no more."""
+        """Convert a stored object to this version, which changes only its apiVersion."""
         if object_["apiVersion"] == self.resource.api_version:
             return object_
         return {**object_, "apiVersion": self.resource.api_version}
@@ -222,7 +227,10 @@ def _scale_errors(object_: Json, path: tuple[str, ...]) -> Iterator[Cause]:
     value: Any = object_
     for part in path:
         if not isinstance(value, dict):
-            go_type = "string" if isinstance(value, str) else type(value).__name__
+            if isinstance(value, str):
+                go_type = "string"
+            else:
+                go_type = type(value).__name__
             text = (
                 f"{field} accessor error: {value} is of the type {go_type}, expected "
                 f"map[string]interface{{}}"
@@ -259,7 +267,9 @@ def _column(declared: Json) -> PrinterColumn:
 def _cell(path: JsonPath, format_: Callable[[Any, float], Any]) -> Callable[[Json, float], Any]:
     def cell(object_: Json, now: float) -> Any:
         value = path.first(object_)
-        return None if value is None else format_(value, now)
+        if value is None:
+            return None
+        return format_(value, now)
 
     return cell
 
@@ -267,15 +277,27 @@ def _cell(path: JsonPath, format_: Callable[[Any, float], Any]) -> Callable[[Jso
 def _as_text(value: Any, _: float) -> Any:
     if isinstance(value, bool):
         return "true" if value else "false"
-    return value if isinstance(value, str) else shown(value)
+    if isinstance(value, str):
+        return value
+    return shown(value)
+
+
+def _as_boolean(value: Any, _: float) -> Any:
+    if isinstance(value, bool):
+        return value
+    return None
 
 
 def _as_number(value: Any, _: float) -> Any:
-    return value if isinstance(value, int | float) and not isinstance(value, bool) else None
+    if isinstance(value, int | float) and not isinstance(value, bool):
+        return value
+    return None
 
 
 def _as_integer(value: Any, _: float) -> Any:
-    return int(value) if isinstance(value, int | float) and not isinstance(value, bool) else None
+    if isinstance(value, int | float) and not isinstance(value, bool):
+        return int(value)
+    return None
 
 
 def _as_age(value: Any, now: float) -> Any:
@@ -288,6 +310,6 @@ def _as_age(value: Any, now: float) -> Any:
 _CELLS: Mapping[str, Callable[[Any, float], Any]] = {
     "integer": _as_integer,
     "number": _as_number,
-    "boolean": lambda value, _: value if isinstance(value, bool) else None,
+    "boolean": _as_boolean,
     "date": _as_age,
 }

@@ -36,7 +36,7 @@ class Definitions(Builtin):
         names.setdefault("listKind", f"{kind}List")
 
     def prepare_for_create(self, object_: Json) -> None:
-        """Start with nothing accepted and the storage version stored."""
+        """Initialize the status with no accepted names and with the storage version."""
         super().prepare_for_create(object_)
         versions = object_.get("spec", {}).get("versions", [])
         stored = [one["name"] for one in versions if one.get("storage")]
@@ -58,7 +58,9 @@ class Definitions(Builtin):
         self, object_: Json, old: Json | None, subresource: str
     ) -> Iterator[Cause] | Sequence[Cause]:
         """Validate a CRD, except on status updates."""
-        return () if subresource == "status" else _errors(object_)
+        if subresource == "status":
+            return ()
+        return _errors(object_)
 
 
 def terminate(object_: Json, now: str, reason: str, message: str) -> None:
@@ -75,8 +77,10 @@ def terminate(object_: Json, now: str, reason: str, message: str) -> None:
 
 
 def _errors(object_: Json) -> Iterator[Cause]:
-    spec, name = object_.get("spec", {}), object_["metadata"].get("name", "")
-    names, versions = spec.get("names", {}), spec.get("versions", [])
+    spec = object_.get("spec", {})
+    name = object_["metadata"].get("name", "")
+    names = spec.get("names", {})
+    versions = spec.get("versions", [])
     if name != f"{names.get('plural')}.{spec.get('group')}":
         yield invalid_value("metadata.name", name, 'must be spec.names.plural+"."+spec.group')
     annotations = object_["metadata"].get("annotations", {})
@@ -122,7 +126,10 @@ def _version_errors(version: Json, field: str, *, single: bool) -> Iterator[Caus
         yield required(f"{field}.schema.openAPIV3Schema")
         return
     # The real server reports errors in a CRD's only schema under spec.validation.
-    root = f"{'spec.validation' if single else field + '.schema'}.openAPIV3Schema"
+    if single:
+        root = "spec.validation.openAPIV3Schema"
+    else:
+        root = f"{field}.schema.openAPIV3Schema"
     errors = [*_structural_errors(schema, root)]
     yield from errors
     if not errors:
@@ -140,19 +147,21 @@ def _version_errors(version: Json, field: str, *, single: bool) -> Iterator[Caus
 
 
 def _structural_errors(schema: Json, field: str, *, inside: str = "") -> Iterator[Cause]:
-    free = schema.get("x-kubernetes-preserve-unknown-fields") or schema.get(
-        "x-kubernetes-int-or-string"
-    )
-    if not schema.get("type") and not free:
-        suffix = {"properties": "object fields", "items": "array items"}.get(
-            inside, "object fields"
-        )
-        where = "at the root" if not inside else f"for specified {suffix}"
+    keeps_unknown = schema.get("x-kubernetes-preserve-unknown-fields")
+    may_be_untyped = keeps_unknown or schema.get("x-kubernetes-int-or-string")
+    if not schema.get("type") and not may_be_untyped:
+        if not inside:
+            where = "at the root"
+        elif inside == "items":
+            where = "for specified array items"
+        else:
+            where = "for specified object fields"
         yield required(f"{field}.type", f"must not be empty {where}")
     format_ = schema.get("format", "")
     if format_ not in validation.FORMATS and format_ not in validation.UNCHECKED_FORMATS:
         yield invalid_value(f"{field}.format", format_, "this format is not emulated")
-    if pattern := schema.get("pattern"):
+    pattern = schema.get("pattern")
+    if pattern:
         try:
             compile_go(pattern)
         except re.error as error:
@@ -164,11 +173,11 @@ def _structural_errors(schema: Json, field: str, *, inside: str = "") -> Iterato
         if inside or name not in ("apiVersion", "kind", "metadata"):
             yield from _structural_errors(below, f"{field}.properties[{name}]", inside="properties")
     for part in ("items", "additionalProperties"):
-        if isinstance(below := schema.get(part), dict):
+        below = schema.get(part)
+        if isinstance(below, dict):
             yield from _structural_errors(below, f"{field}.{part}", inside=part)
-    if schema.get("x-kubernetes-list-type") == "map" and not schema.get(
-        "x-kubernetes-list-map-keys"
-    ):
+    is_map = schema.get("x-kubernetes-list-type") == "map"
+    if is_map and not schema.get("x-kubernetes-list-map-keys"):
         text = "must not be empty if x-kubernetes-list-type is map"
         yield required(f"{field}.x-kubernetes-list-map-keys", text)
 
@@ -182,5 +191,6 @@ def _default_errors(schema: Json, field: str) -> Iterator[Cause]:
     for name, below in schema.get("properties", {}).items():
         yield from _default_errors(below, f"{field}.properties[{name}]")
     for part in ("items", "additionalProperties"):
-        if isinstance(below := schema.get(part), dict):
+        below = schema.get(part)
+        if isinstance(below, dict):
             yield from _default_errors(below, f"{field}.{part}")

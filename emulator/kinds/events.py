@@ -6,6 +6,7 @@ the newer group wants a controller, an action and a time.
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Iterator, Mapping
 
 from emulator.contracts import Json
@@ -35,7 +36,7 @@ _ALWAYS: Json = {
 
 def _complete(event: Json, names: Mapping[str, str]) -> None:
     for part, empty in _ALWAYS.items():
-        event.setdefault(names.get(part, part), dict(empty) if isinstance(empty, dict) else empty)
+        event.setdefault(names.get(part, part), copy.copy(empty))
     event.setdefault(names.get("involvedObject", "involvedObject"), {})
 
 
@@ -96,9 +97,7 @@ class Events(Builtin):
             yield invalid_value("type", kind, f"has invalid value: {kind}")
         if len(object_.get("note", "")) > 1024:
             yield invalid_value("note", "", "can have at most 1024 characters")
-        namespace, about = (
-            object_["metadata"].get("namespace", ""),
-            object_["regarding"].get("namespace", ""),
-        )
+        namespace = object_["metadata"].get("namespace", "")
+        about = object_["regarding"].get("namespace", "")
         if about != namespace and (about or namespace not in ("default", "kube-system")):
             yield invalid_value("regarding.namespace", about, "does not match event.namespace")

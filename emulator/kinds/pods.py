@@ -31,7 +31,7 @@ _IMMUTABLE = (
 
 class Pods(Builtin):
     def set_defaults(self, object_: Json) -> None:
-        """Apply the defaults that a Pod has and a template has not."""
+        """Apply the defaults that are specific to Pods, and do not apply to Pod templates."""
         super().set_defaults(object_)
         spec = object_.setdefault("spec", {})
         spec.setdefault("enableServiceLinks", True)
@@ -44,7 +44,7 @@ class Pods(Builtin):
                 resources.setdefault("requests", {}).setdefault(name, amount)
 
     def admit(self, object_: Json, given: AdmissionContext) -> None:
-        """Give the Pod account, token, priority and tolerations. Raises ApiError 403."""
+        """Add the Pod's service account, token, priority and tolerations. Raises ApiError 403."""
         spec = object_["spec"]
         _account(self.resource, object_, given)
         _add_default_tolerations(spec)
@@ -64,16 +64,16 @@ class Pods(Builtin):
         object_["status"] = {"phase": "Pending", "qosClass": _qos_class(object_["spec"])}
 
     def prepare_for_update(self, object_: Json, old: Json, subresource: str) -> None:
-        """Let a binding write node and condition; keep the node in every other update."""
+        """Allow only a binding to set the Pod's node and its PodScheduled condition."""
         if subresource != "binding":
             super().prepare_for_update(object_, old, subresource)
 
     def bumps_generation(self, object_: Json, old: Json) -> bool:
-        """Count changes of the spec; binding to a node does not count."""
+        """Return whether the spec has changed, other than by binding the Pod to a node."""
         return {**object_["spec"], "nodeName": ""} != {**old["spec"], "nodeName": ""}
 
     def prepare_for_status_update(self, object_: Json, old: Json) -> None:
-        """Keep the spec, and the quality class that the server computed."""
+        """Keep the stored spec and QoS class."""
         super().prepare_for_status_update(object_, old)
         qos_class = old.get("status", {}).get("qosClass")
         if qos_class:
@@ -85,7 +85,9 @@ class Pods(Builtin):
         if not object_["spec"].get("nodeName") or phase in ("Succeeded", "Failed"):
             return 0
         own = int(object_["spec"].get("terminationGracePeriodSeconds", 30))
-        return own if requested is None else max(requested, 0)
+        if requested is None:
+            return own
+        return max(requested, 0)
 
     def validate_fields(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
         spec = object_["spec"]
@@ -103,7 +105,8 @@ class Pods(Builtin):
 
 
 def _account(resource: Resource, object_: Json, given: AdmissionContext) -> None:
-    spec, metadata = object_["spec"], object_["metadata"]
+    spec = object_["spec"]
+    metadata = object_["metadata"]
     name = spec.get("serviceAccountName") or "default"
     spec["serviceAccountName"] = spec["serviceAccount"] = name
     namespace = metadata.get("namespace", "")
@@ -174,7 +177,9 @@ def _qos_class(spec: Json) -> str:
     full = all(
         {"cpu", "memory"} <= limits.keys() and requests == limits for requests, limits in amounts
     )
-    return "Guaranteed" if full else "Burstable"
+    if full:
+        return "Guaranteed"
+    return "Burstable"
 
 
 def _immutable_part(spec: Json) -> Json:
@@ -188,10 +193,7 @@ def _immutable_part(spec: Json) -> Json:
     }
     immutable: Json = {name: part for name, part in spec.items() if name not in mutable}
     for part in ("containers", "initContainers"):
-        immutable[part] = [
-            {name: value for name, value in one.items() if name != "image"}
-            for one in spec.get(part, [])
-        ]
+        immutable[part] = [_without(container, "image") for container in spec.get(part, [])]
     if spec.get("schedulingGates"):
         for part in ("schedulingGates", "nodeSelector", "affinity"):
             immutable.pop(part, None)
@@ -199,14 +201,13 @@ def _immutable_part(spec: Json) -> Json:
 
 
 def _only_added(before: list[Json], after: list[Json]) -> bool:
-    def bare(tolerations: list[Json]) -> list[Json]:
-        return [
-            {key: value for key, value in one.items() if key != "tolerationSeconds"}
-            for one in tolerations
-        ]
+    """Return whether every earlier toleration is still there, whatever its tolerationSeconds."""
+    kept = [_without(toleration, "tolerationSeconds") for toleration in after]
+    return all(_without(toleration, "tolerationSeconds") in kept for toleration in before)
 
-    now = bare(after)
-    return all(one in now for one in bare(before))
+
+def _without(mapping: Json, key: str) -> Json:
+    return {name: value for name, value in mapping.items() if name != key}
 
 
 def spec_errors(spec: Json, field: str) -> Iterator[Cause]:
@@ -240,7 +241,8 @@ def spec_errors(spec: Json, field: str) -> Iterator[Cause]:
 def _mount_errors(container: Json, where: str, volumes: set[str]) -> Iterator[Cause]:
     paths: set[str] = set()
     for index, mount in enumerate(container.get("volumeMounts", [])):
-        name, path = mount.get("name", ""), mount.get("mountPath", "")
+        name = mount.get("name", "")
+        path = mount.get("mountPath", "")
         if name not in volumes:
             yield Cause(
                 f"{where}.volumeMounts[{index}].name", "FieldValueNotFound", f'Not found: "{name}"'
@@ -269,13 +271,13 @@ def _volume_errors(volume: Json, where: str) -> Iterator[Cause]:
 
 def bound(pod: Json, node: str, annotations: Json, now: str) -> Json:
     """Return a Pod as it is once it is bound to a node. Raises ApiError 409 when it already is."""
-    name, taken = pod["metadata"]["name"], pod["spec"].get("nodeName")
+    name = pod["metadata"]["name"]
+    taken = pod["spec"].get("nodeName")
     if taken or pod["metadata"].get("deletionTimestamp"):
-        text = (
-            f'pod {name} is already assigned to node "{taken}"'
-            if taken
-            else f"pod {name} is being deleted, cannot be assigned to a host"
-        )
+        if taken:
+            text = f'pod {name} is already assigned to node "{taken}"'
+        else:
+            text = f"pod {name} is being deleted, cannot be assigned to a host"
         message = f'Operation cannot be fulfilled on pods/binding "{name}": {text}'
         raise failure(409, "Conflict", message, {"name": name, "kind": "pods/binding"})
     pod = copied(pod)

@@ -19,7 +19,7 @@ _ALWAYS_READY = {"configMap", "downwardAPI", "emptyDir", "hostPath", "projected"
 
 
 class PodVolumes:
-    """The volumes of one Pod; `changed` is called when one of them has come or gone."""
+    """The volumes of one Pod. `changed` is called when one is set up or torn down."""
 
     def __init__(
         self,
@@ -52,7 +52,10 @@ class PodVolumes:
         """Set up the mounted volumes; `failed` gets the name and error of each failed attempt."""
         spec = pod["spec"]
         containers = [*spec["containers"], *(spec.get("initContainers") or ())]
-        used = {m["name"] for c in containers for m in c.get("volumeMounts") or ()}
+        used = set()
+        for container in containers:
+            for mount in container.get("volumeMounts") or ():
+                used.add(mount["name"])
         for volume in spec.get("volumes") or ():
             name = volume["name"]
             if name in used and not _ALWAYS_READY & volume.keys():
@@ -65,7 +68,12 @@ class PodVolumes:
 
     def clean_up_orphan(self) -> None:
         """Tear down an orphaned Pod's volumes, then remove its folder."""
-        self.changed = lambda: self.remove_folder() if self.absent else None
+
+        def remove_if_absent() -> None:
+            if self.absent:
+                self.remove_folder()
+
+        self.changed = remove_if_absent
         self.release()
 
     def stop(self) -> None:
@@ -74,7 +82,7 @@ class PodVolumes:
             volume.stop()
 
     def remove_folder(self) -> None:
-        """Remove the Pod's folder; there is no volume in it any more."""
+        """Remove the Pod's folder. Its volumes must have been torn down."""
         shutil.rmtree(self._kubelet_dir / "pods" / self._uid, ignore_errors=True)
 
     def _notify(self) -> None:

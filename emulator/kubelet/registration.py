@@ -35,7 +35,7 @@ class _RefusedError(Exception):
 
 @dataclass(slots=True)
 class _Socket:
-    """One socket in the folder, and how far its registration is."""
+    """A plugin's socket and the state of its registration."""
 
     identity: tuple[int, int]  # inode and modification time: these detect a recreated socket
     backoff: Backoff
@@ -130,7 +130,8 @@ class Plugins:
         """Sync the known sockets with the folder."""
         found = dict(_sockets_in(self._registry))
         with self._changed:
-            forget, self._forget = self._forget, False
+            forget = self._forget
+            self._forget = False
         for path, socket in list(self._sockets.items()):
             if forget or found.get(path) != socket.identity:
                 del self._sockets[path]
@@ -168,7 +169,8 @@ class Plugins:
             text = f"no handler registered for plugin type: {info.type} at socket {path}"
             raise _RefusedError(text)
         endpoint = info.endpoint or str(path)
-        if (reason := _version_error(info.supported_versions)) is not None:
+        reason = _version_error(info.supported_versions)
+        if reason is not None:
             raise _RefusedError(
                 f"plugin validation failed with err: validation failed for CSI Driver {info.name} "
                 f"at endpoint {endpoint}: kubernetes.io/csi: ValidatePlugin for CSI driver "
@@ -198,7 +200,7 @@ class Plugins:
 
 
 def _sockets_in(folder: Path) -> list[tuple[Path, tuple[int, int]]]:
-    """Return the sockets below a folder, hidden ones apart, each with its identity."""
+    """Return the sockets below a folder with their file identities, skipping hidden ones."""
     found = []
     for path in sorted(folder.rglob("*")):
         try:
@@ -221,4 +223,6 @@ def _version_error(versions: list[str]) -> str | None:
     if not numbers:
         return "could not find any versions"
     (major, *_), highest = max(numbers)
-    return None if major == 1 else f"highest supported version reported is {highest}, must be v1.x"
+    if major == 1:
+        return None
+    return f"highest supported version reported is {highest}, must be v1.x"

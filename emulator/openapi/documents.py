@@ -26,18 +26,19 @@ _SCALE = Resource("autoscaling", "v1", "scales", "Scale")
 
 @dataclass(frozen=True, slots=True)
 class Document:
-    """One document, encoded, and the hash of what it was made of."""
+    """An encoded OpenAPI document, and the hash of the resources that it describes."""
 
     content: bytes
     hash: str
 
 
 class Documents:
-    """Makes and keeps the documents of one API server. Thread-safe."""
+    """Builds and caches the OpenAPI documents of one API server. Thread-safe."""
 
     def __init__(self, api: Api, version: str) -> None:
         """`version` is the server's gitVersion, for the info of the documents."""
-        self._api, self._version = api, version
+        self._api = api
+        self._version = version
         self._lock = threading.Lock()
         self._made: dict[str, Document] = {}
 
@@ -99,7 +100,8 @@ class Documents:
     def _groups(self) -> dict[str, list[tuple[Resource, Json | None]]]:
         groups: dict[str, list[tuple[Resource, Json | None]]] = {}
         for resource in self._api.resources():
-            key = f"{'apis' if resource.group else 'api'}/{resource.api_version}"
+            root = "apis" if resource.group else "api"
+            key = f"{root}/{resource.api_version}"
             groups.setdefault(key, []).append((resource, self._api.schema(resource)))
         return groups
 

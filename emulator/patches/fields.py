@@ -20,7 +20,7 @@ Path = tuple[str, ...]
 
 @dataclass(slots=True)
 class FieldSet:
-    """A set of paths below one point."""
+    """A set of field paths, stored as a tree."""
 
     members: set[str] = field(default_factory=set)
     children: dict[str, FieldSet] = field(default_factory=dict)
@@ -48,11 +48,13 @@ class FieldSet:
         for element in sorted(self.members | self.children.keys()):
             child = self.children.get(element)
             below = child.to_wire() if child else {}
-            wire[element] = {".": {}, **below} if below and element in self.members else below
+            if below and element in self.members:
+                below = {".": {}, **below}
+            wire[element] = below
         return wire
 
     def insert(self, path: Path) -> None:
-        """Add one path, not empty."""
+        """Add a path, which must not be empty."""
         node = self
         for element in path[:-1]:
             node = node.children.setdefault(element, FieldSet())
@@ -63,11 +65,11 @@ class FieldSet:
         return element in self.members or element in self.children
 
     def below(self, element: str) -> FieldSet:
-        """Return the set of what follows an element; empty when nothing does."""
+        """Return the subtree below a path element, which may be empty."""
         return self.children.get(element) or FieldSet()
 
     def paths(self, prefix: Path = ()) -> Iterator[Path]:
-        """Yield every path: the members of a node before what is below it."""
+        """Yield every path, with a node's direct members before their descendants."""
         for element in sorted(self.members):
             yield (*prefix, element)
         for element in sorted(self.children):
@@ -83,7 +85,10 @@ class FieldSet:
     def difference(self, other: FieldSet) -> FieldSet:
         result = FieldSet(self.members - other.members)
         for element, child in self.children.items():
-            rest = child.difference(other.children[element]) if element in other.children else child
+            if element in other.children:
+                rest = child.difference(other.children[element])
+            else:
+                rest = child
             if rest:
                 result.children[element] = rest
         return result
@@ -98,7 +103,8 @@ class FieldSet:
 
     def without(self, path: Path) -> FieldSet:
         """Return the set without a path and without everything below it."""
-        head, rest = path[0], path[1:]
+        head = path[0]
+        rest = path[1:]
         result = FieldSet(set(self.members), dict(self.children))
         if not rest:
             result.members.discard(head)
@@ -110,7 +116,7 @@ class FieldSet:
         return result
 
     def only(self, element: str) -> FieldSet:
-        """Return what is at or below one element."""
+        """Return the subset of paths that start with this element."""
         result = FieldSet()
         if element in self.members:
             result.members.add(element)
@@ -140,7 +146,8 @@ def text(path: Path) -> str:
 
 
 def _element_text(element: str) -> str:
-    kind, content = element[0], element[2:]
+    kind = element[0]
+    content = element[2:]
     if kind == "f":
         return f".{content}"
     if kind == "k":

@@ -11,7 +11,10 @@ from emulator.contracts import Json
 from emulator.kinds import typed
 from emulator.patches import builtin
 
-LEAF, MAP, KEYED, SET = "leaf", "map", "keyed", "set"
+LEAF = "leaf"
+MAP = "map"
+KEYED = "keyed"
+SET = "set"
 
 
 class BuiltinShape:
@@ -23,16 +26,22 @@ class BuiltinShape:
     __slots__ = ("_kind", "_name", "_parent")
 
     def __init__(self, name: str = "", parent: str = "", kind: str = "") -> None:
-        self._name, self._parent, self._kind = name, parent, kind
+        self._name = name
+        self._parent = parent
+        self._kind = kind
 
     def form(self, value: Any) -> str:
         """Return LEAF, MAP, KEYED or SET for a value found here."""
         if isinstance(value, dict):
-            return LEAF if self._name in builtin.LEAVES else MAP
+            if self._name in builtin.LEAVES:
+                return LEAF
+            return MAP
         if isinstance(value, list):
             if self.keys() and all(isinstance(item, dict) for item in value):
                 return KEYED
-            return SET if self._name in builtin.SET_LISTS else LEAF
+            if self._name in builtin.SET_LISTS:
+                return SET
+            return LEAF
         return LEAF
 
     def member(self, name: str) -> MergeShape | None:
@@ -42,7 +51,9 @@ class BuiltinShape:
         if not self._is_class():
             return BuiltinShape(name, self._name)
         kind = typed.fields(self._kind).get(name)
-        return None if kind is None else BuiltinShape(name, self._name, kind)
+        if kind is None:
+            return None
+        return BuiltinShape(name, self._name, kind)
 
     def declares(self, name: str) -> bool:
         """Return whether a member is a declared field, rather than a key that the writer chose."""
@@ -57,7 +68,7 @@ class BuiltinShape:
         return builtin.list_keys(self._name, self._parent)
 
     def key_default(self, name: str) -> Any:
-        """Return what a key is when an item leaves it out."""
+        """Return the default value of a merge key that a list item omits."""
         return builtin.KEY_DEFAULTS.get(name)
 
     def type_error(self, value: Any) -> str:
@@ -76,7 +87,9 @@ class SchemalessShape(BuiltinShape):
     __slots__ = ()
 
     def form(self, value: Any) -> str:
-        return MAP if isinstance(value, dict) else LEAF
+        if isinstance(value, dict):
+            return MAP
+        return LEAF
 
     def member(self, name: str) -> MergeShape | None:
         return self
@@ -131,7 +144,9 @@ class SchemaShape:
     def form(self, value: Any) -> str:
         schema = self._schema
         if isinstance(value, dict):
-            return LEAF if schema.get("x-kubernetes-map-type") == "atomic" else MAP
+            if schema.get("x-kubernetes-map-type") == "atomic":
+                return LEAF
+            return MAP
         if isinstance(value, list):
             return {"map": KEYED, "set": SET}.get(schema.get("x-kubernetes-list-type", ""), LEAF)
         return LEAF
@@ -143,7 +158,9 @@ class SchemaShape:
 
     def _member(self, name: str) -> MergeShape | None:
         if self._object and name in {"apiVersion", "kind", "metadata"}:
-            return _METADATA if name == "metadata" else _DEDUCED
+            if name == "metadata":
+                return _METADATA
+            return _DEDUCED
         properties = self._schema.get("properties") or {}
         if name in properties:
             return SchemaShape(properties[name])
@@ -176,20 +193,29 @@ class SchemaShape:
 
 
 def _mismatch(kind: str, value: Any) -> str:
-    """Return why a value is not of a JSON schema type, or "" when it is, or the type is open."""
-    if value is None or not kind:
+    """Return the error for a value that does not have a JSON schema type, or ""."""
+    if value is None or not kind or _has_type(kind, value):
         return ""
-    if kind in {"object", "array"}:
-        noun = "map" if kind == "object" else "list"
-        fits = isinstance(value, dict if kind == "object" else list)
-        return "" if fits else f"expected {noun}, got &{{{value}}}"
-    if isinstance(value, _SCALAR_TYPES[kind]) and (kind == "boolean") == isinstance(value, bool):
-        return ""
+    if kind == "object":
+        return f"expected map, got &{{{value}}}"
+    if kind == "array":
+        return f"expected list, got &{{{value}}}"
     if kind == "string":
         return f"expected string, got &value.valueUnstructured{{Value:{value}}}"
     if kind == "boolean":
         return f"expected boolean, got &{{{value}}}"
     return f"expected numeric (int or float), got {_GO_TYPES[type(value)]}"
+
+
+def _has_type(kind: str, value: Any) -> bool:
+    if kind == "object":
+        return isinstance(value, dict)
+    if kind == "array":
+        return isinstance(value, list)
+    if not isinstance(value, _SCALAR_TYPES[kind]):
+        return False
+    # Python takes a boolean for an integer, and JSON does not.
+    return kind == "boolean" or not isinstance(value, bool)
 
 
 def root_shape(schema: Json | None, api_version: str, kind: str) -> MergeShape:

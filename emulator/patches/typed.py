@@ -23,7 +23,8 @@ def field_errors(document: Any, shape: MergeShape, path: Path = ()) -> list[str]
     found: list[str] = []
     if form == MAP:
         for name in sorted(document):
-            here, below = (*path, fields.member(name)), shape.member(name)
+            here = (*path, fields.member(name))
+            below = shape.member(name)
             if below is None:
                 found.append(f"{fields.text(here)}: field not declared in schema")
             else:
@@ -55,7 +56,10 @@ def owned(document: Any, shape: MergeShape) -> FieldSet:
     """Return the paths that applying a document owns: leaves, list items and map keys."""
     result = FieldSet()
     for element, (content, below) in (_parts(document, shape) or {}).items():
-        inside = owned(content, below) if _parts(content, below) else FieldSet()
+        if _parts(content, below):
+            inside = owned(content, below)
+        else:
+            inside = FieldSet()
         if inside:
             result.children[element] = inside
         is_field = element.startswith("f:") and shape.declares(element[2:])
@@ -74,7 +78,7 @@ class Comparison:
 
 
 def compare(before: Any, after: Any, shape: MergeShape) -> Comparison:
-    """Return what changed between two documents, containers included when they came or went."""
+    """Return the paths that differ between two documents, with added and removed containers."""
     result = Comparison()
     _compare(before, after, shape, (), result)
     return result
@@ -123,7 +127,7 @@ def _differing(before: Json, after: Json, shape: MergeShape) -> dict[str, MergeS
 
 
 def _is_leaf(value: Any, parts: Parts | None) -> bool:
-    """Return whether a value is a true leaf: no container, nor the null that stands for one."""
+    """Return whether a value is a leaf, and not a container or a null in place of one."""
     return parts is None and value is not None
 
 
@@ -136,7 +140,9 @@ def merge(live: Any, config: Any, shape: MergeShape) -> Any:
         return copied(live)  # null does not clear a container; omitting the field does
     if live is ABSENT or shape.form(live) != form or form == LEAF:
         return copied(config)
-    return _merge_maps(live, config, shape) if form == MAP else _merge_lists(live, config, shape)
+    if form == MAP:
+        return _merge_maps(live, config, shape)
+    return _merge_lists(live, config, shape)
 
 
 def _merge_maps(live: Json, config: Json, shape: MergeShape) -> Json:
@@ -152,7 +158,8 @@ def _merge_maps(live: Json, config: Json, shape: MergeShape) -> Json:
 
 def _merge_lists(live: list[Any], config: list[Any], shape: MergeShape) -> list[Any]:
     """Merge two lists; items that only `live` has come as early as its order allows."""
-    old, new = _parts(live, shape) or {}, _parts(config, shape) or {}
+    old = _parts(live, shape) or {}
+    new = _parts(config, shape) or {}
     merged: dict[str, Any] = {}
     waiting = list(old)
     for element, (content, below) in new.items():
@@ -160,7 +167,8 @@ def _merge_lists(live: list[Any], config: list[Any], shape: MergeShape) -> list[
             earlier = waiting.pop(0)
             if earlier not in new:
                 merged[earlier] = copied(old[earlier][0])
-        merged[element] = merge(old[element][0] if element in old else ABSENT, content, below)
+        live_item = old[element][0] if element in old else ABSENT
+        merged[element] = merge(live_item, content, below)
     for element in waiting:
         if element not in new:
             merged[element] = copied(old[element][0])
@@ -179,7 +187,11 @@ def prune(document: Any, shape: MergeShape, dropped: FieldSet, kept: FieldSet) -
     result: dict[str, Any] = {}
     for element, (content, below) in (_parts(document, shape) or {}).items():
         is_field = element.startswith("f:") and shape.declares(element[2:])
-        if kept.holds(element) if is_field else element in kept.members:
+        if is_field:
+            is_kept = kept.holds(element)
+        else:
+            is_kept = element in kept.members
+        if is_kept:
             remaining = prune(content, below, dropped.below(element), kept.below(element))
         elif dropped.holds(element):
             continue
@@ -221,4 +233,6 @@ def _element(content: Any, shape: MergeShape) -> str | None:
         return None
     named = {name: content.get(name, shape.key_default(name)) for name in keys}
     named = {name: content for name, content in named.items() if content is not None}
-    return fields.item(named) if named else None
+    if not named:
+        return None
+    return fields.item(named)
