@@ -54,7 +54,8 @@ class Ration:
     def spend(self, now: float) -> None:
         """Count a top-up."""
         if now >= self.window_ends_at:
-            self.left, self.window_ends_at = TOP_UPS, now + WINDOW_SECONDS
+            self.left = TOP_UPS
+            self.window_ends_at = now + WINDOW_SECONDS
         self.left -= 1
 
 

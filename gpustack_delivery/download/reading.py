@@ -50,7 +50,8 @@ class Reading:
             AttemptFault: the source denies access or has a different file, or the disk has failed.
             TransferAborted: the request was aborted while it waited for bandwidth.
         """
-        request, host = self.request, ""
+        request = self.request
+        host = ""
         try:
             body = request.stats.source.open(request.wanted)
             host = body.host
@@ -73,10 +74,15 @@ class Reading:
 
     def _read_piece(self, body: Body) -> None:
         """Fill one of the store's buffers, so that a full one ends where a piece ends."""
-        request, transfer, clock = self.request, self.transfer, self.clock
-        ingest, entry, start = transfer.ingest, request.wanted.entry, request.position
+        request = self.request
+        transfer = self.transfer
+        clock = self.clock
+        ingest = transfer.ingest
+        entry = request.wanted.entry
+        start = request.position
         size = min(ingest.buffer_bytes - start % ingest.piece_bytes, request.end - start)
-        kind, received = request.stats.source.kind, transfer.listener.received
+        kind = request.stats.source.kind
+        received = transfer.listener.received
         self._pause_timers()
         with ingest.range(entry, start, size) as piece:
             began = self._resume_timers()
@@ -105,7 +111,8 @@ class Reading:
 
         Rule: NS-DL-13.
         """
-        request, bandwidth = self.request, self.bandwidth
+        request = self.request
+        bandwidth = self.bandwidth
         if bandwidth.bytes_per_second:
             self._pause_timers()
             allowed = bandwidth.take(len(view), lambda: request.wanted.open_request.aborted)
@@ -126,7 +133,8 @@ class Reading:
         """Return the error for a body that ended early: a shorter file, or a broken connection."""
         request = self.request
         if body.whole and body.stream.delimited and not request.wanted.open_request.aborted:
-            found, size = request.read_bytes, request.wanted.entry.size_bytes
+            found = request.read_bytes
+            size = request.wanted.entry.size_bytes
             return mismatch(f"the source's file has {found} bytes in place of {size}")
         return TransportFault(Cause.CUT_SHORT)
 

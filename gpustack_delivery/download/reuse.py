@@ -106,7 +106,8 @@ def reuse_files(
     """
     # Cached, because the seal calls it for every reused file, and each call reads every tree.
     saw_damage = cache(trees.watch_damage())
-    reuse, digest = _Reuse(ingest, trees, hashed, saw_damage), ingest.manifest.digest
+    reuse = _Reuse(ingest, trees, hashed, saw_damage)
+    digest = ingest.manifest.digest
     if (old := trees.damaged_copy(digest)) is not None:
         with suppress(OSError):  # restores modes, without which the files would have to be copied
             compare_folder(old, ingest.manifest)
@@ -114,7 +115,8 @@ def reuse_files(
         _run((partial(reuse.salvage, *each) for each in own), cancelled)
     if sample is not None:
         missing = ingest.missing().keys() - {entry for entry, _ in reuse.unshared}
-        copies, same = trees.copies(missing), defaultdict[Content, list[ManifestEntry]](list)
+        copies = trees.copies(missing)
+        same = defaultdict[Content, list[ManifestEntry]](list)
         for entry in filter(copies.has, missing):
             same[entry.content].append(entry)
         proofs = AccessProofs(sample)

@@ -59,7 +59,9 @@ class Sampler:
             AttemptFault: the origin denies access, keeps failing or has a different file, or the
                 attempt was cancelled.
         """
-        failures, waited, user = 0, 0.0, StreamUser(self.tenant)
+        failures = 0
+        waited = 0.0
+        user = StreamUser(self.tenant)
         while True:
             try:
                 if (sample := self._request(user, Wanted(entry, start, end, failures))) is not None:
@@ -75,7 +77,8 @@ class Sampler:
 
     def _request(self, user: StreamUser, wanted: Wanted) -> bytes | None:
         """Wait for a stream and fetch the range. Return None if the stream was taken back."""
-        cancellation, open_request = self.cancellation, wanted.open_request
+        cancellation = self.cancellation
+        open_request = wanted.open_request
         try:
             with (
                 self.scheduler.sample_stream(user, open_request, cancellation) as stream,
@@ -127,7 +130,8 @@ def _read(body: Body, wanted: Wanted) -> bytes:
     if body.whole and wanted.entry.size_bytes > _LIMIT_BYTES:
         raise AttemptFault(FailureReason.SOURCE_UNAVAILABLE, "the source ignores ranges")
     first = 0 if body.whole else wanted.start
-    view, filled = memoryview(bytearray(wanted.end - first)), 0
+    view = memoryview(bytearray(wanted.end - first))
+    filled = 0
     while filled < len(view):
         if not (count := body.stream.read_into(view[filled:])):
             raise TransportFault(Cause.CUT_SHORT)

@@ -178,9 +178,11 @@ class Turns:
         """
         for user in self._queue:
             kept = user.kept()
-            mine, theirs = tenants[to.tenant], tenants[user.tenant]
+            mine = tenants[to.tenant]
+            theirs = tenants[user.tenant]
             if user.tenant == to.tenant:
-                mine, theirs = len(to.kept()), len(kept)
+                mine = len(to.kept())
+                theirs = len(kept)
             for request in kept:
                 # A file's first abort is allowed at any cost, as it wastes at most one copy.
                 if theirs > mine + 1:

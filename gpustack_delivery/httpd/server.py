@@ -111,7 +111,8 @@ class Server:
         Args:
             drain_seconds: after this, connections are aborted.
         """
-        poller, acceptor = self._poller, self._acceptor
+        poller = self._poller
+        acceptor = self._acceptor
         if poller is None or acceptor is None:
             return
         self._poller = self._acceptor = None

@@ -49,7 +49,8 @@ def open_connection(
     Raises:
         OSError: no address could be reached, or the request was aborted.
     """
-    host, port = address[0].strip("[]"), address[1]
+    host = address[0].strip("[]")
+    port = address[1]
     found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
     addresses = [_Address(family, kind, number, where) for family, kind, number, _, where in found]
     race = _Race(tuple(options), current_request())

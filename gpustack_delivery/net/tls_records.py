@@ -48,7 +48,8 @@ def _load() -> Any:
         library.BIO_read = ctypes.CDLL(_ssl.__file__, use_errno=True).BIO_read
         for name, (result, *arguments) in _SIGNATURES.items():
             function = getattr(library, name)
-            function.restype, function.argtypes = result, arguments
+            function.restype = result
+            function.argtypes = arguments
     except (AttributeError, OSError):
         return None
     return library
@@ -107,7 +108,8 @@ class TlsRecords:
 
 def _last_failure() -> OSError | None:
     """Return and clear this thread's error; like `ssl`, accept an EOF without close_notify."""
-    code, number = _openssl.ERR_peek_error(), ctypes.get_errno()
+    code = _openssl.ERR_peek_error()
+    number = ctypes.get_errno()
     _openssl.ERR_clear_error()
     if code == _UNEXPECTED_EOF:
         return None

@@ -84,7 +84,8 @@ def _compile(folder: str, pattern: str) -> re.Pattern[str]:
 
 
 def _translate(found: re.Match[str]) -> str:
-    part, before = found[0], found.string[: found.start()]
+    part = found[0]
+    before = found.string[: found.start()]
     if part.startswith("**") and before[-1:] in {"", "/"}:
         if part.endswith("/"):
             return "(?:.*/)?"

@@ -103,7 +103,8 @@ def _read_file(item: Any) -> ManifestEntry:
     if item["type"] != "file":
         raise invalid(f"{path!a:.200} is neither file nor directory: {item['type']!a:.40}")
     try:
-        size, lfs = item["size"], item.get("lfs")
+        size = item["size"]
+        lfs = item.get("lfs")
         if type(size) is not int:
             raise TypeError
         if lfs is None:

@@ -129,7 +129,8 @@ def proving_file(files: Iterable[ManifestEntry]) -> ManifestEntry:
     """
 
     def rank(entry: ManifestEntry) -> tuple[bool, bool, int, str]:
-        is_card, distance = _card_last(entry.path)[0], entry.size_bytes - _DESCRIPTION_BYTES
+        is_card = _card_last(entry.path)[0]
+        distance = entry.size_bytes - _DESCRIPTION_BYTES
         return is_card, distance < 0, abs(distance), entry.path
 
     return min(files, key=rank)

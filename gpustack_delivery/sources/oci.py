@@ -98,7 +98,8 @@ class Registries(Hub):
     ) -> tuple[ManifestEntry, ...]:
         """Return a manifest's selected layers."""
         manifest = decode(self.manifest(repository, commit, token), dict)
-        config, layers = manifest.get("config"), manifest.get("layers")
+        config = manifest.get("config")
+        layers = manifest.get("layers")
         if "manifests" in manifest:
             raise invalid(
                 "the reference names an index; name one of its manifests by digest, or use the "
@@ -108,7 +109,8 @@ class Registries(Hub):
             raise invalid(f"the reference names an image; use the source `image`, or {_REPACK}")
         if not isinstance(layers, list):
             raise invalid(f"the manifest has no layers; {_REPACK}")
-        registry, selection = repository.partition("/")[0], selection or FileSelection()
+        registry = repository.partition("/")[0]
+        selection = selection or FileSelection()
         if (title := str(_notes(config).get(_TITLE, ""))) and selection.patterns.keeps(title):
             selection.omitted[title] = Omission.CONFIG_BLOB
         return tuple(_entry(layer, registry) for layer in layers if _is_taken(layer, selection))
@@ -152,7 +154,9 @@ class Registries(Hub):
         Raises:
             HubFault: also `NotSigned`, if there is only a signature of another kind.
         """
-        login, blobs, other = self.signer(repository, token), [], ""
+        login = self.signer(repository, token)
+        blobs = []
+        other = ""
         # The index does not always have an entry's true artifactType, so each is opened.
         for digest in self._referrers(repository, commit, token)[-_MOST_REFERRERS:]:
             manifest = self._optional(repository, digest, token)  # may be deleted, and still listed
@@ -184,7 +188,8 @@ class Registries(Hub):
         """Request the manifest of a tag or a digest; for a digest, verify the content too."""
         if not REVISION.fullmatch(revision):
             raise invalid("the reference has neither a tag nor a digest")
-        url, login = f"{self._url(repository)}/manifests/{revision}", self.signer(repository, token)
+        url = f"{self._url(repository)}/manifests/{revision}"
+        login = self.signer(repository, token)
         with within_limit("the registry's manifest", MANIFEST_BYTES):
             response = call(
                 self._http, "GET", url, login, headers=_ACCEPT, limit_bytes=MANIFEST_BYTES
@@ -207,7 +212,8 @@ class Registries(Hub):
             return {}
 
     def _referrers(self, repository: str, commit: str, token: Token | None) -> list[str]:
-        url, login = f"{self._url(repository)}/referrers/{commit}", self.signer(repository, token)
+        url = f"{self._url(repository)}/referrers/{commit}"
+        login = self.signer(repository, token)
         ask = partial(
             call, self._http, "GET", url, login, headers=_ACCEPT, limit_bytes=MANIFEST_BYTES
         )
@@ -265,7 +271,8 @@ def _is_archive(media_type: str, notes: dict[str, Any]) -> bool:
 
 
 def _is_taken(layer: Any, selection: FileSelection) -> bool:
-    notes, patterns = _notes(layer), selection.patterns
+    notes = _notes(layer)
+    patterns = selection.patterns
     path = str(_path(notes)).removeprefix("./")
     # A packed folder may hold files that the patterns keep, although they do not keep its name.
     if notes.get(_PACKED_FOLDER) == "true" and not patterns.ignores(path):
@@ -284,7 +291,9 @@ def _is_taken(layer: Any, selection: FileSelection) -> bool:
 
 def _entry(layer: Any, registry: str) -> ManifestEntry:
     try:
-        notes, size, digest = layer.get("annotations") or {}, layer["size"], layer["digest"]
+        notes = layer.get("annotations") or {}
+        size = layer["size"]
+        digest = layer["digest"]
         path = _path(notes)
         packed = _is_archive(layer["mediaType"], notes)
         readable = isinstance(path, str) and type(size) is int and is_digest(digest)

@@ -66,7 +66,8 @@ class RegistryLogin:
 
     def may_follow(self, url: str) -> bool:
         """Return whether a URL is at the registry or one of its hosts, and no less secure."""
-        found, own = _PLAIN_URL.fullmatch(url), urlsplit(self._registry.url)
+        found = _PLAIN_URL.fullmatch(url)
+        own = urlsplit(self._registry.url)
         if found is None or found[1].lower() not in {own.scheme, "https"}:
             return False
         host = _without_default_port(found[1].lower(), found[2].lower())
@@ -98,10 +99,8 @@ class RegistryLogin:
         try:
             return self._ask_for_token(url)
         except TransportFault as fault:
-            fault.redirected_to, fault.where = (
-                urlsplit(url).netloc,
-                "at the registry's token service",
-            )
+            fault.redirected_to = urlsplit(url).netloc
+            fault.where = "at the registry's token service"
             raise
 
     def _ask_for_token(self, url: str) -> tuple[str, Token] | None:
@@ -130,7 +129,8 @@ class RegistryLogin:
 
 def _challenges(header: str) -> dict[str, dict[str, str]]:
     """Return each scheme's parameters; several headers arrive joined by commas."""
-    found, parameters = dict[str, dict[str, str]](), dict[str, str]()
+    found = dict[str, dict[str, str]]()
+    parameters = dict[str, str]()
     for name, equals, quoted, plain in _ITEM.findall(header):
         if equals:
             parameters.setdefault(name.lower(), quoted or plain)

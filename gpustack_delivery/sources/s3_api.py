@@ -175,7 +175,8 @@ class BucketFolder:
             TransportFault: the connection failed.
         """
         same = {"If-Match": f'"{stored.etag}"'} if stored.etag else {}
-        view, size_bytes = memoryview(bytearray(1 << 20)), 0
+        view = memoryview(bytearray(1 << 20))
+        size_bytes = 0
         with closing(self._http.stream(self.url(path), token=self.signer, headers=same)) as stream:
             if stream.status not in {200, 412}:
                 said = bytes(view[: stream.read_into(view)])
@@ -205,8 +206,10 @@ class BucketFolder:
         Raises:
             HubFault: the listing is refused, unreadable or too long.
         """
-        prefix, found = self.folder.key(""), dict[str, StoredObject]()
-        markers, filled = dict[str, int](), set[str]()
+        prefix = self.folder.key("")
+        found = dict[str, StoredObject]()
+        markers = dict[str, int]()
+        filled = set[str]()
         for seen, (key, stored) in enumerate(self._listed(prefix), 1):
             check_walked(seen)
             if not key.startswith(prefix) or not (path := key.removeprefix(prefix)):
@@ -305,7 +308,8 @@ class BucketFolder:
             return refusal_of(response, ServerKind.BUCKET, f" {code}", why=why, cause=None)
         shown = f" {code} for {action}" if code else ""
         if code == "NoSuchBucket":  # no permission would help
-            what, shown = "the bucket", f" {code}"
+            what = "the bucket"
+            shown = f" {code}"
         why = f"{Cause.UNREADABLE} {'with this key' if self.signer.key else 'without a key'}"
         return refusal_of(
             response, ServerKind.BUCKET, shown, why=why, cause=Cause.UNREADABLE, what=what
@@ -320,7 +324,8 @@ def _contents(page: ElementTree.Element) -> Iterator[tuple[str, StoredObject]]:
     for item in page.iterfind("{*}Contents"):
         # Not `findtext`: with a wildcard for the namespace it takes seconds for a full bucket.
         fields = {field.tag.rpartition("}")[2]: field.text or "" for field in item}
-        key, size = fields.get("Key"), fields.get("Size", "")
+        key = fields.get("Key")
+        size = fields.get("Size", "")
         if not key or not re.fullmatch("[0-9]{1,19}", size):
             raise unavailable(unreadable).because(Cause.STAND_IN).in_public()
         etag = fields.get("ETag", "").strip('"')
