@@ -134,6 +134,9 @@ def test_chunked_body_is_joined(serve: Serve, chunks: bytes) -> None:
         (b"3\r\nabcdef\r\n0\r\n\r\n", 400),  # longer than its size
         (b"3;\x00\r\nabc\r\n0\r\n\r\n", 400),
         (b"\r\nabc", 400),
+        (b"0\r\nGET /next HTTP/1.1\r\nHost: a\r\n\r\n", 400),  # the final line is missing
+        (b"0\r\nTrailer: \x00\r\n\r\n", 400),
+        (b"0\r\nContent-Length: 1\r\n\r\n", 400),
         (b"ffffffffffffffffffff\r\n", 400),
         (b"1;" + b"x" * 5000 + b"\r\na\r\n0\r\n\r\n", 400),
         (b"0\r\n" + b"Trailer: x\r\n" * 6000 + b"\r\n", 431),
