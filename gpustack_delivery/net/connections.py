@@ -40,6 +40,10 @@ class _TrackedConnection:
     _has_served = False
 
     def _new_conn(self: Any) -> Any:
+        """Connect by Happy Eyeballs.
+
+        This method and `_dns_host` are private to urllib3, whose version pyproject.toml bounds.
+        """
         self._peer_address = None
         seconds = time_left(self.timeout)
         options = self.socket_options or ()

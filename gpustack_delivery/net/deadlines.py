@@ -46,8 +46,9 @@ def time_left(seconds: float | None) -> float | None:
 class DeadlineResponse(HTTPResponse):
     """A response that honors its thread's deadline and rejects truncated headers."""
 
-    def __init__(self, *args: Any, **kwargs: Any) -> None:
-        super().__init__(*args, **kwargs)
+    def __init__(self, sock: Any, *args: Any, **kwargs: Any) -> None:
+        super().__init__(sock, *args, **kwargs)
+        self.sock = sock  # `BodyReader` needs it, and the base class keeps it only privately.
         deadline = _DEADLINE.get()
         if deadline is not None:
             self.fp = io.BufferedReader(_DeadlineReader(self.fp.detach(), deadline))

@@ -3,12 +3,15 @@
 `SSLSocket.read` returns one record, 16 KiB at most, so a download would take the GIL 65,536 times
 per GiB. OpenSSL's buffer filter repeats the read in C until the caller's buffer is full. This
 module puts that filter on a connection of the `ssl` module, which still does the handshake and the
-verification. Where that is not possible, callers read record by record.
+verification.
+
+It needs a pointer from a private struct of CPython. That struct is read only on the versions that
+are tested, and the pointer is used only if the fields around it hold the expected values. In every
+other case, callers read record by record.
 """
 
 from __future__ import annotations
 
-import _ssl
 import ctypes
 import os
 import ssl
@@ -24,7 +27,11 @@ _BIO_NOCLOSE: Final = 0
 _BIO_FLAGS_SHOULD_RETRY: Final = 0x08
 _UNEXPECTED_EOF: Final = 0x0A000126  # SSL_R_UNEXPECTED_EOF_WHILE_READING in ERR_LIB_SSL
 _OLDEST_OPENSSL: Final = 0x30000020  # before 3.0.2, freeing a filter may shut its connection down
+_NEWEST_PYTHON: Final = (3, 14)
+_ssl: Final[Any] = sys.modules.get("_ssl")  # CPython's `ssl` has imported its C module
 _SOCKET_TYPE: Final = getattr(_ssl, "_SSLSocket", None)
+_SocketFields: Final = c_void_p * 3
+"""The start of `PySSLSocket`: a weak reference to the socket, the `SSL *`, and the context."""
 _SIGNATURES: Final[dict[str, tuple[Any, ...]]] = {
     "BIO_f_buffer": (c_void_p,),
     "BIO_f_ssl": (c_void_p,),
@@ -40,8 +47,10 @@ _SIGNATURES: Final[dict[str, tuple[Any, ...]]] = {
 
 
 def _load() -> Any:
-    """Return the OpenSSL that `ssl` is linked with, or None if it is too old or not exported."""
-    if sys.implementation.name != "cpython" or ssl.OPENSSL_VERSION_NUMBER < _OLDEST_OPENSSL:
+    """Return the OpenSSL that `ssl` is linked with, or None if it cannot be used safely."""
+    if sys.implementation.name != "cpython" or sys.version_info[:2] > _NEWEST_PYTHON:
+        return None
+    if ssl.OPENSSL_VERSION_NUMBER < _OLDEST_OPENSSL:
         return None
     try:
         library: Any = ctypes.PyDLL(_ssl.__file__)  # short calls keep the GIL
@@ -78,11 +87,18 @@ class TlsRecords:
         owner = getattr(connection, "_sslobj", None)
         if _openssl is None or type(owner) is not _SOCKET_TYPE or not connection.gettimeout():
             return None
-        # CPython has no accessor for the `SSL *`. Its neighbours in PySSLSocket confirm the layout.
-        socket, pointer, context = (c_void_p * 3).from_address(id(owner) + object.__basicsize__)
-        if socket != id(weakref.ref(connection)) or context != id(connection.context):
+        header_bytes = object.__basicsize__
+        if type(owner).__basicsize__ < header_bytes + ctypes.sizeof(_SocketFields):
             return None
-        return cls(owner, pointer) if pointer else None
+        # CPython has no accessor for the `SSL *`. Its neighbours confirm the layout.
+        socket, pointer, context = _SocketFields.from_address(id(owner) + header_bytes)
+        if (
+            not pointer
+            or socket != id(weakref.ref(connection))
+            or context != id(connection.context)
+        ):
+            return None
+        return cls(owner, pointer)
 
     def read_into(self, view: memoryview) -> int:
         """Decrypt whole records into a view of more than `RECORD_BYTES`; return the byte count."""
@@ -100,7 +116,8 @@ class TlsRecords:
             start = ctypes.byref(ctypes.c_char.from_buffer(view))
             count: int = max(0, _openssl.BIO_read(chain, start, len(view)))
             if count < len(view) and not _openssl.BIO_test_flags(chain, _BIO_FLAGS_SHOULD_RETRY):
-                self.closed, self.failure = True, _last_failure()
+                self.failure = _last_failure()
+                self.closed = True
             return count
         finally:
             _openssl.BIO_free_all(chain)
@@ -115,4 +132,6 @@ def _last_failure() -> OSError | None:
         return None
     if number:
         return OSError(number, os.strerror(number))
-    return ssl.SSLError(ssl.SSL_ERROR_SSL, f"OpenSSL error {code:08X}") if code else None
+    if code:
+        return ssl.SSLError(ssl.SSL_ERROR_SSL, f"OpenSSL error {code:08X}")
+    return None
