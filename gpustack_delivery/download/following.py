@@ -78,7 +78,8 @@ def is_behind(stats: SourceStats, plan: FilePlan, now: float) -> bool:
     since, offered_bytes = plan.first_offer or (now, 0)
     speed = stats.bytes_per_second
     keeps_up = stats.available(plan.entry) - offered_bytes <= speed * (now - since)
-    in_time_bytes = speed * (_LONGEST_BURST_SECONDS if keeps_up else _BEHIND_SECONDS)
+    seconds = _LONGEST_BURST_SECONDS if keeps_up else _BEHIND_SECONDS
+    in_time_bytes = speed * seconds
     return is_growing(stats, plan) and 0 < in_time_bytes < _unrequested(stats, plan)
 
 

@@ -123,7 +123,8 @@ class FileLocation:
         asks again.
         """
         earlier = self._failure
-        if (address := self._address).next is not _Next.LOCATE:
+        address = self._address
+        if address.next is not _Next.LOCATE:
             return address
         with self._one_at_a_time(requests.open_request):
             while (address := self._address).next is _Next.LOCATE:

@@ -102,7 +102,8 @@ class Reading:
                     or seconds >= PIECE_SECONDS
                 )
                 if piece.filled:
-                    transfer.arrived(request, piece.filled, seconds if measurable else None)
+                    measured_seconds = seconds if measurable else None
+                    transfer.arrived(request, piece.filled, measured_seconds)
                 request.position += piece.filled
         self._resume_timers()
 

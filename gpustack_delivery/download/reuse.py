@@ -108,7 +108,8 @@ def reuse_files(
     saw_damage = cache(trees.watch_damage())
     reuse = _Reuse(ingest, trees, hashed, saw_damage)
     digest = ingest.manifest.digest
-    if (old := trees.damaged_copy(digest)) is not None:
+    old = trees.damaged_copy(digest)
+    if old is not None:
         with suppress(OSError):  # restores modes, without which the files would have to be copied
             compare_folder(old, ingest.manifest)
         own = ((each, Copy(digest, old / each.path, linkable=True)) for each in ingest.missing())
@@ -150,14 +151,16 @@ class _Reuse:
 
     def share(self, entries: list[ManifestEntry], copies: list[Copy], proofs: AccessProofs) -> None:
         """Share files that all have the same content, if one sample proves access to it."""
-        if (proof := proofs.of(entries[0])) is None:
+        proof = proofs.of(entries[0])
+        if proof is None:
             return
         begin, sample = proof
         copies = [copy for copy in copies if _read_sample(copy.path, begin) == sample]
         for entry in entries:
             if not any(self._take(entry, copy) for copy in copies):
-                intact = (copy for copy in copies if self.trees.has(copy.tree))
-                self.unshared += [(entry, copy) for copy in intact][:1]
+                intact = [copy for copy in copies if self.trees.has(copy.tree)]
+                if intact:
+                    self.unshared.append((entry, intact[0]))
 
     def copy(self, entry: ManifestEntry, copy: Copy) -> None:
         """Copy a file that could not be shared, and discard its tree if the file is damaged."""

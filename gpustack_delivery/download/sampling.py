@@ -64,7 +64,8 @@ class Sampler:
         user = StreamUser(self.tenant)
         while True:
             try:
-                if (sample := self._request(user, Wanted(entry, start, end, failures))) is not None:
+                sample = self._request(user, Wanted(entry, start, end, failures))
+                if sample is not None:
                     return sample
             except RetryableFailure as failure:
                 failures += 1
@@ -109,12 +110,12 @@ def sends_content(origin: Source, ingest: Ingest, cancellation: Cancellation) ->
 
     This takes none of the node's streams, because all of them may be waiting for broken peers.
     """
-    missing = (
-        (entry, at) for entry, at in ingest.missing().items() if at < origin.available(entry)
-    )
-    if (largest := max(missing, key=lambda file: file[0].size_bytes, default=None)) is None:
+    offsets = ingest.missing()
+    missing = [entry for entry, offset in offsets.items() if offset < origin.available(entry)]
+    if not missing:
         return False
-    entry, offset = largest
+    entry = max(missing, key=lambda entry: entry.size_bytes)
+    offset = offsets[entry]
     wanted = Wanted(entry, offset, offset + 1)
     try:
         with (
@@ -133,7 +134,8 @@ def _read(body: Body, wanted: Wanted) -> bytes:
     view = memoryview(bytearray(wanted.end - first))
     filled = 0
     while filled < len(view):
-        if not (count := body.stream.read_into(view[filled:])):
+        count = body.stream.read_into(view[filled:])
+        if not count:
             raise TransportFault(Cause.CUT_SHORT)
         filled += count
     return bytes(view[wanted.start - first :])

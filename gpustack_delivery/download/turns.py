@@ -164,7 +164,9 @@ class Turns:
         extended = [
             one for user, one in held if TURN_SECONDS <= now - one.sent_at < user.turn_seconds(one)
         ]
-        return sorted(extended, key=lambda one: one.sent_at)[: max(len(held) - 1, 1)]
+        extended.sort(key=lambda one: one.sent_at)
+        most = max(len(held) - 1, 1)
+        return extended[:most]
 
     def _owed(
         self, to: StreamUser, tenants: Counter[Hashable], extended: list[StreamRequest], now: float
@@ -209,6 +211,7 @@ def _least_loss(owed: _Owed) -> tuple[int, int, bool, float]:
     It belongs to the tenant and the download with the most streams. Among their requests it is the
     oldest that can be resumed, or else the youngest, which wastes the fewest bytes.
     """
-    request, (of_tenant, own) = owed.request, owed.streams
+    request = owed.request
+    of_tenant, own = owed.streams
     age = request.sent_at if request.resumable else -request.sent_at
     return -of_tenant, -own, not request.resumable, age

@@ -46,21 +46,25 @@ class ConnectionPoller:
         paused = False
         waiting: socket.socket | None = None
         while not self._stopped:
-            events = self._epoll.poll(_PAUSE_SECONDS if paused else None)
+            timeout = _PAUSE_SECONDS if paused else None
+            events = self._epoll.poll(timeout)
             for descriptor, _ in events:
                 if descriptor not in {self._listener.fileno(), self._wake}:
                     self._hung_up(descriptor)
             try:
                 waiting = waiting or self._listener.accept()[0]
                 accepting = admit(waiting)
-                waiting = None if accepting else waiting
+                if accepting:
+                    waiting = None
             except (BlockingIOError, ConnectionAbortedError):
                 accepting = True
             except OSError:  # out of descriptors
                 accepting = False
-            if paused == accepting:
-                paused = not accepting
-                self._epoll.modify(self._listener.fileno(), select.EPOLLIN if accepting else 0)
+            if paused and accepting:
+                self._epoll.modify(self._listener.fileno(), select.EPOLLIN)
+            elif not paused and not accepting:
+                self._epoll.modify(self._listener.fileno(), 0)
+            paused = not accepting
         if waiting:
             waiting.close()
         self._listener.close()

@@ -43,7 +43,9 @@ class BodyBudget:
             HttpError: the budget is exhausted and no connection can be evicted.
         """
         limits = self._limits
-        size = min(limits.body_bytes if length is None else length, limits.bodies_bytes)
+        if length is None:
+            length = limits.body_bytes
+        size = min(length, limits.bodies_bytes)
         if size <= limits.head_bytes:
             yield
             return

@@ -33,7 +33,7 @@ _NOT_AFTER = datetime(2099, 12, 31, tzinfo=UTC)
 
 @dataclass(frozen=True, slots=True)
 class KeyPair:
-    """A certificate and its private key, both PEM; the key does not print."""
+    """A certificate and its private key, both as PEM. The `repr` omits the key."""
 
     certificate_pem: str
     key_pem: str = field(repr=False)
@@ -128,9 +128,9 @@ def read_pair(certificates: bytes, key: bytes, names: tuple[str, str]) -> KeyPai
             f"{names[0]} and {names[1]} cannot be used together: the key is another certificate's"
         )
     unordered.remove(chain[0])
-    while issuer := next((each for each in unordered if each.subject == chain[-1].issuer), None):
-        unordered.remove(issuer)
-        chain.append(issuer)
+    while issuers := [each for each in unordered if each.subject == chain[-1].issuer]:
+        unordered.remove(issuers[0])
+        chain.append(issuers[0])
     text = b"".join(each.public_bytes(serialization.Encoding.PEM) for each in chain + unordered)
     return KeyPair(text.decode(), key_pem(private))
 
@@ -178,13 +178,15 @@ def expiry_of(chain_pem: str, ca_pem: str = "") -> Expiry:
     """Return the expiry of a chain together with its issuers in a bundle."""
     chain = x509.load_pem_x509_certificates(chain_pem.encode())
     bundle = []
-    for pem in read_certificates(ca_pem) if ca_pem else ():
-        with suppress(ValueError, x509.InvalidVersion):  # only OpenSSL can parse it
-            bundle.append(x509.load_pem_x509_certificate(pem.encode()))
+    if ca_pem:
+        for pem in read_certificates(ca_pem):
+            with suppress(ValueError, x509.InvalidVersion):  # only OpenSSL can parse it
+                bundle.append(x509.load_pem_x509_certificate(pem.encode()))
     needed = list(chain)
     for certificate in chain:
         # A bundle may hold a renewed CA beside the old one, and either suffices.
-        if issuers := [one for one in bundle if _is_issued_by(certificate, one)]:
+        issuers = [one for one in bundle if _is_issued_by(certificate, one)]
+        if issuers:
             needed.append(max(issuers, key=lambda one: one.not_valid_after_utc))
     ends_at = min(one.not_valid_after_utc for one in needed).timestamp()
     return Expiry(ends_at, min(map(_overdue_at, needed)))
@@ -221,7 +223,9 @@ def issuer_of(certificate_pem: str) -> str:
     """
     issuer = x509.load_pem_x509_certificate(certificate_pem.encode()).issuer
     named = issuer.get_attributes_for_oid(NameOID.COMMON_NAME)
-    return str(named[0].value) if named else ""
+    if not named:
+        return ""
+    return str(named[0].value)
 
 
 def server_context(pair: KeyPair, client_ca: str | None = None) -> ssl.SSLContext:

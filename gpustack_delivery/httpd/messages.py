@@ -13,7 +13,7 @@ from typing import Any, BinaryIO, TypeAlias
 
 
 class Headers:
-    """Header fields in the order they came; names compare without case."""
+    """Header fields in the order of their arrival. Names are case-insensitive."""
 
     __slots__ = ("_index", "_pairs")
 
@@ -34,7 +34,7 @@ class Headers:
         return list(self._index.get(name.lower(), ()))
 
     def items(self) -> Iterator[tuple[str, str]]:
-        """Yield the fields as they came, names in their own spelling."""
+        """Yield the fields in their original order and case."""
         return iter(self._pairs)
 
     def __contains__(self, name: str) -> bool:

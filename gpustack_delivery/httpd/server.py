@@ -78,7 +78,8 @@ class Server:
     def url(self) -> str:
         """Scheme, host and port, without a final slash."""
         host = f"[{self._host}]" if ":" in self._host else self._host
-        return f"{'https' if self._tls else 'http'}://{host}:{self._port}"
+        scheme = "https" if self._tls else "http"
+        return f"{scheme}://{host}:{self._port}"
 
     def start(self) -> Self:
         """Listen and serve.
@@ -86,9 +87,10 @@ class Server:
         Raises:
             OSError: the address is taken or not ours.
         """
+        family = socket.AF_INET6 if ":" in self._host else socket.AF_INET
         listener = socket.create_server(
             (self._host, self._port),
-            family=socket.AF_INET6 if ":" in self._host else socket.AF_INET,
+            family=family,
             backlog=self._limits.backlog,
             dualstack_ipv6=self._host == "::" and socket.has_dualstack_ipv6(),
         )
@@ -185,9 +187,11 @@ class Server:
         """
         with self._lock:
             candidates = self._connections.keys() - self._evicted
-        waiting = [
-            (since, each) for each in candidates if (since := each.waiting_since) is not None
-        ]
+        waiting = []
+        for connection in candidates:
+            since = connection.waiting_since
+            if since is not None:
+                waiting.append((since, connection))
         for _, connection in sorted(waiting, key=lambda found: found[0]):
             if connection.evict():
                 with self._lock:

@@ -95,7 +95,10 @@ class _Race:
             left = deadline - _clock.monotonic()
             if left <= 0:
                 raise self._failure or TimeoutError("timed out")
-            if winner := self._wait(min(left, ATTEMPT_DELAY_SECONDS) if waiting else left):
+            if waiting:
+                left = min(left, ATTEMPT_DELAY_SECONDS)
+            winner = self._wait(left)
+            if winner:
                 return winner
         raise self._failure or OSError("the name has no address")
 
@@ -124,11 +127,13 @@ class _Race:
     def _wait(self, seconds: float) -> _Attempt | None:
         """Wait until an attempt ends or the timeout passes; return the one that connected."""
         self._track(*(running for running, _ in self._running.values()))
-        ended = self._poll.poll(None if seconds == inf else seconds * 1000)
+        milliseconds = None if seconds == inf else seconds * 1000
+        ended = self._poll.poll(milliseconds)
         for number, _ in ended:
             connection, address = self._running[number]
             self._track(connection)
-            if code := connection.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
+            code = connection.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+            if code:
                 self._fail(number, code)
                 continue
             started = list(self._running)

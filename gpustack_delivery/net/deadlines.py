@@ -40,7 +40,9 @@ def time_left(seconds: float | None) -> float | None:
     if deadline is None:
         return seconds
     left = max(deadline - _clock.monotonic(), 0.001)
-    return left if seconds is None else min(seconds, left)
+    if seconds is None:
+        return left
+    return min(seconds, left)
 
 
 class DeadlineResponse(HTTPResponse):

@@ -61,7 +61,8 @@ class OpenRequest:
         with self._lock:
             self._aborted = True
             self._shutdown_sockets()
-        if wake := self._wake:
+        wake = self._wake  # read once, because the other thread may clear it
+        if wake:
             wake()
 
     def _shutdown_sockets(self) -> None:
@@ -96,7 +97,8 @@ def released() -> Iterator[None]:
     try:
         yield
     finally:
-        if open_request := _CURRENT.get():
+        open_request = _CURRENT.get()
+        if open_request:
             open_request.release()
 
 
@@ -142,6 +144,7 @@ class TlsSocket(ssl.SSLSocket):
 
     def do_handshake(self, block: bool = False) -> None:  # noqa: FBT001, FBT002 - inherited signature
         """Register the socket, then perform the handshake."""
-        if open_request := _CURRENT.get():
+        open_request = _CURRENT.get()
+        if open_request:
             open_request.wait_on(self)
         super().do_handshake(block)

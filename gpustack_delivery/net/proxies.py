@@ -26,7 +26,7 @@ _PORTS: Final = {"http": "80", "https": "443"}
 
 @dataclass(frozen=True, slots=True)
 class _NoProxyEntry:
-    """One entry of a noProxy list; exactly one of its first three parts is set."""
+    """One entry of a noProxy list. Exactly one of `network`, `address` and `suffix` is set."""
 
     network: _Network | None = None
     address: _Address | None = None
@@ -80,8 +80,9 @@ class ProxyRule:
             value = environment.get(name.upper()) or environment.get(name, "")
             # Under CGI the client controls HTTP_PROXY through a header ("httpoxy").
             if value and not (scheme == "http" and "REQUEST_METHOD" in environment):
-                full = value if "://" in value else f"http://{value}"
-                proxies[scheme] = _checked(full, f"the environment's {name.upper()}")
+                if "://" not in value:
+                    value = f"http://{value}"
+                proxies[scheme] = _checked(value, f"the environment's {name.upper()}")
         return cls(proxies, environment.get("NO_PROXY") or environment.get("no_proxy", ""))
 
     def proxy_for(self, url: str) -> str:
@@ -98,8 +99,9 @@ class ProxyRule:
         address = _address(host)
         if host == "localhost" or (address is not None and address.is_loopback):
             return ""
-        bypassed = any(entry.matches(host, port, address) for entry in self._no_proxy)
-        return "" if bypassed else proxy
+        if any(entry.matches(host, port, address) for entry in self._no_proxy):
+            return ""
+        return proxy
 
 
 def _checked(proxy: str, name: str) -> str:
@@ -120,9 +122,10 @@ def _parse_entry(entry: str) -> _NoProxyEntry:
     address = _address(host)
     if address is not None:
         return _NoProxyEntry(address=address, port=port)
-    name = host.removeprefix("*") if host.startswith("*.") else host
-    suffix = "." + _ascii(name.removeprefix("."))
-    return _NoProxyEntry(suffix=suffix, itself=not name.startswith("."), port=port)
+    if host.startswith("*."):
+        host = host.removeprefix("*")
+    suffix = "." + _ascii(host.removeprefix("."))
+    return _NoProxyEntry(suffix=suffix, itself=not host.startswith("."), port=port)
 
 
 def _address(host: str) -> _Address | None:
@@ -133,7 +136,9 @@ def _address(host: str) -> _Address | None:
 
 
 def _ascii(host: str) -> str:
+    if host.isascii():
+        return host
     try:
-        return host if host.isascii() else host.encode("idna").decode()
+        return host.encode("idna").decode()
     except UnicodeError:
         return host

@@ -35,11 +35,16 @@ def requested_pause(headers: Mapping[str, str], now: float) -> float:
         now: seconds since the epoch, used if there is no Date header.
     """
     sent = _time_of(headers.get("Date"), now)
-    # Add a second, because the server rounds down.
-    ends = [float(end) + 1 for left, end in _windows(headers) if float(left) == 0]
-    windows = [end - sent if end > _EPOCH else end for end in ends]
-    seconds = max(windows) if windows else _retry_after(headers.get("Retry-After"), sent)
-    return min(max(seconds, 0.0), MAX_PAUSE_SECONDS)
+    pauses = []
+    for remaining, reset in _windows(headers):
+        if float(remaining) == 0:
+            seconds = float(reset) + 1  # the server rounds down
+            if seconds > _EPOCH:
+                seconds -= sent
+            pauses.append(seconds)
+    if not pauses:
+        pauses.append(_retry_after(headers.get("Retry-After"), sent))
+    return min(max(*pauses, 0.0), MAX_PAUSE_SECONDS)
 
 
 def _windows(headers: Mapping[str, str]) -> Iterator[tuple[str, str]]:
@@ -60,14 +65,18 @@ def _windows(headers: Mapping[str, str]) -> Iterator[tuple[str, str]]:
 
 def _retry_after(value: str | None, sent: float) -> float:
     seconds = _SECONDS.fullmatch(value or "")
-    return float(seconds[1]) if seconds else _time_of(value, sent) - sent
+    if seconds:
+        return float(seconds[1])
+    return _time_of(value, sent) - sent
 
 
 def _time_of(date: str | None, otherwise: float) -> float:
     """Parse an HTTP date to seconds since the epoch; the default time zone is GMT."""
     try:
-        read = parsedate_to_datetime(date or "")
-        return (read if read.tzinfo else read.replace(tzinfo=UTC)).timestamp()
+        moment = parsedate_to_datetime(date or "")
+        if moment.tzinfo is None:
+            moment = moment.replace(tzinfo=UTC)
+        return moment.timestamp()
     except (ValueError, OverflowError):
         return otherwise
 
@@ -103,4 +112,5 @@ def _bucket(url: str, token: Credential) -> tuple[str, bool, int]:
     """Return a request's rate limit bucket: server, API or download, and credential."""
     parts = urlsplit(url)
     # Neither /api/resolve-cache/ nor a file in a folder named api is the API.
-    return parts.netloc, "/api/" in parts.path.partition("/resolve")[0], hash(signer_of(token))
+    is_api = "/api/" in parts.path.partition("/resolve")[0]
+    return parts.netloc, is_api, hash(signer_of(token))

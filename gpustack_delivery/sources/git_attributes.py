@@ -55,8 +55,12 @@ class LargeFiles:
 
     def covers(self, path: str, size_bytes: int) -> bool:
         """Return whether a file is in Git LFS; beyond the hub's size limit, every file is."""
-        matching = (large for pattern, large in reversed(self.rules) if pattern.fullmatch(path))
-        return size_bytes > LARGE_BYTES or next(matching, False)
+        if size_bytes > LARGE_BYTES:
+            return True
+        for pattern, large in reversed(self.rules):
+            if pattern.fullmatch(path):
+                return large
+        return False
 
 
 def _is_lfs(attributes: Sequence[str], macros: Mapping[str, bool]) -> bool | None:
@@ -78,8 +82,9 @@ def _unquoted(text: str) -> str:
 
 def _compile(folder: str, pattern: str) -> re.Pattern[str]:
     """Translate a pattern; one without a slash matches a name at any depth below the folder."""
-    anchored = pattern.removeprefix("/") if "/" in pattern else f"**/{pattern}"
-    parts = map(_translate, _PART.finditer(anchored))
+    if "/" not in pattern:
+        pattern = f"**/{pattern}"
+    parts = map(_translate, _PART.finditer(pattern.removeprefix("/")))
     return re.compile(re.escape(folder) + "".join(parts), re.DOTALL)
 
 
@@ -91,8 +96,10 @@ def _translate(found: re.Match[str]) -> str:
             return "(?:.*/)?"
         if found.end() == len(found.string):
             return ".*"
-    if part.startswith("*") or part == "?":
-        return "[^/]" if part == "?" else "[^/]*"
+    if part.startswith("*"):
+        return "[^/]*"
+    if part == "?":
+        return "[^/]"
     if part.startswith("[") and len(part) > 2:
         members = re.sub(
             r"\[:\w+:\]|[\[&|~]", lambda one: _CLASSES.get(one[0], re.escape(one[0])), part[1:-1]

@@ -45,9 +45,10 @@ def advertised_commit(http: Http, repository: str, revision: str, token: Token |
         )
         raise failure.because(fault.cause).at(fault.host) from fault
     if response.status != 200:
-        lacking = response.status in {404, 405, 501}
-        hint = ", no list of refs: a mirror without it needs a full commit as revision"
-        raise unexpected_response(response, f"git: HTTP {response.status}{hint if lacking else ''}")
+        message = f"git: HTTP {response.status}"
+        if response.status in {404, 405, 501}:
+            message += ", no list of refs: a mirror without it needs a full commit as revision"
+        raise unexpected_response(response, message)
     if not response.headers.get("Content-Type", "").startswith(_MEDIA_TYPE):
         raise unavailable(_UNREADABLE)
     refs = _refs(response.body)

@@ -1,6 +1,6 @@
 """An overall timeout for hub operations, and their cancellation.
 
-Each request has its own timeout, but a listing makes one request per page or directory. Without an
+Each request has its own timeout, but a listing makes one request per page or folder. Without an
 overall limit, a slow hub would block a worker thread or leave a Pod waiting without a reason. The
 worker also cancels all operations when it loses its lease, and those in flight when the hub
 Settings change.
@@ -36,7 +36,7 @@ class HubCall(OpenRequest):
 
     @property
     def too_long(self) -> str:
-        """Return the message for its timeout."""
+        """Return the error message for an operation that has timed out."""
         return f"the hub did not answer in full within {self.granted_seconds / 60:.0f} minutes"
 
 

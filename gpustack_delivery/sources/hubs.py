@@ -21,7 +21,7 @@ _CLIENTS: Final[Mapping[HubKind, Callable[[str, Http], Hub]]] = {
     HubKind.S3: Buckets,
     HubKind.OCI: Registries,
 }
-"""Each is made from the value of its kind's Setting."""
+"""The client of each kind of hub. Its first argument is the value of that kind's Setting."""
 
 
 def new_hub(kind: HubKind, access: HubAccess, http: Http) -> Hub:

@@ -24,9 +24,11 @@ _ETAG: Final = re.compile(r'(?:W/)?"?([0-9a-f]{40}|[0-9a-f]{64})"?')
 def siblings(details: Mapping[str, Any]) -> Iterator[tuple[str, Any]]:
     """Yield the name and entry of each well-formed item of a revision's `siblings`."""
     listed = details.get("siblings")
-    for item in listed if isinstance(listed, list) else ():
-        if isinstance(item, dict) and isinstance(name := item.get("rfilename"), str):
-            yield name, item
+    if not isinstance(listed, list):
+        return
+    for item in listed:
+        if isinstance(item, dict) and isinstance(item.get("rfilename"), str):
+            yield item["rfilename"], item
 
 
 def read_sibling(item: Mapping[str, Any]) -> ManifestEntry | None:
@@ -38,7 +40,8 @@ def read_sibling(item: Mapping[str, Any]) -> ManifestEntry | None:
             "size": item["size"],
             "oid": item["blobId"],
         }
-        if large := item.get("lfs"):
+        large = item.get("lfs")
+        if large:
             file["lfs"] = {"oid": large["sha256"], "size": large["size"]}
     except (TypeError, KeyError):
         return None
@@ -53,9 +56,9 @@ def read_head(path: str, headers: Mapping[str, str]) -> ManifestEntry | None:
     size = headers.get("X-Linked-Size") or whole
     if etag is None or not _SIZE.fullmatch(size):
         return None
-    return ManifestEntry(
-        path, int(size), f"{'gitsha1' if len(etag[1]) == 40 else 'sha256'}:{etag[1]}"
-    )
+    digest = etag[1]
+    algorithm = "gitsha1" if len(digest) == 40 else "sha256"
+    return ManifestEntry(path, int(size), f"{algorithm}:{digest}")
 
 
 def add_entry(tree: Tree, item: Any, folder: str) -> None:
@@ -70,7 +73,7 @@ def add_entry(tree: Tree, item: Any, folder: str) -> None:
 
 
 def read_path(item: Any) -> tuple[str, bool]:
-    """Return the path of an entry of a tree listing, and whether the entry is a directory.
+    """Return the path of an entry of a tree listing, and whether the entry is a folder.
 
     Rules: AR-HF-02, NS-FR-02.
 
@@ -80,14 +83,10 @@ def read_path(item: Any) -> tuple[str, bool]:
     """
     if not (isinstance(item, dict) and "type" in item and isinstance(item.get("path"), str)):
         raise unavailable(_UNREADABLE)
-    if isinstance(lfs := item.get("lfs"), dict) and lfs.get("oid") == _MASKED:
-        raise (
-            HubFault(
-                ResolutionReason.ACCESS_DENIED, f"{Cause.GATED}: its listing hides the digests"
-            )
-            .because(Cause.GATED)
-            .in_public()
-        )
+    lfs = item.get("lfs")
+    if isinstance(lfs, dict) and lfs.get("oid") == _MASKED:
+        message = f"{Cause.GATED}: its listing hides the digests"
+        raise HubFault(ResolutionReason.ACCESS_DENIED, message).because(Cause.GATED).in_public()
     return item["path"], item["type"] == "directory"
 
 

@@ -15,7 +15,7 @@ from gpustack_delivery.sources.hub_api import unavailable
 from gpustack_delivery.vocabulary.manifest import ManifestEntry
 from gpustack_delivery.vocabulary.patterns import FileSelection, Patterns, check_walked
 
-# What a gated repository may show to everybody.
+# A gated repository may show these files to everybody.
 _MODEL_CARD: Final = re.compile(
     r"(?:.*/)?(?:readme|licen[cs]e|notice)[^/]*|.*\.(?:md|html?|pdf|png|jpe?g|gif|svg|webp|mp4)",
     re.IGNORECASE,

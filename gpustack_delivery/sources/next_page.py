@@ -41,7 +41,9 @@ def next_page(endpoint: str, response: HttpResponse) -> str:
     _, found, page = url.partition(API)
     if not (own or (found and known)):
         raise unavailable("the hub's next page is on another host")
-    return f"{endpoint}{API}{page}" if found else url
+    if found:
+        return f"{endpoint}{API}{page}"
+    return url
 
 
 def _next_link(header: str) -> str:

@@ -42,7 +42,7 @@ from gpustack_delivery.vocabulary.sources import HubKind
 from gpustack_delivery.vocabulary.sources.registries import REPOSITORY, REVISION
 
 MANIFEST_BYTES: Final = 4 << 20
-"""What the distribution specification asks registries to accept."""
+"""The largest manifest that we read. The OCI specification asks registries to accept this size."""
 
 _ACCEPT: Final = {
     # This includes the types that `list_tree` refuses, because a registry answers 404 for a type
@@ -111,7 +111,8 @@ class Registries(Hub):
             raise invalid(f"the manifest has no layers; {_REPACK}")
         registry = repository.partition("/")[0]
         selection = selection or FileSelection()
-        if (title := str(_notes(config).get(_TITLE, ""))) and selection.patterns.keeps(title):
+        title = str(_annotations(config).get(_TITLE, ""))
+        if title and selection.patterns.keeps(title):
             selection.omitted[title] = Omission.CONFIG_BLOB
         return tuple(_entry(layer, registry) for layer in layers if _is_taken(layer, selection))
 
@@ -161,7 +162,8 @@ class Registries(Hub):
         for digest in self._referrers(repository, commit, token)[-_MOST_REFERRERS:]:
             manifest = self._optional(repository, digest, token)  # may be deleted, and still listed
             blobs += _digests(manifest.get("layers"), _BUNDLE)[:1]
-            other = "Notation" if _NOTATION in str(manifest) else other
+            if _NOTATION in str(manifest):
+                other = "Notation"
         for blob in blobs:
             yield get_file(
                 self._http, f"{self._url(repository)}/blobs/{blob}", login, ServerKind.REGISTRY
@@ -247,9 +249,11 @@ def _tag_of(digest: str) -> str:
 
 def _digests(descriptors: Any, media_type: str = "") -> list[str]:
     """Return the digests of the well-formed descriptors whose type begins with `media_type`."""
+    if not isinstance(descriptors, list):
+        return []
     return [
         one["digest"]
-        for one in (descriptors if isinstance(descriptors, list) else ())
+        for one in descriptors
         if isinstance(one, dict)
         and is_digest(str(one.get("digest")))
         and str(one.get("mediaType")).startswith(media_type)
@@ -257,12 +261,18 @@ def _digests(descriptors: Any, media_type: str = "") -> list[str]:
 
 
 def _path(notes: dict[str, Any]) -> Any:
-    return next(filter(None, map(notes.get, _PATHS)), "")
+    for key in _PATHS:
+        if notes.get(key):
+            return notes[key]
+    return ""
 
 
-def _notes(descriptor: Any) -> dict[str, Any]:
-    notes = descriptor.get("annotations") if isinstance(descriptor, dict) else None
-    return notes if isinstance(notes, dict) else {}
+def _annotations(descriptor: Any) -> dict[str, Any]:
+    if isinstance(descriptor, dict):
+        notes = descriptor.get("annotations")
+        if isinstance(notes, dict):
+            return notes
+    return {}
 
 
 def _is_archive(media_type: str, notes: dict[str, Any]) -> bool:
@@ -271,7 +281,7 @@ def _is_archive(media_type: str, notes: dict[str, Any]) -> bool:
 
 
 def _is_taken(layer: Any, selection: FileSelection) -> bool:
-    notes = _notes(layer)
+    notes = _annotations(layer)
     patterns = selection.patterns
     path = str(_path(notes)).removeprefix("./")
     # A packed folder may hold files that the patterns keep, although they do not keep its name.
@@ -281,7 +291,9 @@ def _is_taken(layer: Any, selection: FileSelection) -> bool:
         return True
     # Any other archive may too, but it often holds just the one file that it is named after. So it
     # gets a warning, and is not refused.
-    media_type = str(layer.get("mediaType")) if isinstance(layer, dict) else ""
+    media_type = ""
+    if isinstance(layer, dict):
+        media_type = str(layer.get("mediaType"))
     if not path:
         selection.omitted[media_type] = Omission.UNNAMED_LAYER
     elif _is_archive(media_type, notes) and not any(map(patterns.ignores, (path, f"{path}/"))):
@@ -302,10 +314,11 @@ def _entry(layer: Any, registry: str) -> ManifestEntry:
     if not readable:
         raise invalid("the manifest has a layer without a type, a size or a SHA-256")
     if not path:
-        tools = (
-            f", as {tool} packs it" for kind, tool in _PACKERS.items() if kind in layer["mediaType"]
-        )
-        raise invalid(f"the manifest has a layer that names no file{next(tools, '')}; {_REPACK}")
+        problem = "the manifest has a layer that names no file"
+        for kind, tool in _PACKERS.items():
+            if kind in layer["mediaType"]:
+                raise invalid(f"{problem}, as {tool} packs it; {_REPACK}")
+        raise invalid(f"{problem}; {_REPACK}")
     if packed or notes.get(_PACKED_FOLDER) == "true":
         raise invalid(
             f"the layer {path!a:.200} is an archive; {_REPACK}; "
@@ -318,7 +331,7 @@ def _entry(layer: Any, registry: str) -> ManifestEntry:
 
 
 def _refusal(response: HttpResponse, login: RegistryLogin) -> HubFault:
-    at_login = login.refusal if response.status == 401 else ""
-    return with_reason(
-        refusal_of(response, ServerKind.REGISTRY), at_login or registry_message(response)
-    )
+    fault = refusal_of(response, ServerKind.REGISTRY)
+    if response.status == 401 and login.refusal:
+        return with_reason(fault, login.refusal)
+    return with_reason(fault, registry_message(response))

@@ -12,6 +12,7 @@ import json
 import re
 from base64 import b64encode
 from collections.abc import Mapping
+from contextlib import suppress
 from fnmatch import fnmatchcase
 from typing import Final
 from urllib.parse import urlencode, urlsplit
@@ -58,11 +59,15 @@ class RegistryLogin:
             TransportFault: the token service is not on an allowed host, or has failed.
         """
         offered = _challenges(challenge)
-        answer = self._basic() if "basic" in offered else None
+        answer = None
         if "bearer" in offered:
             answer = self._bearer(offered["bearer"])
-        self._authorization = answer or self._authorization
-        return answer is not None
+        elif "basic" in offered:
+            answer = self._basic()
+        if answer is None:
+            return False
+        self._authorization = answer
+        return True
 
     def may_follow(self, url: str) -> bool:
         """Return whether a URL is at the registry or one of its hosts, and no less secure."""
@@ -94,8 +99,12 @@ class RegistryLogin:
         realm = challenge.get("realm", "")
         if not self.may_follow(realm):
             raise TransportFault(self.out_of_bounds(realm, "token service"))
-        service = {"service": challenge["service"]} if "service" in challenge else {}
-        url = realm + ("&" if "?" in realm else "?") + urlencode({**service, "scope": self._scope})
+        query = {}
+        if "service" in challenge:
+            query["service"] = challenge["service"]
+        query["scope"] = self._scope
+        separator = "&" if "?" in realm else "?"
+        url = realm + separator + urlencode(query)
         try:
             return self._ask_for_token(url)
         except TransportFault as fault:
@@ -115,16 +124,19 @@ class RegistryLogin:
         if judge(ServerKind.REGISTRY_LOGIN, response) is not ResolutionReason.SOURCE_UNAVAILABLE:
             self.refusal = registry_message(response)
             return None
-        try:
-            answer = json.loads(response.body) if response.status == 200 else {}
-            token = answer.get("token") or answer["access_token"]
-        except (ValueError, KeyError, AttributeError, RecursionError):
-            token = None
-        if not isinstance(token, str):
-            page = Cause.WEB_PAGE if is_web_page(response.headers) else None
-            fault = TransportFault(f"{page or 'an answer without a token'}, HTTP {response.status}")
-            raise fault.because(cause_of_status(response.status) or page or Cause.STAND_IN)
-        return "Bearer", Token(token)
+        if response.status == 200:
+            with suppress(ValueError, KeyError, AttributeError, RecursionError):
+                answer = json.loads(response.body)
+                token = answer.get("token") or answer["access_token"]
+                if isinstance(token, str):
+                    return "Bearer", Token(token)
+        what = "an answer without a token"
+        cause = Cause.STAND_IN
+        if is_web_page(response.headers):
+            what = Cause.WEB_PAGE
+            cause = Cause.WEB_PAGE
+        fault = TransportFault(f"{what}, HTTP {response.status}")
+        raise fault.because(cause_of_status(response.status) or cause)
 
 
 def _challenges(header: str) -> dict[str, dict[str, str]]:
@@ -147,4 +159,6 @@ def _header(authorization: tuple[str, Token] | None) -> dict[str, str]:
 
 
 def _without_default_port(scheme: str, host: str) -> str:
-    return host.removesuffix(":443" if scheme == "https" else ":80")
+    if scheme == "https":
+        return host.removesuffix(":443")
+    return host.removesuffix(":80")

@@ -97,7 +97,8 @@ class SigV4:
         """Return the signed headers of a request. `Range` is not signed, so it can be added."""
         if self.key is None:
             return {}
-        if len(parts := self.key.parts()) == 1:
+        parts = self.key.parts()
+        if len(parts) == 1:
             return Bearer(self.key).headers(method, url)
         key_id, secret, session = parts
         # A server would report such a key as a wrong region. That counts as an outage, so the
@@ -132,14 +133,9 @@ class BucketFolder:
     ) -> None:
         self._http = http
         self.folder = folder
-        parts = urlsplit(endpoint.url)
-        regional = _REGIONAL_HOST.search(parts.netloc)
-        region = endpoint.values("region") or [regional[1] if regional else _DEFAULT_REGION]
-        self.signer = SigV4(key, region[-1], folder.bucket)
-        # A wildcard certificate does not cover a name with dots.
-        usual = parts.netloc.endswith(_VIRTUAL_HOSTS) and "." not in folder.bucket
-        style = endpoint.values("addressing") or ["virtual" if usual else "path"]
-        if style[-1] == "virtual" and HOST_LABELS.fullmatch(folder.bucket):
+        self.signer = SigV4(key, _region_of(endpoint), folder.bucket)
+        if _uses_virtual_host(endpoint, folder.bucket):
+            parts = urlsplit(endpoint.url)
             self._url = f"{parts.scheme}://{folder.bucket}.{parts.netloc}"
         else:
             self._url = f"{endpoint.url}/{quote(folder.bucket)}"
@@ -156,12 +152,13 @@ class BucketFolder:
         """Read an object's first byte.
 
         Raises:
-            HubFault: it is not sent.
+            HubFault: the server does not send the object.
         """
         what = f"the object {entry.path!a:.200}"
 
         def refusal(response: HttpResponse) -> HubFault:
-            if state := _OBJECT_STATES.get(s3_error_code(response)):
+            state = _OBJECT_STATES.get(s3_error_code(response))
+            if state:
                 return invalid(f"{what} {state}")
             return self.refusal(response, what)
 
@@ -174,7 +171,9 @@ class BucketFolder:
             HubFault: it is refused, or is no longer the listed one.
             TransportFault: the connection failed.
         """
-        same = {"If-Match": f'"{stored.etag}"'} if stored.etag else {}
+        same = {}
+        if stored.etag:
+            same["If-Match"] = f'"{stored.etag}"'
         view = memoryview(bytearray(1 << 20))
         size_bytes = 0
         with closing(self._http.stream(self.url(path), token=self.signer, headers=same)) as stream:
@@ -199,9 +198,10 @@ class BucketFolder:
     def listing(
         self, takes: Callable[[str], bool], patterns: Patterns
     ) -> tuple[dict[str, StoredObject], dict[str, Omission]]:
-        """Return what `objects` does, and the folder markers that a mount would lack.
+        """Return the selected objects, and the folder markers that a mount would lack.
 
-        Those are empty folders, and markers that hold data, unless the patterns exclude them.
+        A mount lacks empty folders, and the data in a marker. Markers that the patterns exclude
+        are not returned.
 
         Raises:
             HubFault: the listing is refused, unreadable or too long.
@@ -212,20 +212,25 @@ class BucketFolder:
         filled = set[str]()
         for seen, (key, stored) in enumerate(self._listed(prefix), 1):
             check_walked(seen)
-            if not key.startswith(prefix) or not (path := key.removeprefix(prefix)):
+            path = key.removeprefix(prefix)
+            if not key.startswith(prefix) or not path:
                 continue
-            above = path.rstrip("/")
-            while (above := above.rpartition("/")[0]) and above not in filled:
+            above = path.rstrip("/").rpartition("/")[0]
+            while above and above not in filled:
                 filled.add(above)
+                above = above.rpartition("/")[0]
             if path.endswith("/"):
                 markers[path[:-1]] = stored.size_bytes
             elif takes(path):
                 found[path] = stored
-        omitted = {
-            f"{folder}/": Omission.FOLDER_WITH_DATA if size_bytes else Omission.EMPTY_FOLDER
-            for folder, size_bytes in markers.items()
-            if (size_bytes or folder not in filled) and patterns.may_keep_below(folder)
-        }
+        omitted = {}
+        for folder, size_bytes in markers.items():
+            if not patterns.may_keep_below(folder):
+                continue
+            if size_bytes:
+                omitted[f"{folder}/"] = Omission.FOLDER_WITH_DATA
+            elif folder not in filled:
+                omitted[f"{folder}/"] = Omission.EMPTY_FOLDER
         # Some programs mark a folder by an empty object without a slash.
         files = {path: one for path, one in found.items() if one.size_bytes or path not in filled}
         return files, omitted
@@ -233,8 +238,10 @@ class BucketFolder:
     def object_hint(self) -> str:
         """Return advice if the prefix names an object instead of a folder, or else ""."""
         prefix = self.folder.prefix
+        if not prefix:
+            return ""
         with suppress(HubFault):  # a policy may allow listings only below the prefix
-            for key, stored in islice(self._listed(prefix), 1 if prefix else 0):
+            for key, stored in islice(self._listed(prefix), 1):
                 if key == prefix and stored.size_bytes:
                     folder, _, name = prefix.rpartition("/")
                     return (
@@ -245,7 +252,7 @@ class BucketFolder:
         return ""
 
     def lists(self, path: str) -> bool:
-        """Say whether the listing has an object."""
+        """Return whether the listing has an object."""
         return bool(self.objects(lambda listed: listed == path))
 
     def first_paths(self, most: int) -> list[str]:
@@ -294,26 +301,52 @@ class BucketFolder:
                 "Face's S3 gateway does not, or copy them to another bucket"
             ).in_public()
         if code in S3_WRONG_REGION or 300 <= response.status < 400:
-            stated = response.headers.get("X-Amz-Bucket-Region") or read_xml(response).findtext(
-                "Region"
-            )
-            region = f" but in {stated}" if re.fullmatch(REGION, stated or "") else ""
+            stated = response.headers.get("X-Amz-Bucket-Region")
+            if not stated:
+                stated = read_xml(response).findtext("Region", "")
+            region = self.signer.region
+            if re.fullmatch(REGION, stated):
+                region += f" but in {stated}"
             return unavailable(
-                f"the bucket is not in this endpoint's region {self.signer.region}{region}, and no "
+                f"the bucket is not in this endpoint's region {region}, and no "
                 f"redirect is followed; use an endpoint whose URL and region= in the Setting "
                 f"{S3_ENDPOINTS.name} are the bucket's, {status_text}"
             )
         if code in _WRONG_KEYS:
             why = _WRONG_KEYS[code]
             return refusal_of(response, ServerKind.BUCKET, f" {code}", why=why, cause=None)
-        shown = f" {code} for {action}" if code else ""
+        shown = ""
         if code == "NoSuchBucket":  # no permission would help
             what = "the bucket"
             shown = f" {code}"
-        why = f"{Cause.UNREADABLE} {'with this key' if self.signer.key else 'without a key'}"
+        elif code:
+            shown = f" {code} for {action}"
+        how = "with this key" if self.signer.key else "without a key"
+        why = f"{Cause.UNREADABLE} {how}"
         return refusal_of(
             response, ServerKind.BUCKET, shown, why=why, cause=Cause.UNREADABLE, what=what
         )
+
+
+def _region_of(endpoint: NamedEndpoint) -> str:
+    configured = endpoint.values("region")
+    if configured:
+        return configured[-1]
+    regional = _REGIONAL_HOST.search(urlsplit(endpoint.url).netloc)
+    if regional:
+        return regional[1]
+    return _DEFAULT_REGION
+
+
+def _uses_virtual_host(endpoint: NamedEndpoint, bucket: str) -> bool:
+    """Return whether URLs have the bucket's name in their host rather than in their path."""
+    if not HOST_LABELS.fullmatch(bucket):
+        return False
+    configured = endpoint.values("addressing")
+    if configured:
+        return configured[-1] == "virtual"
+    # A wildcard certificate does not cover a name with dots.
+    return urlsplit(endpoint.url).netloc.endswith(_VIRTUAL_HOSTS) and "." not in bucket
 
 
 def _contents(page: ElementTree.Element) -> Iterator[tuple[str, StoredObject]]:
@@ -329,4 +362,6 @@ def _contents(page: ElementTree.Element) -> Iterator[tuple[str, StoredObject]]:
         if not key or not re.fullmatch("[0-9]{1,19}", size):
             raise unavailable(unreadable).because(Cause.STAND_IN).in_public()
         etag = fields.get("ETag", "").strip('"')
-        yield unquote_plus(key) if escaped else key, StoredObject(int(size), etag)
+        if escaped:
+            key = unquote_plus(key)
+        yield key, StoredObject(int(size), etag)
