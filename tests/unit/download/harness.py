@@ -84,7 +84,10 @@ class MemorySource:
         streams: int = 4,
         bytes_per_second: float = 0,
     ) -> None:
-        self.clock, self.files, self.name, self.streams = clock, files, name, streams
+        self.clock = clock
+        self.files = files
+        self.name = name
+        self.streams = streams
         self.kind = ByteSource.PEER if name else ByteSource.HUB
         self.bytes_per_second = bytes_per_second
         self.prefixes: dict[str, int] = {}
@@ -116,7 +119,8 @@ class MemoryStream:
     delimited = True
 
     def __init__(self, source: MemorySource, wanted: Wanted) -> None:
-        self._source, self._wanted = source, wanted
+        self._source = source
+        self._wanted = wanted
         self._position = wanted.start if source.ranges else 0
         self._body_seconds = source.body_seconds
         self._ended = Cancellation()
@@ -135,7 +139,8 @@ class MemoryStream:
             raise TransportFault("a connection failure")
 
     def read_into(self, view: memoryview) -> int:
-        source, position = self._source, self._position
+        source = self._source
+        position = self._position
         count = int(min(len(view), max(source.silent_from - position, 0)))
         seconds = count / (source.bytes_per_second or float("inf")) if count else 1e9
         self.pause(seconds + self._body_seconds)

@@ -130,10 +130,10 @@ class PooledStream(MemoryStream):
     [("", 4, 0.5), ("", 4, 1.0), ("", 1, 0.5), ("peer", 4, 0.5)],
     ids=["hub", "hub, last request", "hub, only request", "peer"],
 )
-def test_one_bad_connection_costs_seconds(
+def test_one_bad_connection_delays_a_download_only_by_seconds(
     tmp_path: Path, fault: str, name: str, streams: int, part: float
 ) -> None:
-    """The download takes four seconds without the fault, and no byte is sent twice."""
+    """The download takes four seconds without the fault."""
     source = PooledSource(tmp_path, name=name, streams=streams)
     source.spoil_at(part, fault)
     assert source.download() <= 15
@@ -143,7 +143,9 @@ def test_one_bad_connection_costs_seconds(
 
 @pytest.mark.parametrize("shards", [1, 4])
 @pytest.mark.parametrize("connections", [2, 6])
-def test_several_bad_connections(tmp_path: Path, connections: int, shards: int) -> None:
+def test_a_download_recovers_from_several_bad_connections(
+    tmp_path: Path, connections: int, shards: int
+) -> None:
     source = PooledSource(tmp_path, streams=8, shards=shards)
     source.spoil_at(0.4, "crawling", connections)
     assert source.download() <= 25
@@ -162,7 +164,8 @@ def test_a_slow_connection_that_ends_its_request_is_not_reused(tmp_path: Path) -
 def test_a_source_that_is_or_becomes_slow_gets_no_extra_request(tmp_path: Path, seed: int) -> None:
     rng = random.Random(seed)  # noqa: S311 - repeats a failure by its seed
     source = PooledSource(tmp_path, streams=rng.choice([2, 4, 8]), shards=rng.choice([1, 4]))
-    since, slow = rng.uniform(0, 2) if seed else 0, FAST / rng.choice([20, 1000])
+    since = rng.uniform(0, 2) if seed else 0
+    slow = FAST / rng.choice([20, 1000])
     source.speed = lambda _: slow if since <= source.seconds < 15 else FAST
     assert source.download() > 15
     assert source.abandoned == 0
@@ -171,7 +174,8 @@ def test_a_source_that_is_or_becomes_slow_gets_no_extra_request(tmp_path: Path, 
 @pytest.mark.parametrize("streams", [2, 4, 8])
 def test_a_source_that_answers_late_gets_no_extra_request(tmp_path: Path, streams: int) -> None:
     """A request that waits for its response is not slow just because others already have theirs."""
-    source, latencies = PooledSource(tmp_path, streams=streams), cycle([8, 6, 12, 7, 10])
+    source = PooledSource(tmp_path, streams=streams)
+    latencies = cycle([8, 6, 12, 7, 10])
     source.latency = lambda: next(latencies)
     source.speed = lambda _: FAST / 200 if source.seconds < 30 else FAST
     source.download()
@@ -198,7 +202,7 @@ def test_a_file_that_is_slow_on_every_connection_is_rarely_renewed(tmp_path: Pat
 
 
 @pytest.mark.parametrize("status", [200, 400, 416, 500, 501])
-def test_two_odd_answers_do_not_end_ranges(serve: Serve, status: int) -> None:
+def test_ranges_are_still_used_after_two_bad_responses(serve: Serve, status: int) -> None:
     """Amazon S3 answers 400 while a token has expired, and a cache may ignore a range."""
     odd = [status] * 2
 
@@ -215,7 +219,7 @@ def test_two_odd_answers_do_not_end_ranges(serve: Serve, status: int) -> None:
 
 
 def test_an_error_is_retried_on_a_new_connection(serve: Serve) -> None:
-    """Behind a load balancer, the old one would lead to the same broken server each time."""
+    """Behind a load balancer, the old connection would lead to the same broken server again."""
 
     def handler(seen: ReceivedRequest, wire: ResponseWriter) -> None:
         if origin.connections == 1:

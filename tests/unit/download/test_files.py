@@ -22,7 +22,6 @@ from tests.unit.origin import ReceivedRequest, ResponseWriter
     "size", [0, 1, PIECE - 1, PIECE, PIECE + 1, PIECE * 8, PIECE * 8 + 1, SEGMENT * 12 + 17]
 )
 def test_file_of_any_size_arrives(serve: Serve, algorithm: str, size: int) -> None:
-    """Both digests; an empty file makes no request, and a small one only one."""
     content = pattern(size)
     engine, origin = serve(files_of({"x": content}))
     engine.url_of = lambda _: f"{origin.url}/x"
@@ -33,7 +32,6 @@ def test_file_of_any_size_arrives(serve: Serve, algorithm: str, size: int) -> No
 
 
 def test_first_segment_is_requested_alone(serve: Serve) -> None:
-    """No other range of a file is requested before the first response."""
     content = pattern(SEGMENT * 8)
     asked: list[int] = []
 
@@ -50,7 +48,6 @@ def test_first_segment_is_requested_alone(serve: Serve) -> None:
 
 
 def test_small_files_share_few_connections(serve: Serve) -> None:
-    """Hundreds of small files need no more connections than the concurrency limit."""
     files = {f"d{i % 7}/f{i}": pattern(i * 3, i) for i in range(1, 300)}
     engine, origin = serve(files_of(files))
     engine.fetch(*(entry(path, content, "gitsha1") for path, content in files.items()))
@@ -60,7 +57,6 @@ def test_small_files_share_few_connections(serve: Serve) -> None:
 
 
 def test_files_are_closed_afterwards(serve: Serve) -> None:
-    """A fetch leaves no open file behind, whether it succeeds or fails."""
     content = pattern(SEGMENT * 6)
     engine, _ = serve(files_of({"big": content, "wrong": content[::-1]}))
     engine.fetch(entry("big", content))

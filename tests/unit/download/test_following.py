@@ -26,7 +26,7 @@ def engine(tmp_path: Path) -> Iterator[EngineHarness]:
 def following(
     engine: EngineHarness, files: int, pieces: int
 ) -> Iterator[tuple[MemorySource, Transfer]]:
-    """Follow a peer that has one byte of each file. Afterwards it has all, and they must arrive."""
+    """Start to download from a peer that has one byte of each file, and finish on exit."""
     peer = MemorySource(engine.clock, {f"{n:03}": pattern(pieces * PIECE, n) for n in range(files)})
     peer.prefixes = dict.fromkeys(peer.files, 1)
     running = engine.start(
@@ -51,7 +51,6 @@ def announce(peer: MemorySource, transfer: Transfer, offset: int) -> None:
 
 @pytest.mark.parametrize("files", [TOP_UPS, 64])
 def test_requests_do_not_grow_with_the_files_in_flight(engine: EngineHarness, files: int) -> None:
-    """The files take turns."""
     with following(engine, files, 1) as (peer, transfer):
         for poll in range(10):
             announce(peer, transfer, 2 + poll)
@@ -61,7 +60,6 @@ def test_requests_do_not_grow_with_the_files_in_flight(engine: EngineHarness, fi
 
 
 def test_announced_bytes_are_requested_within_two_seconds(engine: EngineHarness) -> None:
-    """Even with more files than the ration covers, and without a further announcement."""
     with following(engine, 200, 1) as (peer, transfer):
         announce(peer, transfer, 2)
         engine.clock.advance(2)
@@ -97,7 +95,9 @@ def test_only_a_follower_that_is_behind_reads_one_file_on_several_streams(
 def test_a_large_buffer_is_filled_and_written_as_one(
     engine: EngineHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    sizes, append, content = [], AppendOnlyFile.append, pattern(41 * PIECE + 5)
+    sizes = []
+    append = AppendOnlyFile.append
+    content = pattern(41 * PIECE + 5)
     monkeypatch.setattr(
         AppendOnlyFile, "append", lambda file, view: (sizes.append(len(view)), append(file, view))
     )
@@ -116,10 +116,11 @@ def test_large_buffers_leave_fewer_streams_within_a_memory_limit() -> None:
 def test_large_buffers_do_not_lengthen_slow_requests(
     engine: EngineHarness, speed: float, limit: int
 ) -> None:
-    """Peers would see only one stream's bytes for that long, and take the line for stalled."""
+    """During a long request, peers would see so few new bytes that they suspect a stall."""
     content = pattern(40 * PIECE)
     hub = MemorySource(engine.clock, {"f": content}, name="", streams=8, bytes_per_second=speed)
-    engine.workers.buffer_pieces, engine.origin = 4, lambda: hub
+    engine.workers.buffer_pieces = 4
+    engine.origin = lambda: hub
     engine.scheduler.change(concurrency=8, bytes_per_second=limit)
     engine.fetch(entry("f", content))
     assert {wanted.end - wanted.start for wanted in hub.asked} == {PIECE}

@@ -53,7 +53,6 @@ class BlockingHandler:
 
 @pytest.mark.parametrize("concurrency", [1, 3])
 def test_concurrency_limit_holds_across_downloads(serve: Serve, concurrency: int) -> None:
-    """However many downloads run, no more requests than allowed are under way at once."""
     handler = BlockingHandler()
     engine, _ = serve(handler)
     engine.scheduler.change(concurrency=concurrency, bytes_per_second=0)
@@ -67,7 +66,6 @@ def test_concurrency_limit_holds_across_downloads(serve: Serve, concurrency: int
 
 
 def test_concurrency_changes_while_a_download_runs(serve: Serve) -> None:
-    """A higher limit starts more requests at once; a lower one starts none until enough ended."""
     handler = BlockingHandler()
     engine, _ = serve(handler)
     engine.scheduler.change(concurrency=2, bytes_per_second=0)
@@ -113,7 +111,6 @@ def test_a_high_bandwidth_is_used_in_large_reads(rate: int, at_once: int) -> Non
 
 
 def test_bandwidth_changes_while_a_download_runs(serve: Serve) -> None:
-    """Lifting the limit lets a waiting download finish without the clock."""
     engine, _ = serve(ranges_of(CONTENT))
     engine.scheduler.change(concurrency=2, bytes_per_second=1024)
     running = engine.start(entry("f", CONTENT))
@@ -125,7 +122,6 @@ def test_bandwidth_changes_while_a_download_runs(serve: Serve) -> None:
 
 
 def test_waiting_for_bandwidth_is_no_stall(serve: Serve) -> None:
-    """A download that its own node throttles does not time out."""
     content = pattern(SEGMENT * 4)
     engine, origin = serve(ranges_of(content))
     engine.scheduler.change(concurrency=1, bytes_per_second=256)
@@ -135,7 +131,6 @@ def test_waiting_for_bandwidth_is_no_stall(serve: Serve) -> None:
 
 
 def test_cancellation_ends_a_wait_for_a_limit(serve: Serve) -> None:
-    """Cancellation reaches downloads that wait for bandwidth and for a request's slot."""
     handler = BlockingHandler()
     engine, _ = serve(handler)
     engine.scheduler.change(concurrency=1, bytes_per_second=0)
@@ -157,7 +152,6 @@ def test_cancellation_ends_a_wait_for_a_limit(serve: Serve) -> None:
 
 
 def test_unused_bandwidth_is_given_back() -> None:
-    """Unused tokens return to the bucket, up to its burst size."""
     limits = Bandwidth(ManualClock(), bytes_per_second=1 << 15)
     assert limits.take(1 << 20, lambda: False) == 1 << 15
     limits.refund(1 << 15)
@@ -168,7 +162,6 @@ def test_unused_bandwidth_is_given_back() -> None:
 
 
 def test_many_downloads_with_little_memory_all_end(serve: Serve) -> None:
-    """Twelve downloads of several files finish whatever their order."""
     engine, _ = serve(ranges_of(CONTENT))
     runs = [engine.start(*(entry(f"{n}-{part}", CONTENT) for part in range(3))) for n in range(12)]
     for running in runs:
@@ -206,7 +199,6 @@ def test_stalled_range_is_resumed_at_its_last_byte(serve: Serve, sent: int) -> N
 
 
 def test_trickle_is_no_stall(serve: Serve) -> None:
-    """A source that sends a byte now and then is slow, not silent."""
     content = pattern(5)
     step = threading.Semaphore(0)
 
@@ -227,8 +219,6 @@ def test_trickle_is_no_stall(serve: Serve) -> None:
 
 
 def test_source_that_stays_silent_is_given_up(serve: Serve) -> None:
-    """Six silent requests, each waited for twice as long, end the attempt as a timeout."""
-
     def handler(seen: ReceivedRequest, wire: ResponseWriter) -> str:
         wire.wait_for_hangup()
         return HANG_UP
@@ -245,7 +235,6 @@ def test_source_that_stays_silent_is_given_up(serve: Serve) -> None:
 def test_a_pause_that_the_source_asks_for_is_reported_once(
     serve: Serve, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Each stream that meets it renews the same text, and the log gets it once."""
     engine, _ = serve(lambda seen, wire: wire.respond(429, Retry_After="300"))
     running = engine.start(*(entry(name, CONTENT) for name in "abcd"))
     engine.clock.advance(299)
@@ -305,13 +294,11 @@ def test_retry_delays_grow_with_jitter(serve: Serve) -> None:
 def test_retry_after_is_honoured_within_bounds(
     serve: Serve, retry_after: Callable[[EngineHarness], str], least: float, most: float
 ) -> None:
-    """Seconds and dates count, up to ten minutes; invalid values are ignored."""
     (pause,) = retry_delays(serve, retry_after, 1, step_seconds=max(0.05, least / 100))
     assert least <= pause <= most
 
 
 def test_progress_resets_the_retry_count(serve: Serve) -> None:
-    """A source that gets a little further each time is never given up."""
     content = pattern(40)
 
     def handler(seen: ReceivedRequest, wire: ResponseWriter) -> str:

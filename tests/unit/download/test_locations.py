@@ -1,4 +1,4 @@
-"""Where a file's ranges go, and how often the hub is asked for that."""
+"""Tests to which URL range requests go, and how often the hub is asked for that URL."""
 
 from __future__ import annotations
 
@@ -96,7 +96,6 @@ def statuses(hub: HuggingFaceHub) -> set[int]:
 def test_the_hub_is_asked_once_for_each_lifetime_of_a_url(
     client: Client, hub: HuggingFaceHub, clock: ManualClock
 ) -> None:
-    """One thread asks for all, also when they all find the URL expired."""
     location = FileLocation(hub.url + PATH, LARGE)
     client.read_together(location)
     assert (asked(hub), statuses(hub)) == ([""], {206})
@@ -110,7 +109,6 @@ def test_the_hub_is_asked_once_for_each_lifetime_of_a_url(
 def test_a_small_file_is_asked_for_without_a_range_only_after_a_redirect(
     client: Client, hub: HuggingFaceHub
 ) -> None:
-    """The URL that was signed for the first range is not tried for others."""
     client.read(FileLocation(hub.url + PATH, SMALL_FILE_BYTES), 0, 1, 2, 3)
     assert (asked(hub), statuses(hub)) == (["bytes=0-0", ""], {206})
 
@@ -125,10 +123,9 @@ def test_a_relative_redirect_is_followed_with_the_token(
     assert all(entry.authorized for entry in hub.requests.entries(host="hub"))
 
 
-def test_a_mirror_that_redirects_to_the_hub_costs_two_of_its_requests(
+def test_a_mirror_that_redirects_to_the_hub_costs_two_hub_requests(
     client: Client, hub: HuggingFaceHub
 ) -> None:
-    """The first range shows that the mirror's target redirects too."""
     with Origin(lambda seen, wire: wire.respond(308, Location=hub.url + PATH)) as mirror:
         client.read(FileLocation(mirror.url + PATH, LARGE), 0, 1, 2, 3)
     assert (len(mirror.seen), asked(hub), statuses(hub)) == (1, ["bytes=0-0", ""], {206})
@@ -138,11 +135,9 @@ def test_a_mirror_that_redirects_to_the_hub_costs_two_of_its_requests(
 @pytest.mark.parametrize("status", [200, 400])
 @pytest.mark.parametrize(("size", "questions"), [(LARGE, 1), (SMALL_FILE_BYTES, 0)])
 @pytest.mark.parametrize("start", ["/file", "/moved"])
-def test_a_hub_that_has_the_file_itself_gets_the_ranges(
+def test_range_requests_go_to_a_hub_that_does_not_redirect(
     client: Client, start: str, size: int, questions: int, status: int
 ) -> None:
-    """Its answer without a range is not read: here the body never comes."""
-
     def handler(seen: ReceivedRequest, wire: ResponseWriter) -> None:
         if seen.target == "/moved":
             wire.respond(307, Location="/file")
@@ -160,9 +155,7 @@ def test_a_hub_that_has_the_file_itself_gets_the_ranges(
     assert all("authorization" in seen.headers for seen in origin.seen)
 
 
-def test_the_token_is_not_sent_after_a_detour(client: Client) -> None:
-    """A chain that has left the hub does not get the credential back, in later requests either."""
-
+def test_the_token_is_not_sent_after_a_redirect_away_and_back(client: Client) -> None:
     def handler(seen: ReceivedRequest, wire: ResponseWriter) -> None:
         if seen.target == "/file":
             wire.respond(302, Location=other.url)
@@ -178,7 +171,6 @@ def test_the_token_is_not_sent_after_a_detour(client: Client) -> None:
 
 
 def test_a_refusal_of_the_hub_is_final(client: Client, hub: HuggingFaceHub) -> None:
-    """It is not taken for an expired URL."""
     hub.faults.add(Status(403), at="resolve")
     with pytest.raises(AttemptFault) as fault:
         client.read(FileLocation(hub.url + PATH, LARGE), 0)
@@ -186,7 +178,6 @@ def test_a_refusal_of_the_hub_is_final(client: Client, hub: HuggingFaceHub) -> N
 
 
 def test_an_abort_ends_one_request_and_no_other(client: Client, clock: ManualClock) -> None:
-    """One that waits for another's question ends at once, and the asker's end is not shared."""
     ended = threading.Event()
 
     def handler(seen: ReceivedRequest, wire: ResponseWriter) -> None:
@@ -197,7 +188,8 @@ def test_an_abort_ends_one_request_and_no_other(client: Client, clock: ManualClo
         else:
             wire.respond(400)
 
-    asker, waiter = Client(client.http), Client(client.http)
+    asker = Client(client.http)
+    waiter = Client(client.http)
     with Origin(handler) as origin, ThreadPoolExecutor() as pool:
         location = FileLocation(f"{origin.url}/file", LARGE)
         asking = pool.submit(asker.read, location, 0)
@@ -213,10 +205,12 @@ def test_an_abort_ends_one_request_and_no_other(client: Client, clock: ManualClo
         assert last.exception() is None
 
 
-def test_threads_that_wait_share_a_failure(client: Client, hub: HuggingFaceHub) -> None:
-    """A hub that is away is not asked by each in turn; the next try asks again."""
+def test_threads_that_wait_for_a_location_share_its_failure(
+    client: Client, hub: HuggingFaceHub
+) -> None:
     location = FileLocation(hub.url + PATH, LARGE)
-    arrived, one_at_a_time = threading.Barrier(THREADS), location._one_at_a_time
+    arrived = threading.Barrier(THREADS)
+    one_at_a_time = location._one_at_a_time
 
     def when_all_want_it(open_request: OpenRequest) -> AbstractContextManager[None]:
         arrived.wait()

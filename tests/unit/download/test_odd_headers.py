@@ -53,7 +53,6 @@ def check(status: int, headers: dict[str, str]) -> bool | RetryableFailure | Att
 
 @pytest.mark.parametrize("status", [200, 206, 404, 429, 503, 599, 999])
 def test_any_header_value_is_handled(status: int) -> None:
-    """Each malformed value is tried in each header, beside each well-formed header."""
     for name, value, other, beside in product(NAMES, ODD, NAMES, ("10", "bytes 0-9/10")):
         result = check(status, {other: beside, name: value})
         if isinstance(result, RetryableFailure):

@@ -18,7 +18,6 @@ from tests.unit.origin import HANG_UP, Origin, ReceivedRequest, ResponseWriter
 @settings(max_examples=10, derandomize=True, deadline=None)
 @given(seed=st.integers(min_value=0, max_value=2**32))
 def test_any_sequence_of_faults_ends_with_the_right_bytes(seed: int) -> None:
-    """Under random failures, cancellations and restarts, files are right or not there at all."""
     rng = random.Random(seed)  # noqa: S311 - repeats a failure by its seed
     files = {f"f{i}": pattern(rng.choice([0, 9, SEGMENT, SEGMENT * 7 + 1]), i) for i in range(4)}
 

@@ -43,7 +43,7 @@ def chunked(wire: ResponseWriter, content: bytes, status: int = 200, **headers: 
     ],
 )
 def test_a_200_is_read_by_its_content_range(span: str, length: str, *, whole: bool) -> None:
-    """ModelScope sends ranges so; a body as long as the file is the file all the same."""
+    """ModelScope sends ranges with status 200."""
     request = RangeRequest(start=10, size=100, redirected=False, now=0.0)
     assert (
         sends_whole_file(200, {"Content-Range": span, "Content-Length": length}, request) is whole
@@ -52,7 +52,6 @@ def test_a_200_is_read_by_its_content_range(span: str, length: str, *, whole: bo
 
 @pytest.mark.parametrize("status", [401, 403, 404])
 def test_refusal_is_not_retried(serve: Serve, status: int) -> None:
-    """One request, then AccessDenied with the status as its detail."""
     engine, origin = serve(lambda seen, wire: wire.respond(status, b"no"))
     fault = engine.fetch_fault(entry("f", CONTENT))
     assert fault.reason is FailureReason.ACCESS_DENIED
@@ -62,7 +61,6 @@ def test_refusal_is_not_retried(serve: Serve, status: int) -> None:
 
 @pytest.mark.parametrize("status", [204, 400, 409, 416, 429, 500, 502, 503])
 def test_failing_source_is_asked_six_times(serve: Serve, status: int) -> None:
-    """A first request and five retries, then SourceUnavailable."""
     engine, origin = serve(lambda seen, wire: wire.respond(status))
     fault = engine.fetch_fault(entry("f", CONTENT))
     assert fault.reason is FailureReason.SOURCE_UNAVAILABLE
@@ -87,7 +85,6 @@ def test_a_server_without_ranges_is_asked_for_the_whole_file(serve: Serve, statu
 
 @pytest.mark.parametrize("status", [416, 429, 502])
 def test_one_failure_is_survived(serve: Serve, status: int) -> None:
-    """A failure in the middle costs one retry of one range."""
     failed: list[int] = []
 
     def handler(seen: ReceivedRequest, wire: ResponseWriter) -> None:
@@ -108,7 +105,6 @@ def test_one_failure_is_survived(serve: Serve, status: int) -> None:
     "span", ["", "bytes 1-9/*", "bytes */*", "items 0-9/10", "bytes 0-9", "bytes -0-9/100"]
 )
 def test_wrong_range_is_not_used(serve: Serve, span: str) -> None:
-    """A 206 with a wrong or missing Content-Range, as in a multipart response, is discarded."""
     engine, _ = serve(lambda seen, wire: wire.respond(206, CONTENT, Content_Range=span))
     fault = engine.fetch_fault(entry("f", CONTENT))
     assert fault.reason is FailureReason.SOURCE_UNAVAILABLE
@@ -116,9 +112,7 @@ def test_wrong_range_is_not_used(serve: Serve, span: str) -> None:
 
 
 @pytest.mark.parametrize("total", [len(CONTENT) - 1, len(CONTENT) + 1, 0])
-def test_another_total_is_a_mismatch(serve: Serve, total: int) -> None:
-    """A 206 of a file of another size fails the attempt at once and leaves no file."""
-
+def test_a_wrong_total_in_content_range_is_an_integrity_mismatch(serve: Serve, total: int) -> None:
     def handler(seen: ReceivedRequest, wire: ResponseWriter) -> None:
         first, last = seen.byte_range
         wire.respond(206, CONTENT[first : last + 1], Content_Range=f"bytes {first}-{last}/{total}")
@@ -138,7 +132,8 @@ def test_unusual_206_is_accepted(serve: Serve, way: str) -> None:
     def handler(seen: ReceivedRequest, wire: ResponseWriter) -> None:
         first, last = seen.byte_range
         total = "*" if way == "unknown total" else len(CONTENT)
-        part, span = CONTENT[first : last + 1], f"bytes {first}-{last}/{total}"
+        part = CONTENT[first : last + 1]
+        span = f"bytes {first}-{last}/{total}"
         if way == "too long":
             part += b"more" * 100
         if way == "chunked":
@@ -153,8 +148,6 @@ def test_unusual_206_is_accepted(serve: Serve, way: str) -> None:
 
 @pytest.mark.parametrize("way", ["declared", "chunked", "unframed"])
 def test_source_without_ranges_is_used_in_one_request(serve: Serve, way: str) -> None:
-    """A 200 to the first range is read to its end, segment after segment."""
-
     def handler(seen: ReceivedRequest, wire: ResponseWriter) -> object:
         if way == "declared":
             wire.respond(200, CONTENT)
@@ -172,9 +165,7 @@ def test_source_without_ranges_is_used_in_one_request(serve: Serve, way: str) ->
     assert engine.received_bytes == len(CONTENT)
 
 
-def test_source_that_stops_honouring_ranges(serve: Serve) -> None:
-    """The part of a 200 body that was already received is skipped, not appended."""
-
+def test_received_bytes_are_skipped_if_a_source_stops_honouring_ranges(serve: Serve) -> None:
     def handler(seen: ReceivedRequest, wire: ResponseWriter) -> None:
         if seen.byte_range[0] < SEGMENT * 2:
             wire.respond_range(seen, CONTENT)
@@ -188,7 +179,6 @@ def test_source_that_stops_honouring_ranges(serve: Serve) -> None:
 
 
 def test_broken_200_is_resumed_by_skipping(serve: Serve) -> None:
-    """After a 200 breaks off, the beginning of the next 200 is skipped."""
     broken: list[ReceivedRequest] = []
 
     def handler(seen: ReceivedRequest, wire: ResponseWriter) -> object:
@@ -208,8 +198,7 @@ def test_broken_200_is_resumed_by_skipping(serve: Serve) -> None:
 
 @pytest.mark.parametrize("way", ["declared", "chunked", "chunked and longer"])
 @pytest.mark.parametrize("size", [300, SEGMENT * 5 + 100])
-def test_page_in_place_of_a_file(serve: Serve, size: int, way: str) -> None:
-    """A proxy's page with status 200 fails by its size, is named, and never becomes the file."""
+def test_a_web_page_in_place_of_a_file_is_rejected(serve: Serve, size: int, way: str) -> None:
     content = pattern(size)
     kind = "text/html; charset=utf-8"
 
@@ -251,7 +240,6 @@ def test_compressed_body_is_not_taken_for_content(serve: Serve, status: int) -> 
 
 @pytest.mark.parametrize("way", ["declared", "chunked", "hang up"])
 def test_short_body_is_resumed_at_its_last_byte(serve: Serve, way: str) -> None:
-    """A range that ends early is continued with the first missing byte."""
     cut: set[int] = set()
 
     def handler(seen: ReceivedRequest, wire: ResponseWriter) -> object:
@@ -281,7 +269,6 @@ def test_short_body_is_resumed_at_its_last_byte(serve: Serve, way: str) -> None:
 
 @pytest.mark.parametrize("at", [0, SEGMENT * 3 + 1, len(CONTENT) - 1])
 def test_flipped_byte_is_found(serve: Serve, at: int) -> None:
-    """Content of the right size with one wrong bit fails, and only its own file is discarded."""
     other = pattern(SEGMENT * 2, 7)
     flipped = bytearray(CONTENT)
     flipped[at] ^= 1
@@ -299,7 +286,7 @@ def test_flipped_byte_is_found(serve: Serve, at: int) -> None:
 
 
 def test_flipped_byte_of_a_small_file_is_found(serve: Serve) -> None:
-    """It is hashed on the stream's own thread."""
+    """A small file takes another path: it is hashed on the stream's own thread."""
     content = pattern(100)
     engine, _ = serve(ranges_of(content[::-1]))
     assert engine.fetch_fault(entry("f", content)).reason is FailureReason.INTEGRITY_MISMATCH
@@ -308,7 +295,6 @@ def test_flipped_byte_of_a_small_file_is_found(serve: Serve) -> None:
 
 @pytest.mark.parametrize("digest", ["sha256", "gitsha1"])
 def test_empty_file_is_verified_too(serve: Serve, digest: str) -> None:
-    """An empty file with a wrong digest fails without a request."""
     engine, origin = serve(lambda seen, wire: wire.respond(200))
     fault = engine.fetch_fault(replace(entry("f", b"x", digest), size_bytes=0))
     assert fault.reason is FailureReason.INTEGRITY_MISMATCH

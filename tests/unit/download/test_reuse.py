@@ -40,7 +40,6 @@ def second_revision(node: NodeHarness, files: dict[str, bytes] = SECOND) -> str:
 
 
 def test_only_what_changed_is_downloaded_and_stored(node: NodeHarness, first: str) -> None:
-    """Hub requests use the new artifact's own credential, and each byte is stored once."""
     second = second_revision(node)
     assert node.hub.fetched == ["config.json"]
     assert sorted(node.hub.sampled) == [
@@ -59,7 +58,6 @@ def test_only_what_changed_is_downloaded_and_stored(node: NodeHarness, first: st
 
 
 def test_removing_a_tree_frees_only_its_unshared_files(node: NodeHarness, first: str) -> None:
-    """The other tree stays intact, and the metric counts the freed bytes."""
     second = second_revision(node)
     node.unpublish("u1")
     node.clock.advance(700)
@@ -93,8 +91,9 @@ def test_a_file_whose_sample_differs_is_not_linked(node: NodeHarness, first: str
 def test_hashing_a_local_file_counts_as_progress(
     node: NodeHarness, first: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It takes minutes for a large model, and waiting calls need an estimate of its end."""
-    hashed, go_on = threading.Event(), threading.Event()
+    """Hashing a large model takes minutes, and waiting calls need an estimate."""
+    hashed = threading.Event()
+    go_on = threading.Event()
 
     def compare_and_block(*arguments, **_):
         damage = comparing.compare(*arguments)
@@ -111,8 +110,9 @@ def test_hashing_a_local_file_counts_as_progress(
     assert "10.0 KiB of 10.0 KiB" in message
 
 
-def test_damage_does_not_spread(node: NodeHarness, first: str) -> None:
-    """A corrupt file is not linked; both trees download it again."""
+def test_a_corrupt_file_is_downloaded_again_instead_of_linked(
+    node: NodeHarness, first: str
+) -> None:
     node.unpublish("u1")
     damaged = b"\xff" * 10 + WEIGHTS[10:]
     (node.tree(first) / "w/model.bin").write_bytes(damaged)
@@ -126,7 +126,6 @@ def test_damage_does_not_spread(node: NodeHarness, first: str) -> None:
 
 
 def test_a_duplicate_file_is_linked_twice(node: NodeHarness, first: str) -> None:
-    """Files with the same content need only one sample."""
     files = SECOND | {"copy/model.bin": WEIGHTS}
     second = second_revision(node, files)
     assert node.hub.fetched == ["config.json"]
@@ -138,7 +137,6 @@ def test_a_duplicate_file_is_linked_twice(node: NodeHarness, first: str) -> None
 def test_a_failure_on_any_thread_fails_the_attempt_after_all_have_ended(
     node: NodeHarness, first: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Here the damaged tree cannot be removed."""
     for path in ("w/model.bin", "w/other.bin"):
         (node.tree(first) / path).write_bytes(bytes(len(WEIGHTS)))
     node.hub.sample = lambda *_: bytes(4096)  # type: ignore[method-assign]
@@ -149,7 +147,7 @@ def test_a_failure_on_any_thread_fails_the_attempt_after_all_have_ended(
 
 
 def begin_second_revision(node: NodeHarness) -> str:
-    """Let it share the weights and wait for its changed file; return the digest."""
+    """Start a revision that shares the weights and waits for its new file; return its digest."""
     node.hub.gate.clear()
     digest = node.add_artifact("next", "team-b", repository="org/next", files=SECOND)
     node.publish(digest, "u2", namespace="team-b", name="next")
@@ -158,11 +156,12 @@ def begin_second_revision(node: NodeHarness) -> str:
 
 
 @pytest.mark.parametrize("killed", [False, True])
-def test_an_idle_download_holds_nothing_of_another_tree(
+def test_an_idle_download_keeps_no_links_to_another_tree(
     node: NodeHarness, first: str, monkeypatch: pytest.MonkeyPatch, *, killed: bool
 ) -> None:
-    """So removing a tree frees its files; the next attempt proves access again."""
-    digest, weights = begin_second_revision(node), node.tree(first) / "w/model.bin"
+    """Otherwise removing that tree would free no space."""
+    digest = begin_second_revision(node)
+    weights = node.tree(first) / "w/model.bin"
     if killed:
         monkeypatch.setattr(ingest, "drop_reused", lambda _: None)
     partials = node.plugin._cache.partials
@@ -180,8 +179,8 @@ def test_an_idle_download_holds_nothing_of_another_tree(
 def test_a_file_that_is_found_damaged_during_a_download_is_not_published(
     node: NodeHarness, first: str
 ) -> None:
-    """It rots after it was shared, and a third revision finds that out."""
-    digest, weights = begin_second_revision(node), node.tree(first) / "w/model.bin"
+    digest = begin_second_revision(node)
+    weights = node.tree(first) / "w/model.bin"
     before = weights.stat()
     weights.write_bytes(WEIGHTS[::-1])
     os.utime(weights, ns=(before.st_atime_ns, before.st_mtime_ns))
@@ -197,10 +196,9 @@ def test_a_file_that_is_found_damaged_during_a_download_is_not_published(
 
 @pytest.mark.usefixtures("first")
 @pytest.mark.parametrize("holds", ["another revision", "a whole partial"])
-def test_a_digest_alone_gets_neither_shared_files_nor_a_partial(
+def test_knowing_a_digest_gives_no_access_to_shared_or_partial_files(
     node: NodeHarness, holds: str
 ) -> None:
-    """Another namespace names the digest, and has no hub that would list or send the files."""
     if holds == "a whole partial":
         node.hub.sample_fault = AttemptFault(FailureReason.SOURCE_UNAVAILABLE)
         node.disk.fail_sync = lambda path: path.name == "published"
@@ -222,7 +220,6 @@ def test_verify_reads_shared_files_once(
     capsys: pytest.CaptureFixture[str],
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """A shared file counts in the totals, and is reported as damaged, for each of its trees."""
     second = second_revision(node)
     compare = Mock(side_effect=comparing.compare)
     monkeypatch.setattr(tree_check, "compare", compare)
@@ -242,8 +239,7 @@ def shared_inodes(one: Path, other: Path) -> set[int]:
     return {p.stat().st_ino for p in one.rglob("*")} & {p.stat().st_ino for p in other.rglob("*")}
 
 
-def test_a_damaged_file_takes_every_tree_that_links_it(node: NodeHarness, first: str) -> None:
-    """However many revisions there are, and whichever of them it was found in."""
+def test_a_damaged_file_invalidates_every_tree_that_links_it(node: NodeHarness, first: str) -> None:
     for number in range(10):
         files = FIRST | {"config.json": b"%d" % number}
         name = f"next-{number}"
@@ -255,10 +251,10 @@ def test_a_damaged_file_takes_every_tree_that_links_it(node: NodeHarness, first:
     assert not trees.markers()
 
 
-def test_other_trees_are_looked_at_once_for_all_borrowed_files(
+def test_other_trees_are_checked_once_for_all_reused_files(
     node: NodeHarness, first: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Otherwise a seal would cost the files times the node's trees."""
+    """Otherwise sealing would read every tree of the node once per file."""
     doubted = Mock(return_value=False)
     monkeypatch.setattr(Trees, "watch_damage", lambda _: doubted)
     second_revision(node)

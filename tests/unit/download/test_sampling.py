@@ -26,7 +26,7 @@ ENTRY = ManifestEntry("a b", len(CONTENT), "sha256:" + hashlib.sha256(CONTENT).h
 
 
 class SkippedPauses(Cancellation):
-    """Lets each pause pass at once."""
+    """A clock on which every wait ends at once."""
 
     def pause(self, clock, seconds):
         clock.advance(seconds)
@@ -50,7 +50,6 @@ def sample(
 
 
 def test_the_sample_comes_from_the_redirects_target() -> None:
-    """The redirect is followed, without the credential."""
     with Origin(lambda seen, wire: wire.respond_range(seen, CONTENT)) as content:
         with Origin(lambda seen, wire: wire.respond(302, Location=f"{content.url}/x")) as hub:
             assert sample(hub.url) == CONTENT[1000:1100]
@@ -59,7 +58,6 @@ def test_the_sample_comes_from_the_redirects_target() -> None:
 
 
 def test_a_small_file_is_sampled_from_a_200_response() -> None:
-    """The range is cut out of the full body."""
     with Origin(lambda seen, wire: wire.respond(200, CONTENT)) as hub:
         assert sample(hub.url) == CONTENT[1000:1100]
 
@@ -75,8 +73,6 @@ def test_a_small_file_is_sampled_from_a_200_response() -> None:
 def test_other_responses_fail_with_their_reason(
     status: int, body: bytes, reason: FailureReason
 ) -> None:
-    """A refusal, a login page and repeated server errors are no proof of access."""
-
     def handler(seen: ReceivedRequest, wire: ResponseWriter) -> None:
         wire.respond(status, body)
 
@@ -89,7 +85,7 @@ def test_other_responses_fail_with_their_reason(
 @pytest.mark.parametrize(
     ("status", "headers", "times"), [(429, {"Retry-After": "30"}, 1), (503, {}, RETRIES)]
 )
-def test_a_passing_failure_is_waited_out(status, headers, times, patient):
+def test_a_sample_is_retried_after_a_temporary_failure(status, headers, times, patient):
     """Giving up means downloading the whole file again, unless a peer can send it."""
 
     def handler(seen: ReceivedRequest, wire: ResponseWriter) -> None:
@@ -111,7 +107,6 @@ def test_a_hub_that_ignores_ranges_is_asked_once() -> None:
 
 
 def test_a_cancelled_attempt_is_not_retried() -> None:
-    """Cancellation ends the retry delay, and no further request is sent."""
     cancellation = Cancellation()
 
     def handler(seen: ReceivedRequest, wire: ResponseWriter) -> None:

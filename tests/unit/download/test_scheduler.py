@@ -1,4 +1,4 @@
-"""Which ranges are requested where: streams, memory, and sources that come, go, lag and lie."""
+"""Tests which ranges the scheduler requests from which source, as sources change or fail."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def hub_of(engine: EngineHarness, files: dict[str, bytes], speed: float = 0) -> 
 
 
 def from_peers(*peers: Source) -> Callable[[Transfer], None]:
-    """Return a steering that uses some peers until all have failed."""
+    """Return a `steer` function that uses some peers until all have failed."""
 
     def steer(transfer: Transfer) -> None:
         left = list(peers)
@@ -60,7 +60,7 @@ def from_peers(*peers: Source) -> Callable[[Transfer], None]:
 
 
 def with_origin(*peers: Source) -> Callable[[Transfer], None]:
-    """Return a steering that uses the origin and some peers at once."""
+    """Return a `steer` function that uses the origin and some peers at once."""
 
     def steer(transfer: Transfer) -> None:
         transfer.use(peers, origin=True)
@@ -71,7 +71,6 @@ def with_origin(*peers: Source) -> Callable[[Transfer], None]:
 
 @pytest.mark.parametrize(("count", "size"), [(1, SEGMENT * 200), (30, SEGMENT * 9), (200, 100)])
 def test_all_streams_are_used(engine: EngineHarness, count: int, size: int) -> None:
-    """The concurrency is reached whatever the files, and every file that can be is in flight."""
     files = dict.fromkeys((f"{number:03}" for number in range(count)), pattern(size))
     hub = hub_of(engine, files)
     hub.silent_from = 0
@@ -87,8 +86,8 @@ def test_all_streams_are_used(engine: EngineHarness, count: int, size: int) -> N
 def test_a_large_node_hashes_sixteen_files_at_once(
     engine: EngineHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """No hash gets past its first piece before sixteen have reached theirs."""
-    together, hash_next = threading.Barrier(16), IncomingFile.hash_next
+    together = threading.Barrier(16)
+    hash_next = IncomingFile.hash_next
 
     def meeting(file: IncomingFile) -> bool:
         if not file.hashed_bytes:
@@ -109,7 +108,6 @@ def test_a_large_node_hashes_sixteen_files_at_once(
 
 
 def test_a_stream_with_a_file_of_its_own_makes_long_requests(engine: EngineHarness) -> None:
-    """One request shows the speed, and the next takes the rest."""
     engine.scheduler.change(concurrency=2, bytes_per_second=0)
     files = dict.fromkeys("abcd", pattern(PIECE * 100))
     hub = hub_of(engine, files)
@@ -121,9 +119,9 @@ def test_a_stream_with_a_file_of_its_own_makes_long_requests(engine: EngineHarne
 
 
 def test_bytes_ahead_of_the_hash_stay_within_the_budget(engine: EngineHarness) -> None:
-    """While the first range is held up the others stop, and then the file is asked for once."""
     hub = hub_of(engine, ONE)
-    first, opened = threading.Event(), hub.open
+    first = threading.Event()
+    opened = hub.open
 
     def open_(wanted):
         body = opened(wanted)
@@ -142,7 +140,6 @@ def test_bytes_ahead_of_the_hash_stay_within_the_budget(engine: EngineHarness) -
 
 
 def test_one_file_keeps_every_stream_busy(engine: EngineHarness) -> None:
-    """The memory that is spared for other tenants does not cost a stream."""
     files = {"f": pattern(SEGMENT * 80)}
     hub = hub_of(engine, files, speed=SEGMENT)
     hub.answer_seconds = 0.25
@@ -160,8 +157,8 @@ def test_one_file_keeps_every_stream_busy(engine: EngineHarness) -> None:
     ("latency", "memory", "pieces"),
     [(0.25, 8, [*range(1, 9)]), (0.01, 8, [1] * 8), (0.25, 4, [1] * 8), (0.25, 30, [1] * 8)],
 )
-def test_the_first_requests_are_staggered(engine, latency, memory, pieces):
-    """That is left out at a near source, if memory is scarce, and if the whole file fits in it."""
+def test_first_requests_to_a_distant_source_differ_in_length(engine, latency, memory, pieces):
+    """They do not at a near source, if memory is scarce, or if the whole file fits in memory."""
     engine.scheduler.budget = Budget(8, memory * SEGMENT)
     hub = hub_of(engine, ONE, speed=PIECE)
     hub.answer_seconds = latency
@@ -172,7 +169,6 @@ def test_the_first_requests_are_staggered(engine, latency, memory, pieces):
 
 @pytest.mark.parametrize("size", [PIECE * 9, SEGMENT * 3 + PIECE * 8])
 def test_the_streams_share_the_end_of_a_file(engine, size):
-    """A file of a few full requests takes half the time if all eight streams fetch it."""
     files = {"f": pattern(size)}
     hub = hub_of(engine, files, speed=SEGMENT)
     hub.answer_seconds = 0.01
@@ -181,14 +177,16 @@ def test_the_streams_share_the_end_of_a_file(engine, size):
     assert sum(wanted.end - wanted.start for wanted in hub.asked) == len(files["f"])
 
 
-def test_crumbs_ahead_of_the_hash_count_as_the_buffers_that_they_take(engine):
-    """A source holds the first range up, and ends every other after one byte."""
+def test_tiny_read_ahead_ranges_count_as_whole_buffers(engine):
+    """The source delays the first range, and ends every other one after one byte."""
     hub = hub_of(engine, ONE)
-    first, opened = threading.Event(), hub.open
+    first = threading.Event()
+    opened = hub.open
 
     def open_(wanted):
         body = opened(wanted)
-        read, lengths = body.stream.read_into, iter([1, 0])
+        read = body.stream.read_into
+        lengths = iter([1, 0])
         if not wanted.start:
             body.stream.read_into = lambda view: first.wait() and read(view)
         elif not first.is_set():
@@ -219,20 +217,17 @@ def test_crumbs_ahead_of_the_hash_count_as_the_buffers_that_they_take(engine):
 def test_memory_follows_the_setting_and_the_containers_limit(
     concurrency: int, limit_mib: int | None, streams: int, ahead_mib: int
 ) -> None:
-    """A low limit first shortens the ranges ahead, and then takes streams away."""
     limit = limit_mib and limit_mib * MIB
     assert Budget.of(concurrency, 2 * MIB, limit) == Budget(streams, ahead_mib * MIB)
 
 
 def test_streams_stay_within_the_limit_of_open_files(monkeypatch, caplog):
-    """The log names the limit to raise."""
     monkeypatch.setattr(resource, "getrlimit", lambda _: (256, 256))
     assert Scheduler(SystemClock(), concurrency=64).budget.streams == 32
     assert "limit of open files allows 32 of the 64" in caplog.text
 
 
 def test_downloads_share_the_streams_and_their_threads(engine: EngineHarness) -> None:
-    """A later download gets the next free streams, and brings no thread."""
     others = set(threading.enumerate())
     hub = hub_of(engine, {"a": CONTENT, "b": CONTENT}, speed=SEGMENT / 4)
     runs = [engine.start(entry("a", CONTENT))]
@@ -251,8 +246,8 @@ def test_downloads_share_the_streams_and_their_threads(engine: EngineHarness) ->
 
 
 def test_a_peer_is_asked_only_for_what_it_has(engine: EngineHarness) -> None:
-    """No request waits at a peer, and `wake` brings the next bytes."""
-    hub, peer = hub_of(engine, ONE), MemorySource(engine.clock, ONE)
+    hub = hub_of(engine, ONE)
+    peer = MemorySource(engine.clock, ONE)
     peer.prefixes["f"] = 0
     running = engine.start(*entries(ONE), steer=from_peers(peer))
     engine.clock.advance(1)
@@ -266,10 +261,10 @@ def test_a_peer_is_asked_only_for_what_it_has(engine: EngineHarness) -> None:
 
 
 @pytest.mark.parametrize(("missing", "requests"), [(1, 1), (0, 4)])
-def test_no_request_runs_ahead_at_a_peer_that_lacks_the_end(
+def test_nothing_is_read_ahead_from_a_peer_that_is_still_downloading(
     engine: EngineHarness, missing: int, requests: int
 ) -> None:
-    """In a line of nodes, every hop would wait for those bytes."""
+    """Bytes that are read ahead cannot be passed on yet, which would delay every later node."""
     peer = MemorySource(engine.clock, ONE)
     peer.prefixes["f"], peer.silent_from = len(CONTENT) - missing, 0
     running = engine.start(*entries(ONE), steer=from_peers(peer))
@@ -280,14 +275,13 @@ def test_no_request_runs_ahead_at_a_peer_that_lacks_the_end(
 
 
 def test_requests_to_a_slow_source_stay_short(engine: EngineHarness) -> None:
-    """What runs ahead of them cannot be passed on to peers."""
+    """Bytes that are read ahead cannot be passed on to peers until the request before ends."""
     hub = hub_of(engine, ONE, speed=PIECE)
     engine.fetch(*entries(ONE))
     assert {wanted.end - wanted.start for wanted in hub.asked} == {PIECE}
 
 
-def test_peers_of_nearly_one_speed_all_keep_sending(engine: EngineHarness) -> None:
-    """The two fastest could take all eight streams, but have only two of the four links."""
+def test_peers_of_similar_speed_all_get_requests(engine: EngineHarness) -> None:
     peers = [
         MemorySource(engine.clock, ONE, name=str(n), bytes_per_second=PIECE + n) for n in range(4)
     ]
@@ -298,7 +292,6 @@ def test_peers_of_nearly_one_speed_all_keep_sending(engine: EngineHarness) -> No
 
 
 def test_a_peers_streams_are_shared_by_all_downloads(engine: EngineHarness) -> None:
-    """Sources of one name are one server."""
     peers = [MemorySource(engine.clock, {name: CONTENT}, streams=3) for name in "ab"]
     runs = []
     for peer in peers:
@@ -312,7 +305,6 @@ def test_a_peers_streams_are_shared_by_all_downloads(engine: EngineHarness) -> N
 
 
 def test_sources_change_without_losing_a_byte(engine: EngineHarness) -> None:
-    """The requests of a source that goes end at once, and the next continues each of them."""
     hub_of(engine, ONE, speed=PIECE)
     peer = MemorySource(engine.clock, ONE)
     running = engine.start(*entries(ONE), steer=with_origin())
@@ -325,9 +317,9 @@ def test_sources_change_without_losing_a_byte(engine: EngineHarness) -> None:
 
 
 def test_withheld_files_are_left_to_peers(engine: EngineHarness) -> None:
-    """The origin gets no request for them."""
     files = {"new": CONTENT, "old": CONTENT}
-    hub, peer = hub_of(engine, files), MemorySource(engine.clock, files)
+    hub = hub_of(engine, files)
+    peer = MemorySource(engine.clock, files)
     peer.prefixes["new"] = 0
 
     def steer(transfer: Transfer) -> None:
@@ -350,7 +342,6 @@ def test_a_late_range_goes_to_a_faster_source(engine: EngineHarness, *, silent: 
 
 
 def test_a_source_that_was_late_still_sends_what_no_other_source_has(engine):
-    """The fast source has only the beginning, as a head's helper may."""
     fast = MemorySource(engine.clock, ONE, name="fast", bytes_per_second=SEGMENT)
     fast.prefixes = {"f": 2 * SEGMENT}
     slow = MemorySource(engine.clock, ONE, name="slow", bytes_per_second=SEGMENT / 100)
@@ -362,8 +353,8 @@ def test_a_source_that_was_late_still_sends_what_no_other_source_has(engine):
     assert busy
 
 
-def test_a_new_source_gets_a_range_where_a_slow_one_has_them_all(engine):
-    """A small model is one request, so nobody would learn that the new source is faster."""
+def test_a_new_source_takes_over_a_range_from_a_slow_one(engine):
+    """A small model is one request, so the new source's speed would otherwise never be measured."""
     files = {"f": CONTENT[: 4 * SEGMENT]}
     slow = MemorySource(engine.clock, files, name="slow", bytes_per_second=SEGMENT / 100)
     running = engine.start(*entries(files), steer=from_peers(slow))
@@ -374,15 +365,14 @@ def test_a_new_source_gets_a_range_where_a_slow_one_has_them_all(engine):
 
 
 def test_a_peer_that_fails_is_replaced_by_the_origin(engine: EngineHarness) -> None:
-    """The origin continues at the first missing byte."""
-    hub, peer = hub_of(engine, ONE), MemorySource(engine.clock, ONE, streams=1)
+    hub = hub_of(engine, ONE)
+    peer = MemorySource(engine.clock, ONE, streams=1)
     peer.silent_from = SEGMENT * 7 + 5
     engine.start(*entries(ONE), steer=from_peers(peer)).finish()
     assert min(wanted.start for wanted in hub.asked) == peer.silent_from
 
 
-def test_without_an_origin_the_last_peer_ends_the_transfer(engine: EngineHarness) -> None:
-    """The reason is not the peer's, because another node may bring the tree."""
+def test_without_an_origin_the_transfer_fails_with_its_last_peer(engine: EngineHarness) -> None:
     engine.origin = lambda: None
     fault = engine.start(
         *entries(ONE), steer=from_peers(MemorySource(engine.clock, WRONG))
@@ -393,7 +383,6 @@ def test_without_an_origin_the_last_peer_ends_the_transfer(engine: EngineHarness
 
 
 def test_a_failed_origin_does_not_end_what_a_peer_can_finish(engine: EngineHarness) -> None:
-    """Its wrong bytes no longer count as progress."""
     hub_of(engine, WRONG)
     peer = MemorySource(engine.clock, ONE)
     peer.prefixes["f"] = 0
@@ -405,8 +394,8 @@ def test_a_failed_origin_does_not_end_what_a_peer_can_finish(engine: EngineHarne
     assert engine.counted == {ByteSource.HUB: 0, ByteSource.PEER: len(CONTENT)}
 
 
-def test_a_wrong_file_of_two_senders_comes_again_from_one(engine: EngineHarness) -> None:
-    """That settles the blame: the honest peer is never dropped."""
+def test_a_corrupt_file_from_two_sources_is_fetched_again_from_one(engine: EngineHarness) -> None:
+    """A second mismatch then identifies the faulty source, so an honest peer is never dropped."""
     liar = MemorySource(engine.clock, WRONG, name="liar", bytes_per_second=SEGMENT * 2)
     honest = MemorySource(engine.clock, ONE, name="honest", bytes_per_second=SEGMENT)
     failed: dict[Source, AttemptFault] = {}
@@ -423,8 +412,9 @@ def test_a_wrong_file_of_two_senders_comes_again_from_one(engine: EngineHarness)
     assert engine.received_bytes == len(CONTENT)
 
 
-def test_a_file_leaves_its_one_sender_when_it_is_withheld(engine: EngineHarness) -> None:
-    """The origin, which began a wrong file again, stays in use for the other files."""
+def test_a_restarted_file_changes_source_when_withheld_from_the_origin(
+    engine: EngineHarness,
+) -> None:
     hub_of(engine, WRONG).silent_from = 9
     engine.fetch_fault(*entries(ONE))
     hub = hub_of(engine, ONE, speed=SEGMENT)
@@ -439,14 +429,12 @@ def test_a_file_leaves_its_one_sender_when_it_is_withheld(engine: EngineHarness)
 def test_any_error_of_the_store_ends_the_transfer(
     engine: EngineHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """After the last piece no stream is left to meet it."""
     monkeypatch.setattr(IncomingFile, "hexdigest", Mock(side_effect=MemoryError))
     hub_of(engine, ONE)
     assert isinstance(engine.start(*entries(ONE)).outcome(), MemoryError)
 
 
 def test_wrong_bytes_of_an_earlier_attempt_are_not_the_origins_fault(engine: EngineHarness) -> None:
-    """The file comes again within the same attempt."""
     hub_of(engine, WRONG).silent_from = SEGMENT + 9
     assert engine.fetch_fault(*entries(ONE)).reason is FailureReason.SOURCE_UNAVAILABLE
     assert engine.resumable(*entries(ONE)) == SEGMENT + 9
@@ -456,7 +444,6 @@ def test_wrong_bytes_of_an_earlier_attempt_are_not_the_origins_fault(engine: Eng
 
 
 def test_cancellation_keeps_what_has_arrived_in_order(engine: EngineHarness) -> None:
-    """Blocked reads end at once."""
     hub_of(engine, ONE).silent_from = SEGMENT * 3 + 7
     running = engine.start(*entries(ONE))
     engine.clock.advance(1)
@@ -477,13 +464,11 @@ def test_a_source_that_is_down_is_not_asked_for_every_file(engine: EngineHarness
 
 
 def test_a_defect_on_a_stream_reaches_the_attempt(engine: EngineHarness) -> None:
-    """It is not taken for a failure of the source."""
     hub_of(engine, {})
     assert isinstance(engine.start(*entries(ONE)).outcome(), KeyError)
 
 
 def test_a_defect_in_choosing_ends_only_its_own_transfer(engine: EngineHarness) -> None:
-    """The streams' threads live on."""
     broken = MemorySource(engine.clock, ONE)
     broken.prefixes["f"] = None  # type: ignore[assignment]
     hub_of(engine, {"g": CONTENT}, speed=SEGMENT)

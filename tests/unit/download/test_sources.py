@@ -41,7 +41,6 @@ def hub_and_cdn(
 
 
 def test_signed_url_is_reused(serve: Serve, caplog: pytest.LogCaptureFixture) -> None:
-    """It serves all ranges without the credential, and neither is logged or stored."""
     caplog.set_level(logging.DEBUG, "gpustack_delivery")
     engine, hub, cdn = hub_and_cdn(serve, ranges_of(CONTENT))
     engine.fetch(entry("f", CONTENT))
@@ -78,7 +77,7 @@ def test_expired_signed_url_is_resolved_again(serve: Serve, status: int) -> None
 @pytest.mark.parametrize("size", [100, SMALL_FILE_BYTES + 1])
 @pytest.mark.parametrize("way", ["refuses", "hangs up", "breaks off"])
 def test_a_failure_names_the_host_of_the_redirect(serve: Serve, way: str, size: int) -> None:
-    """The hub has accepted the credential, so nobody is sent to look at that."""
+    """The hub has accepted the credential, so the message must not blame it."""
 
     def cdn_handler(seen: ReceivedRequest, wire: ResponseWriter) -> str:
         if way == "refuses":
@@ -97,7 +96,6 @@ def test_a_failure_names_the_host_of_the_redirect(serve: Serve, way: str, size: 
 
 
 def test_credential_is_asked_for_before_each_request(serve: Serve) -> None:
-    """A rotated credential reaches the next range."""
     engine, origin = serve(ranges_of(CONTENT))
     tokens = iter(range(100))
     engine.credential = lambda: Token(f"t{next(tokens)}")
@@ -107,7 +105,6 @@ def test_credential_is_asked_for_before_each_request(serve: Serve) -> None:
 
 
 def test_credential_that_cannot_be_sent_is_a_refusal(serve: Serve) -> None:
-    """A token with a line end in it is AccessDenied without a request, and is not repeated."""
     engine, origin = serve(ranges_of(CONTENT))
     engine.credential = lambda: Token("can\nary")
     fault = engine.fetch_fault(entry("f", CONTENT))

@@ -69,8 +69,9 @@ class Node:
         return self.ends_within(self.start(self.source({str(self.clock.monotonic()): b"{}"})), SOON)
 
     def sample(self, source: MemorySource, tenant: str) -> list[bytes]:
-        """Begin a sample of the first piece of `f`; the list gets it."""
-        cancellation, found = Cancellation(), list[bytes]()
+        """Start to sample the first piece of `f`, and return a list that will hold the result."""
+        cancellation = Cancellation()
+        found = list[bytes]()
         sampler = Sampler(source, self.engine.scheduler, self.clock, cancellation, tenant=tenant)
 
         def run() -> None:
@@ -102,7 +103,6 @@ def node(tmp_path: Path) -> Iterator[Node]:
 def test_a_download_without_a_stream_gets_one(
     node: Node, speed: float, streams: int, downloads: int, tenant: str | None
 ) -> None:
-    """Its many small files need one turn, however many slow downloads and tenants there are."""
     node.engine.scheduler.change(concurrency=streams, bytes_per_second=0)
     for number in range(downloads):
         node.start(node.source({f"{number}-{n}": LARGE for n in range(8)}, speed), tenant)
@@ -112,7 +112,6 @@ def test_a_download_without_a_stream_gets_one(
 
 
 def test_tenants_get_equal_shares_whatever_their_downloads(node: Node) -> None:
-    """More downloads bring a tenant no more streams."""
     for number in range(12):
         node.start(node.source({str(number): LARGE}, TRICKLE), "a")
     other = node.source({"f": LARGE}, TRICKLE)
@@ -121,17 +120,16 @@ def test_tenants_get_equal_shares_whatever_their_downloads(node: Node) -> None:
     assert len(other.open_now) == 4
 
 
-def test_a_download_alone_or_with_its_share_loses_no_request(node: Node) -> None:
-    """Nothing is taken back for one that has no more work."""
-    slow, single = node.source({"f": LARGE}, TRICKLE), node.source({"g": LARGE[:PIECE]}, TRICKLE)
+def test_no_request_is_aborted_for_a_download_without_work(node: Node) -> None:
+    slow = node.source({"f": LARGE}, TRICKLE)
+    single = node.source({"g": LARGE[:PIECE]}, TRICKLE)
     node.start(single)
     node.start(slow)
     node.clock.advance(20)
     assert (len(slow.asked), len(single.asked)) == (7, 1)
 
 
-def test_sources_slower_than_a_turn_all_end_well(node: Node) -> None:
-    """They do not end each other's requests for ever, and none is blamed for it."""
+def test_sources_slower_than_a_turn_all_finish(node: Node) -> None:
     node.engine.scheduler.change(concurrency=1, bytes_per_second=0)
     runs = [node.start(node.source({name: LARGE[:PIECE]}, TRICKLE)) for name in "abc"]
     for running in runs:
@@ -148,7 +146,6 @@ CROWDS = pytest.mark.parametrize(
 def test_a_source_that_is_slow_to_begin_finishes(
     node: Node, streams: int, downloads: int, tenant: str | None, delay: str
 ) -> None:
-    """Its turn grows until it is long enough for the first byte, and for a body after that."""
     node.crowd(streams, downloads, tenant)
     slow = node.source({"f": LARGE[: 5 * PIECE], "g": b"{}"}, PIECE)
     setattr(slow, delay, 10)
@@ -160,7 +157,6 @@ def test_a_source_that_is_slow_to_begin_finishes(
 def test_a_source_without_ranges_finishes_and_sends_at_most_twice(
     node: Node, streams: int, downloads: int, tenant: str | None
 ) -> None:
-    """Each of its files takes several turns."""
     node.crowd(streams, downloads, tenant)
     plain = node.source(dict.fromkeys("fg", LARGE[: 12 * PIECE]), PIECE)
     plain.ranges = False
@@ -172,7 +168,6 @@ def test_a_source_without_ranges_finishes_and_sends_at_most_twice(
 def test_more_sources_without_ranges_than_streams_all_finish(
     node: Node, tenant: str | None
 ) -> None:
-    """None of them sends more than twice its file."""
     sources = [node.source({str(n): LARGE[: (8 + n) * PIECE]}, PIECE) for n in range(12)]
     for source in sources:
         source.ranges = False
@@ -181,8 +176,8 @@ def test_more_sources_without_ranges_than_streams_all_finish(
     assert all(source.sent_bytes <= 2 * (8 + n) * PIECE for n, source in enumerate(sources))
 
 
-def test_what_the_bandwidth_limit_leaves_unread_counts_as_sent(node: Node) -> None:
-    """The socket's buffers may hold a whole file of this size, so it is asked for only once."""
+def test_unread_bytes_in_socket_buffers_count_as_wasted_by_an_abort(node: Node) -> None:
+    """The socket's buffers may hold a whole file of this size, so it is requested only once."""
     node.engine.scheduler.change(concurrency=1, bytes_per_second=4 * PIECE)
     plain = node.source({"f": LARGE})
     plain.ranges = False
@@ -193,13 +188,13 @@ def test_what_the_bandwidth_limit_leaves_unread_counts_as_sent(node: Node) -> No
 
 
 @pytest.mark.parametrize("ranges", [True, False])
-def test_newcomers_without_end_neither_wait_nor_starve_a_slow_source(
+def test_constant_new_downloads_neither_wait_nor_starve_a_slow_source(
     node: Node, *, ranges: bool
 ) -> None:
-    """It has work for every stream: ranges of one file that are slow to answer, or whole files."""
     files = {"f": LARGE} if ranges else {str(n): LARGE[: 20 * PIECE] for n in range(8)}
     slow = node.source(files, 20 * PIECE if ranges else PIECE)
-    slow.ranges, slow.answer_seconds = ranges, 8
+    slow.ranges = ranges
+    slow.answer_seconds = 8
     running = node.start(slow, "a")
     while not node.ends_within(running, 1):
         assert node.serves_a_newcomer()
@@ -207,8 +202,8 @@ def test_newcomers_without_end_neither_wait_nor_starve_a_slow_source(
     assert slow.sent_bytes <= 2 * sum(map(len, files.values()))
 
 
-def test_files_that_cannot_be_lost_again_leave_half_of_the_streams(node: Node) -> None:
-    """A source without ranges sends most of each file, and then trickles."""
+def test_requests_too_costly_to_abort_use_at_most_half_of_the_streams(node: Node) -> None:
+    """A source without ranges sends most of each file, and then slows to a trickle."""
     plain = node.source({str(n): LARGE for n in range(8)})
     plain.ranges, plain.silent_from = False, len(LARGE) - PIECE
     node.start(plain, "a")
@@ -221,11 +216,11 @@ def test_files_that_cannot_be_lost_again_leave_half_of_the_streams(node: Node) -
 
 
 def test_sources_that_never_answer_leave_a_stream_for_short_turns(node: Node) -> None:
-    """There are more such tenants than streams, and their turns have grown."""
     node.engine.scheduler.change(concurrency=2, bytes_per_second=0)
     for number in range(4):
         dead = node.source({str(number): LARGE})
-        dead.answer_seconds, dead.retries = 1e9, 5
+        dead.answer_seconds = 1e9
+        dead.retries = 5
         node.start(dead)
     for _ in range(8):
         node.clock.advance(10)
@@ -241,17 +236,16 @@ def test_a_download_with_one_stream_does_not_split_its_end(node: Node) -> None:
     assert len(slow.asked) <= 5
 
 
-def test_long_turns_get_no_more_time_than_short_ones(node: Node) -> None:
-    """A download shares the only stream with a source that never answers."""
+def test_a_silent_source_gets_no_more_stream_time_than_a_working_one(node: Node) -> None:
     node.engine.scheduler.change(concurrency=1, bytes_per_second=0)
     dead = node.source({"f": LARGE})
-    dead.answer_seconds, dead.retries = 1e9, 5
+    dead.answer_seconds = 1e9
+    dead.retries = 5
     node.start(dead)
     assert node.ends_within(node.start(node.source({"g": LARGE}, len(LARGE) / 40)), 3 * 40)
 
 
 def test_a_dead_source_is_given_up_although_it_takes_turns(node: Node) -> None:
-    """A request that is taken back keeps the failures before it."""
     node.engine.scheduler.change(concurrency=1, bytes_per_second=0)
     dead = node.source({"f": LARGE})
     dead.silent_from = 0
@@ -265,7 +259,6 @@ def test_a_dead_source_is_given_up_although_it_takes_turns(node: Node) -> None:
 
 
 def test_slow_samples_give_their_streams_up(node: Node) -> None:
-    """Another tenant's sample and download get one, and the slow samples still arrive."""
     slow = [node.sample(node.source({"f": LARGE}, TRICKLE), "a") for _ in range(12)]
     quick = node.sample(node.source({"f": LARGE}), "b")
     node.clock.advance(SOON)
@@ -278,16 +271,15 @@ def test_slow_samples_give_their_streams_up(node: Node) -> None:
 
 
 def test_a_sample_gets_a_stream_from_a_slow_download(node: Node) -> None:
-    """A revision whose files the node has does not wait for it either."""
     node.start(node.source({"g": LARGE}, TRICKLE), "a")
     found = node.sample(node.source({"f": LARGE}), "b")
     node.clock.advance(SOON)
     assert found == [LARGE[:PIECE]]
 
 
-def test_bytes_behind_a_slow_request_leave_memory_to_others(node: Node) -> None:
-    """Another tenant's model in one file still uses the free streams."""
-    stuck, slow = node.source({"f": LARGE}, PIECE), node.source({"f": LARGE}, TRICKLE)
+def test_read_ahead_behind_a_slow_request_leaves_memory_for_other_tenants(node: Node) -> None:
+    stuck = node.source({"f": LARGE}, PIECE)
+    slow = node.source({"f": LARGE}, TRICKLE)
     fast = stuck.open
 
     def open_(wanted: Wanted) -> Body:

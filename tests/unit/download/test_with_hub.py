@@ -46,7 +46,6 @@ def test_a_download_survives_connection_resets(
     client: type[HuggingFace | ModelScope],
     branch: str,
 ) -> None:
-    """Files with names that need escaping arrive, although a body is reset midway."""
     monkeypatch.setattr(locations, "SMALL_FILE_BYTES", small_bytes)
     with closing(EngineHarness(tmp_path, "")) as engine, server(clock=engine.clock) as hub:
         hub.add_repository("org/model", FILES)

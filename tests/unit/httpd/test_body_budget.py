@@ -18,7 +18,8 @@ from tests.unit.httpd.conftest import (
     read_all,
 )
 
-HEAD, BODY = 1024, 4096
+HEAD = 1024
+BODY = 4096
 TIGHT = ServerLimits(
     head_bytes=HEAD, body_bytes=BODY, bodies_bytes=2 * BODY, budget_wait_seconds=0.1
 )
@@ -59,7 +60,6 @@ def busy() -> Iterator[BlockingHandler]:
 def test_an_exhausted_budget_is_a_503(
     serve: Serve, connect: Connect, busy: BlockingHandler, sent: bytes
 ) -> None:
-    """The response has Retry-After, and requests in progress are not evicted."""
     server = serve(busy, limits=TIGHT)
     clients = [connect(server, LARGE) for _ in range(2)]
     for _ in clients:
@@ -73,7 +73,6 @@ def test_an_exhausted_budget_is_a_503(
 
 
 def test_small_bodies_need_no_budget(serve: Serve, connect: Connect, busy: BlockingHandler) -> None:
-    """Probes and small reviews are served while the budget is exhausted."""
     server = serve(busy, limits=LONG_WAIT)
     for _ in range(2):
         connect(server, LARGE)
@@ -84,7 +83,6 @@ def test_small_bodies_need_no_budget(serve: Serve, connect: Connect, busy: Block
 
 
 def test_a_request_waits_for_budget(serve: Serve, connect: Connect, busy: BlockingHandler) -> None:
-    """A large request is served once another one releases its share."""
     server = serve(busy, limits=LONG_WAIT)
     clients = [connect(server, LARGE) for _ in range(2)]
     for _ in clients:
@@ -96,7 +94,6 @@ def test_a_request_waits_for_budget(serve: Serve, connect: Connect, busy: Blocki
 
 
 def test_a_slow_upload_is_evicted(serve: Serve, connect: Connect) -> None:
-    """Only the oldest stalled upload is closed for a new request."""
     server = serve(limits=TIGHT)
     slow = []
     for _ in range(2):
@@ -119,7 +116,6 @@ ENDINGS = {
 
 @pytest.mark.parametrize("sent", ENDINGS.values(), ids=ENDINGS.keys())
 def test_budget_is_released_however_a_request_ends(serve: Serve, sent: bytes) -> None:
-    """After more such requests than there is room for, a large one is still served."""
     server = serve(limits=LONG_WAIT)
     for _ in range(3):
         exchange(server, sent)
@@ -129,7 +125,6 @@ def test_budget_is_released_however_a_request_ends(serve: Serve, sent: bytes) ->
 def test_no_100_continue_without_budget(
     serve: Serve, connect: Connect, busy: BlockingHandler
 ) -> None:
-    """A client that sends Expect gets the 503 instead."""
     server = serve(busy, limits=TIGHT)
     for _ in range(2):
         connect(server, LARGE)

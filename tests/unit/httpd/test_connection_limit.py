@@ -36,7 +36,6 @@ def respond(request: Request) -> Response:
 
 @pytest.mark.parametrize("sent", STALLED_REQUESTS.values(), ids=STALLED_REQUESTS.keys())
 def test_stalled_clients_do_not_block_new_ones(serve: Serve, connect: Connect, sent: bytes) -> None:
-    """A new client is served at once, however many others have stalled."""
     server = serve(respond, limits=ServerLimits(connections=MAX_CONNECTIONS))
     for _ in range(3 * MAX_CONNECTIONS):
         connect(server, sent)
@@ -44,7 +43,6 @@ def test_stalled_clients_do_not_block_new_ones(serve: Serve, connect: Connect, s
 
 
 def test_the_longest_idle_connection_is_evicted_first(serve: Serve, connect: Connect) -> None:
-    """A recently active connection outlives those that have been idle for longer."""
     server = serve(respond, limits=ServerLimits(connections=3))
     clients = []
     for _ in range(3):  # sequentially, so that each has been idle longer than the next
@@ -64,7 +62,8 @@ def test_the_longest_idle_connection_is_evicted_first(serve: Serve, connect: Con
 
 def test_busy_connections_are_not_evicted(serve: Serve, connect: Connect) -> None:
     """A new client waits while all connections are busy, and each gets its response."""
-    go, busy = threading.Event(), threading.Semaphore(0)
+    go = threading.Event()
+    busy = threading.Semaphore(0)
 
     def handler(_: Request) -> Response:
         busy.release()
@@ -83,7 +82,6 @@ def test_busy_connections_are_not_evicted(serve: Serve, connect: Connect) -> Non
 
 
 def test_eviction_leaks_no_threads(serve: Serve, connect: Connect) -> None:
-    """An evicted connection's thread ends."""
     server = serve(respond, limits=ServerLimits(connections=MAX_CONNECTIONS))
     for _ in range(10 * MAX_CONNECTIONS):
         connect(server, b"")

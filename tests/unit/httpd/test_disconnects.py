@@ -32,7 +32,6 @@ def until_refused(server: Server) -> None:
 
 
 def test_live_body_is_closed_when_the_client_leaves(serve: Serve) -> None:
-    """A watch blocked between events ends as soon as its client hangs up."""
     feed = LiveBody()
     server = serve(lambda _: Response(200, [], feed, live=True))
     with open_socket(server) as sock:
@@ -46,7 +45,6 @@ def test_live_body_is_closed_when_the_client_leaves(serve: Serve) -> None:
 
 
 def test_live_body_is_closed_when_the_client_resets(serve: Serve) -> None:
-    """A reset is detected like a normal close."""
     feed = LiveBody()
     server = serve(lambda _: Response(200, [], feed, live=True))
     sock = open_socket(server)
@@ -58,7 +56,6 @@ def test_live_body_is_closed_when_the_client_resets(serve: Serve) -> None:
 
 
 def test_generator_is_closed_when_the_client_is_gone(serve: Serve) -> None:
-    """An endless generator is closed when a write fails."""
     closed = threading.Event()
 
     def source() -> Iterator[bytes]:
@@ -77,7 +74,6 @@ def test_generator_is_closed_when_the_client_is_gone(serve: Serve) -> None:
 
 @pytest.mark.parametrize("kind", ["bytes", "file", "iterator"])
 def test_a_client_that_does_not_read_is_dropped(serve: Serve, tmp_path: Path, kind: str) -> None:
-    """The write timeout applies to every kind of body."""
     path = tmp_path / "file"
     with path.open("wb") as file:
         file.truncate(64 * 1024 * 1024)
@@ -107,8 +103,8 @@ def test_a_client_that_does_not_read_is_dropped(serve: Serve, tmp_path: Path, ki
 
 
 def test_stop_lets_a_busy_request_finish(serve: Serve) -> None:
-    """Draining waits for a response in progress, which gets `Connection: close`."""
-    arrived, go = threading.Event(), threading.Event()
+    arrived = threading.Event()
+    go = threading.Event()
 
     def handler(_: Request) -> Response:
         arrived.set()
@@ -131,7 +127,6 @@ def test_stop_lets_a_busy_request_finish(serve: Serve) -> None:
 
 
 def test_stop_ends_idle_silent_and_live_connections_at_once(serve: Serve) -> None:
-    """Only requests in progress delay a shutdown."""
     feed = LiveBody()
     server = serve(
         lambda request: (
@@ -161,7 +156,8 @@ def test_stop_aborts_after_the_drain_timeout(
     """A transfer is aborted, and a handler that never returns is logged."""
     monkeypatch.setattr("gpustack_delivery.httpd.server._ABORT_SECONDS", 5)  # the transfer's time
     caplog.set_level(logging.WARNING)
-    arrived, go = threading.Event(), threading.Event()
+    arrived = threading.Event()
+    go = threading.Event()
 
     def handler(request: Request) -> Response:
         if request.path == "/stuck":
@@ -188,7 +184,6 @@ def test_stop_aborts_after_the_drain_timeout(
 
 
 def test_handler_may_stop_its_server(serve: Serve, caplog: pytest.LogCaptureFixture) -> None:
-    """A server that is stopped by one of its own requests ends, and cuts that request off."""
     servers: list[Server] = []
 
     def handler(_: Request) -> Response:
@@ -203,7 +198,6 @@ def test_handler_may_stop_its_server(serve: Serve, caplog: pytest.LogCaptureFixt
 
 
 def test_server_starts_again_on_its_port(serve: Serve) -> None:
-    """A restarted server keeps its URL."""
     server = serve()
     url = server.url
     server.stop()
@@ -214,15 +208,13 @@ def test_server_starts_again_on_its_port(serve: Serve) -> None:
 
 
 def test_two_servers_cannot_share_a_port(serve: Serve) -> None:
-    """The second server on a port fails at its start, with nothing left behind."""
     taken = Server(lambda _: Response(), name="second", port=serve().port)
     with pytest.raises(OSError, match="already in use"):
         taken.start()
     taken.stop()
 
 
-def test_ipv6() -> None:
-    """An IPv6 address is written in brackets."""
+def test_the_url_has_an_ipv6_address_in_brackets() -> None:
     with Server(lambda _: Response(), name="six", host="::1") as server:
         assert server.url == f"http://[::1]:{server.port}"
         with socket.create_connection(("::1", server.port), TIMEOUT_SECONDS) as sock:

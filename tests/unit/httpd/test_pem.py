@@ -67,14 +67,12 @@ FORMS: dict[str, Callable[[str], bytes]] = {
 @pytest.mark.parametrize("form", FORMS)
 @pytest.mark.parametrize("pem", [ONE, ONE + TWO], ids=["one", "two"])
 def test_text_formats_are_read(form: str, pem: str) -> None:
-    """Whatever surrounds the certificates, they come out as plain PEM."""
     found = read_certificates(FORMS[form](pem))
     assert found == ((ONE, TWO) if TWO in pem else (ONE,))
     ssl.create_default_context(cadata="".join(found))
 
 
 def test_der_is_read() -> None:
-    """One or several, as a file and as a ConfigMap's `binaryData` holds it."""
     both = DER + ssl.PEM_cert_to_DER_cert(TWO)
     assert read_certificates(DER) == (ONE,)
     assert read_certificates(both) == (ONE, TWO)
@@ -108,13 +106,11 @@ def test_pkcs7_is_read(encoding: Encoding) -> None:
     ],
 )
 def test_invalid_bundles_are_explained(source: str | bytes, expected: str) -> None:
-    """A damaged certificate is a ValueError and is never skipped."""
     with pytest.raises(ValueError, match=expected):
         read_certificates(source)
 
 
 def test_server_and_client_contexts_use_the_parser() -> None:
-    """Both accept a bundle that OpenSSL would reject."""
     bundle = BOM + COMMENT + ONE
     server_context(Authority("Fourth").issue("host", ["host"]), client_ca=bundle)
     Http(ca_pem=bundle, environment={}).close()
@@ -123,13 +119,11 @@ def test_server_and_client_contexts_use_the_parser() -> None:
 
 
 @pytest.mark.parametrize("form", [form for form in FORMS if "key" not in form])
-def test_keys_are_read_in_the_same_forms(form: str) -> None:
-    """Also after the certificate, in one file with it."""
+def test_keys_are_read_in_the_same_formats_as_certificates(form: str) -> None:
     assert key_pem(read_key(FORMS[form](ONE + KEY))) == KEY
 
 
 def test_binary_keys_and_containers_are_read() -> None:
-    """DER, the format before PKCS#8, and PKCS#12 without a password."""
     key = read_key(KEY)
     for encoding in (Encoding.DER, Encoding.PEM):
         old = key.private_bytes(encoding, PrivateFormat.TraditionalOpenSSL, NoEncryption())
@@ -166,12 +160,12 @@ def encrypted(encoding: Encoding, form: PrivateFormat) -> bytes:
     ids=lambda value: value[:24] if isinstance(value, str) and "BEGIN" not in value else "",
 )
 def test_unusable_keys_are_explained(source: str | bytes, expected: str) -> None:
-    """None reaches OpenSSL, which would prompt for a passphrase."""
+    """An encrypted key must not reach OpenSSL, which would prompt for its passphrase."""
     with pytest.raises(ValueError, match=expected):
         read_key(source)
 
 
 def test_the_public_roots_are_read() -> None:
-    """Some have the serial number 0, which the library means to refuse."""
+    """Some public roots have the serial number 0, which `cryptography` has deprecated."""
     bundle = Path(certifi.where()).read_bytes()
     assert len(read_certificates(bundle)) == bundle.count(b"BEGIN CERTIFICATE")

@@ -32,7 +32,6 @@ def statuses(response: bytes) -> list[int]:
 
 
 def test_get_is_served(serve: Serve) -> None:
-    """A plain GET reaches the handler with path and query apart and still encoded."""
     response = exchange(serve(), b"GET /a%20b?x=%31&y HTTP/1.1\r\nHost: h\r\n\r\n")
     assert response.endswith(b"\r\n\r\nGET /a%20b x=%31&y ")
     assert b"Content-Length: 19\r\n" in response
@@ -67,8 +66,9 @@ def test_get_is_served(serve: Serve) -> None:
         (b"POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\nFFFFFFFF\r\n", 413),
     ],
 )
-def test_malformed_is_refused(serve: Serve, request_bytes: bytes, status: int) -> None:
-    """A malformed or oversized request gets its status, once, and the connection ends."""
+def test_a_malformed_request_is_refused_and_ends_the_connection(
+    serve: Serve, request_bytes: bytes, status: int
+) -> None:
     server = serve()
     response = exchange(server, request_bytes + b"GET /second HTTP/1.1\r\nHost: a\r\n\r\n")
     assert statuses(response) == [status]
@@ -103,7 +103,6 @@ def test_ambiguous_length_is_refused(serve: Serve, fields: bytes, status: int) -
 
 
 def test_transfer_encoding_needs_http_1_1(serve: Serve) -> None:
-    """HTTP/1.0 knows no chunks, so a 1.0 request in chunks is refused."""
     request = b"POST / HTTP/1.0\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n"
     assert statuses(exchange(serve(), request)) == [400]
 
@@ -143,20 +142,17 @@ def test_chunked_body_is_joined(serve: Serve, chunks: bytes) -> None:
     ],
 )
 def test_malformed_chunks_are_refused(serve: Serve, chunks: bytes, status: int) -> None:
-    """A chunk that is not exactly as long as it says, or says it oddly, ends the connection."""
     head = b"PUT / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n"
     assert statuses(exchange(serve(), head + chunks)) == [status]
 
 
 def test_pipelined_requests_are_answered_in_order(serve: Serve) -> None:
-    """Requests sent in one go are answered one after the other."""
     requests = b"".join(b"GET /%d HTTP/1.1\r\nHost: a\r\n\r\n" % n for n in range(20))
     response = exchange(serve(), requests)
     assert re.findall(rb"GET /(\d+)", response) == [b"%d" % n for n in range(20)]
 
 
-def test_bytes_that_arrive_one_by_one(serve: Serve) -> None:
-    """Where the network cuts a request does not matter."""
+def test_a_request_may_arrive_byte_by_byte(serve: Serve) -> None:
     request = b"POST /p HTTP/1.1\r\nHost: a\r\nContent-Length: 4\r\nConnection: close\r\n\r\nbody"
     with open_socket(serve()) as sock:
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -165,7 +161,7 @@ def test_bytes_that_arrive_one_by_one(serve: Serve) -> None:
         assert read_all(sock).endswith(b"POST /p  body")
 
 
-def test_forms_of_the_target(serve: Serve) -> None:
+def test_absolute_and_asterisk_targets_are_accepted(serve: Serve) -> None:
     """An absolute target loses scheme and authority; OPTIONS may ask about the whole server."""
     server = serve()
     absolute = b"GET http://proxy:1/a?b HTTP/1.1\r\nHost: a\r\n\r\n"
@@ -176,7 +172,6 @@ def test_forms_of_the_target(serve: Serve) -> None:
 
 
 def test_headers_are_a_case_insensitive_multimap(serve: Serve) -> None:
-    """Fields keep order and spelling, compare without case, and do not print their values."""
     seen: list[Request] = []
 
     def handler(request: Request) -> Response:
@@ -194,8 +189,7 @@ def test_headers_are_a_case_insensitive_multimap(serve: Serve) -> None:
     assert repr(headers) == "Headers(host, X-Two, x-two)"
 
 
-def test_expect_continue(serve: Serve) -> None:
-    """The client that waits for permission gets it before it sends the body."""
+def test_expect_gets_100_continue_before_the_body(serve: Serve) -> None:
     with open_socket(serve()) as sock:
         sock.sendall(
             b"PUT / HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\nExpect: 100-continue\r\n"
@@ -206,8 +200,7 @@ def test_expect_continue(serve: Serve) -> None:
         assert read_all(sock).endswith(b"PUT /  ok")
 
 
-def test_expect_continue_of_a_body_too_large(serve: Serve) -> None:
-    """Permission is refused for a body over the limit."""
+def test_expect_gets_413_for_a_body_over_the_limit(serve: Serve) -> None:
     server = serve(limits=ServerLimits(body_bytes=10))
     request = b"PUT / HTTP/1.1\r\nHost: a\r\nContent-Length: 11\r\nExpect: 100-continue\r\n\r\n"
     assert statuses(exchange(server, request)) == [413]
@@ -225,7 +218,6 @@ def test_response_survives_an_oversized_upload(serve: Serve) -> None:
 
 @pytest.mark.slow
 def test_slow_head_is_answered_408_and_blocks_nobody(serve: Serve) -> None:
-    """A client that dribbles its head is cut off by the whole head's deadline."""
     server = serve(limits=ServerLimits(header_seconds=5))
     with open_socket(server) as sock:
         sock.sendall(b"GET / HTTP/1.1\r\nHost: a\r\n")
@@ -241,7 +233,6 @@ def test_slow_head_is_answered_408_and_blocks_nobody(serve: Serve) -> None:
 
 
 def test_slow_body_is_answered_408(serve: Serve) -> None:
-    """A body that never arrives times out."""
     server = serve(limits=ServerLimits(body_seconds=0.1))
     with open_socket(server) as sock:
         sock.sendall(b"PUT / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\nab")
@@ -249,7 +240,6 @@ def test_slow_body_is_answered_408(serve: Serve) -> None:
 
 
 def test_idle_connections_are_closed_without_a_response(serve: Serve) -> None:
-    """This holds before the first request and between requests."""
     with open_socket(serve(limits=ServerLimits(header_seconds=0.1))) as sock:
         assert read_all(sock) == b""
     with open_socket(serve(limits=ServerLimits(idle_seconds=0.1))) as sock:
@@ -268,7 +258,6 @@ def test_idle_connections_are_closed_without_a_response(serve: Serve) -> None:
 def test_framing_does_not_depend_on_the_network(
     serve: Serve, bodies: list[list[bytes]], cuts: list[int]
 ) -> None:
-    """Requests in chunks or with a length are read the same, wherever chunks and packets end."""
     seen: list[bytes] = []
 
     def handler(request: Request) -> Response:
@@ -314,9 +303,9 @@ FRAGMENTS = st.sampled_from(
 )
 @given(pieces=st.lists(st.one_of(FRAGMENTS, st.binary(max_size=30)), max_size=12))
 def test_hostile_bytes_never_kill_the_server(serve: Serve, pieces: list[bytes]) -> None:
-    """Any input gets well-formed responses; no thread dies, and other clients are served."""
     died: list[object] = []
-    hook, threading.excepthook = threading.excepthook, died.append
+    hook = threading.excepthook
+    threading.excepthook = died.append
     try:
         server = serve()
         response = exchange(server, b"".join(pieces))
@@ -331,7 +320,6 @@ def test_hostile_bytes_never_kill_the_server(serve: Serve, pieces: list[bytes]) 
 @pytest.mark.needs("ipv6")
 @pytest.mark.parametrize("address", ["127.0.0.1", "::1"])
 def test_the_wildcard_address_is_dual_stack(address: str) -> None:
-    """A Pod's address may be of either family."""
     with (
         Server(echo, name="test", host=wildcard_address()) as server,
         socket.create_connection((address, server.port), TIMEOUT_SECONDS) as sock,

@@ -35,7 +35,6 @@ def no_descriptors() -> Iterator[None]:
 
 
 def test_clients_wait_while_descriptors_are_short(serve: Serve) -> None:
-    """Without a descriptor to accept with, clients wait; with one again they are served."""
     server = serve()
     with socket.socket() as client:
         with no_descriptors():
@@ -51,9 +50,9 @@ def test_clients_wait_while_descriptors_are_short(serve: Serve) -> None:
 def test_clients_wait_while_threads_are_short(
     serve: Serve, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A client whose thread cannot be started is not dropped: it is tried again."""
     server = serve()
-    start, failures = threading.Thread.start, iter([True, True])
+    start = threading.Thread.start
+    failures = iter([True, True])
 
     def sometimes(thread: threading.Thread) -> None:
         if thread.name.startswith("test:") and next(failures, False):
@@ -67,9 +66,9 @@ def test_clients_wait_while_threads_are_short(
     assert next(failures, None) is None
 
 
-def test_stop_while_clients_wait() -> None:
-    """A client that still waits for its turn does not hold the stop up, nor leak."""
-    arrived, go = threading.Event(), threading.Event()
+def test_a_waiting_client_does_not_delay_stop() -> None:
+    arrived = threading.Event()
+    go = threading.Event()
 
     def handler(_: Request) -> Response:
         arrived.set()
@@ -98,8 +97,7 @@ def test_stop_while_clients_wait() -> None:
         assert not stopping.is_alive()
 
 
-def test_clients_that_leave_at_once(serve: Serve) -> None:
-    """Connections reset before they are accepted do not affect the server."""
+def test_connections_reset_before_accept_do_not_affect_the_server(serve: Serve) -> None:
     server = serve()
     for _ in range(50):
         with open_socket(server) as client:
@@ -121,16 +119,17 @@ class UnclosableBody:
         raise RuntimeError("stuck")
 
 
-def test_body_that_fails_to_close(serve: Serve, caplog: pytest.LogCaptureFixture) -> None:
-    """The response is complete, the failure is logged, and the connection stays open."""
+def test_a_body_that_fails_to_close_is_logged_and_keeps_the_connection(
+    serve: Serve, caplog: pytest.LogCaptureFixture
+) -> None:
     response = exchange(serve(lambda _: Response(200, [], UnclosableBody())), GET + GET)
     assert response.count(b"5\r\npiece\r\n0\r\n\r\n") == 2
     assert "failed to close" in caplog.text
 
 
-def test_done_that_fails(serve: Serve, caplog: pytest.LogCaptureFixture) -> None:
-    """An exception in `done` is logged and ends only that connection."""
-
+def test_an_exception_in_done_ends_only_its_connection(
+    serve: Serve, caplog: pytest.LogCaptureFixture
+) -> None:
     def fail() -> None:
         raise RuntimeError("afterwards")
 

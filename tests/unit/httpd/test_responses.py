@@ -26,7 +26,6 @@ def http_client(server: Server) -> http.client.HTTPConnection:
 
 
 def test_head_is_answered_like_get_without_the_body(serve: Serve, tmp_path: Path) -> None:
-    """HEAD names the length GET would have, sends no more, and closes what it does not send."""
     path = tmp_path / "file"
     path.write_bytes(b"x" * 100)
     files = []
@@ -58,15 +57,13 @@ def test_head_is_answered_like_get_without_the_body(serve: Serve, tmp_path: Path
 
 
 @pytest.mark.parametrize("status", [204, 304])
-def test_statuses_without_a_body(serve: Serve, status: int) -> None:
-    """204 and 304 have neither body nor length, and the connection stays open."""
+def test_204_and_304_have_neither_body_nor_length(serve: Serve, status: int) -> None:
     received = exchange(serve(lambda _: Response(status)), GET + GET)
     assert received.count(b"HTTP/1.1 %d " % status) == 2
     assert b"Content-Length" not in received
 
 
 def test_large_bytes_arrive_whole(serve: Serve) -> None:
-    """A body of many pieces arrives as it was."""
     body = bytes(range(256)) * 8000
     with closing(http_client(serve(lambda _: Response(200, [], body)))) as connection:
         connection.request("GET", "/")
@@ -74,7 +71,6 @@ def test_large_bytes_arrive_whole(serve: Serve) -> None:
 
 
 def test_file_slice_is_sent_and_closed(serve: Serve, tmp_path: Path) -> None:
-    """Exactly the slice arrives, its file is closed, and the connection stays open."""
     path = tmp_path / "file"
     content = bytes(range(256)) * 40000
     path.write_bytes(content)
@@ -92,10 +88,9 @@ def test_file_slice_is_sent_and_closed(serve: Serve, tmp_path: Path) -> None:
     assert all(file.closed for file in files)
 
 
-def test_file_that_shrank_ends_short(
+def test_a_file_shorter_than_declared_aborts_the_connection(
     serve: Serve, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """A file shorter than declared aborts the connection, so the client detects truncation."""
     path = tmp_path / "file"
     path.write_bytes(b"x" * 1000)
     server = serve(lambda _: Response(200, [], FileSlice(path.open("rb"), 0, 2000)))
@@ -118,7 +113,6 @@ def test_file_that_cannot_be_read_is_logged(
 
 
 def test_iterator_is_sent_in_chunks(serve: Serve) -> None:
-    """Each non-empty piece is a chunk, and the connection stays open."""
     received = exchange(
         serve(lambda _: Response(200, [], iter([b"ab", b"", b"c" * 20]))), GET + GET
     )
@@ -126,7 +120,6 @@ def test_iterator_is_sent_in_chunks(serve: Serve) -> None:
 
 
 def test_iterator_for_http_1_0_ends_with_the_connection(serve: Serve) -> None:
-    """A client that knows no chunks gets the bare pieces."""
     server = serve(lambda _: Response(200, [], iter([b"ab", b"c"])))
     received = exchange(server, b"GET / HTTP/1.0\r\n\r\n")
     assert received.endswith(b"\r\n\r\nabc")
@@ -134,10 +127,9 @@ def test_iterator_for_http_1_0_ends_with_the_connection(serve: Serve) -> None:
 
 
 @pytest.mark.parametrize("pieces", [[b"ab"], [b"ab", b"cd"]])
-def test_iterator_that_does_not_match_its_length(
+def test_an_iterator_never_sends_more_than_its_declared_length(
     serve: Serve, pieces: list[bytes], caplog: pytest.LogCaptureFixture
 ) -> None:
-    """An iterator with a declared length that yields less or more never overruns it."""
     server = serve(lambda _: Response(200, [("Content-Length", "3")], iter(pieces)))
     received = exchange(server, GET + GET)
     assert received.count(b"HTTP/1.1") <= 1
@@ -146,8 +138,7 @@ def test_iterator_that_does_not_match_its_length(
     assert "the declared 3 bytes" in caplog.text
 
 
-def test_iterator_with_a_length(serve: Serve) -> None:
-    """An iterator that keeps its declared length is sent without chunks."""
+def test_an_iterator_with_a_length_is_not_chunked(serve: Serve) -> None:
     server = serve(lambda _: Response(200, [("Content-Length", "3")], iter([b"ab", b"c"])))
     received = exchange(server, GET + GET)
     assert received.count(b"Content-Length: 3\r\n\r\nabc") == 2
@@ -156,7 +147,6 @@ def test_iterator_with_a_length(serve: Serve) -> None:
 def test_iterator_that_fails_is_cut_and_closed(
     serve: Serve, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """A stream whose source fails ends without its last chunk, is closed, and the log says why."""
     closed = threading.Event()
 
     def source() -> Iterator[bytes]:
@@ -204,14 +194,12 @@ def test_handler_failure_is_500_and_the_connection_lives_on(
     ],
 )
 def test_invalid_responses_become_500(serve: Serve, response: Response) -> None:
-    """A header that would break the framing never reaches the wire."""
     received = exchange(serve(lambda _: response), GET)
     assert received.startswith(b"HTTP/1.1 500 ")
     assert b"Set-Cookie" not in received
 
 
-def test_close_by_client_or_handler(serve: Serve) -> None:
-    """Either side may ask for the connection's end, and the second request is then not served."""
+def test_client_or_handler_may_ask_to_close_the_connection(serve: Serve) -> None:
     server = serve(lambda _: Response(200, [("Connection", "close")]))
     received = exchange(server, GET + GET)
     assert received.count(b"HTTP/1.1 200") == 1
@@ -221,7 +209,6 @@ def test_close_by_client_or_handler(serve: Serve) -> None:
 
 
 def test_done_is_called_once(serve: Serve, tmp_path: Path) -> None:
-    """`done` is called once per response, complete or not."""
     path = tmp_path / "file"
     path.write_bytes(b"x" * 1000)
     over: list[str] = []

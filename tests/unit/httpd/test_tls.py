@@ -30,7 +30,7 @@ def authority() -> Authority:
 
 @pytest.fixture(scope="module")
 def clients() -> certificates.Authority:
-    """Return the authority of the clients."""
+    """Return the CA that issues client certificates."""
     return certificates.Authority("clients")
 
 
@@ -75,7 +75,6 @@ def client_context(
 def test_client_certificate_is_verified_and_optional(
     server: Server, authority: Authority, clients: certificates.Authority
 ) -> None:
-    """A verified certificate reaches the handler; without one the client is anonymous."""
     assert server.url == f"https://127.0.0.1:{server.port}"
     assert get(server, client_context(authority)) == b"anonymous"
     pair = clients.issue("ann", client=True)
@@ -83,24 +82,21 @@ def test_client_certificate_is_verified_and_optional(
 
 
 def test_foreign_client_certificate_is_refused(server: Server, authority: Authority) -> None:
-    """A certificate of another CA is rejected, not treated as anonymous."""
     foreign = certificates.Authority("other").issue("ann", client=True)
     with pytest.raises((ssl.SSLError, ConnectionError, http.client.RemoteDisconnected)):
         get(server, client_context(authority, foreign))
     assert get(server, client_context(authority)) == b"anonymous"
 
 
-def test_server_certificate_is_not_a_clients(
+def test_a_server_certificate_does_not_authenticate_a_client(
     server: Server, authority: Authority, clients: certificates.Authority
 ) -> None:
-    """A certificate issued for servers does not authenticate a client."""
     wrong = clients.issue("ann", ["localhost"])
     with pytest.raises((ssl.SSLError, ConnectionError, http.client.RemoteDisconnected)):
         get(server, client_context(authority, wrong))
 
 
 def test_self_signed_is_trusted_as_itself() -> None:
-    """A self-signed certificate verifies against its own PEM, and only for its hosts."""
     pair = self_signed(["127.0.0.1"])
     with Server(whoami, name="self", tls=server_context(pair)) as server:
         assert get(server, ssl.create_default_context(cadata=pair.certificate_pem)) == b"anonymous"
@@ -112,7 +108,6 @@ def test_self_signed_is_trusted_as_itself() -> None:
 
 
 def test_subject_alternative_names_have_the_right_type(authority: Authority) -> None:
-    """Hosts become DNS or IP entries."""
     pair = authority.issue("server", ["10.0.0.1", "::1", "*.svc", "localhost"])
     certificate = x509.load_pem_x509_certificate(pair.certificate_pem.encode())
     names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
@@ -123,11 +118,9 @@ def test_subject_alternative_names_have_the_right_type(authority: Authority) -> 
     ]
 
 
-def test_keys_leave_no_trace(
+def test_a_private_key_appears_in_no_repr_and_leaves_no_file(
     authority: Authority, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The key is not in the repr, and if seccomp forbids memory files, its file is removed."""
-
     def forbidden(_name: str) -> int:
         raise PermissionError
 
@@ -147,7 +140,6 @@ def memory_file(name: str) -> int:
 def test_a_server_starts_without_a_usable_disk(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """No temporary file can be made, as when kubelet's disk is full."""
     monkeypatch.setattr(os, "memfd_create", memory_file, raising=False)
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / "absent"))
     pair = self_signed(["127.0.0.1"])
@@ -160,7 +152,6 @@ def test_a_server_starts_without_a_usable_disk(
 
 
 def test_old_tls_is_refused(server: Server, authority: Authority) -> None:
-    """A client limited to versions before TLS 1.2 is rejected."""
     context = client_context(authority)
     context.set_ciphers("ALL:@SECLEVEL=0")
     with pytest.warns(DeprecationWarning, match="TLSv1 is deprecated"):
@@ -172,7 +163,6 @@ def test_old_tls_is_refused(server: Server, authority: Authority) -> None:
 
 
 def test_only_http_1_1_is_negotiated(server: Server, authority: Authority) -> None:
-    """ALPN never selects HTTP/2."""
     context = client_context(authority)
     context.set_alpn_protocols(["h2", "http/1.1"])
     with (
@@ -183,7 +173,6 @@ def test_only_http_1_1_is_negotiated(server: Server, authority: Authority) -> No
 
 
 def test_plain_http_to_a_tls_port_gets_an_explanation(server: Server) -> None:
-    """A client that forgot the s in https reads why it fails."""
     with open_socket(server) as sock:
         sock.sendall(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n")
         response = read_all(sock)
@@ -192,7 +181,6 @@ def test_plain_http_to_a_tls_port_gets_an_explanation(server: Server) -> None:
 
 
 def test_silent_handshakes_block_nobody(server: Server, authority: Authority) -> None:
-    """Clients that stall in the handshake delay neither other clients nor shutdown."""
     silent = [open_socket(server) for _ in range(30)]
     try:
         silent[0].sendall(b"\x16\x03\x01")  # the beginning of a handshake, and no more
@@ -205,16 +193,16 @@ def test_silent_handshakes_block_nobody(server: Server, authority: Authority) ->
             sock.close()
 
 
-def test_garbage_instead_of_a_handshake(server: Server, authority: Authority) -> None:
-    """Bytes that are no handshake end their own connection only."""
+def test_an_invalid_handshake_ends_only_its_connection(
+    server: Server, authority: Authority
+) -> None:
     with open_socket(server) as sock:
         sock.sendall(b"\x00" * 600)
         read_all(sock)
     assert get(server, client_context(authority)) == b"anonymous"
 
 
-def test_files_over_tls(authority: Authority, tmp_path: Path) -> None:
-    """A file slice arrives whole through TLS as well."""
+def test_a_file_slice_arrives_whole_over_tls(authority: Authority, tmp_path: Path) -> None:
     path = tmp_path / "file"
     content = bytes(range(256)) * 5000
     path.write_bytes(content)
@@ -230,12 +218,16 @@ def test_files_over_tls(authority: Authority, tmp_path: Path) -> None:
 
 def test_a_client_that_stops_reading_a_file_is_dropped(tmp_path: Path) -> None:
     """The kernel's timeout ends the write, and `ssl` does not repeat it."""
-    file, size, done = (tmp_path / "file").open("w+b"), 64 << 20, threading.Event()
+    file = (tmp_path / "file").open("w+b")
+    size = 64 << 20
+    done = threading.Event()
     file.truncate(size)
     response = Response(200, [], FileSlice(file, 0, size), done=done.set)
-    pair, limits = self_signed(["localhost"]), ServerLimits(write_seconds=0.2)
+    pair = self_signed(["localhost"])
+    limits = ServerLimits(write_seconds=0.2)
     client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    client.check_hostname, client.verify_mode = False, ssl.CERT_NONE
+    client.check_hostname = False
+    client.verify_mode = ssl.CERT_NONE
     with (
         Server(lambda _: response, name="tls", tls=server_context(pair), limits=limits) as server,
         client.wrap_socket(open_socket(server)) as sock,

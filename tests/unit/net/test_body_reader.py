@@ -58,12 +58,12 @@ def ends(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Ite
 
 @pytest.mark.skipif("_ssl" in sys.builtin_module_names, reason="this Python hides its OpenSSL")
 def test_many_records_are_read_in_one_call() -> None:
-    """They fill the view, and the connection keeps the rest and stays usable."""
     server, client = connect(ssl.TLSVersion.TLSv1_3)
     with server, client:
         for _ in range(21):
             server.sendall(RECORD)
-        records, view = tls_records.TlsRecords.of(client), memoryview(bytearray(20_001))
+        records = tls_records.TlsRecords.of(client)
+        view = memoryview(bytearray(20_001))
         assert records is not None
         assert records.read_into(view) == len(view)
         assert bytes(view) + client.recv() == RECORD * 21
@@ -71,13 +71,13 @@ def test_many_records_are_read_in_one_call() -> None:
         assert server.recv() == b"the next request"
 
 
-def test_any_sizes_of_records_and_views_keep_every_byte(ends: Ends) -> None:
-    """A view may end anywhere in a record."""
+def test_no_byte_is_lost_with_any_size_of_record_or_buffer(ends: Ends) -> None:
     server, reader = ends
     choices = random.Random(0)  # noqa: S311 - test data
     sizes = (1, 100, 4096, 4097, 16_383, 16_384, 16_385, 20_000, 70_000)
     pieces = [choices.randbytes(choices.choice(sizes)) for _ in range(200)]
-    expected, received = b"".join(pieces), bytearray()
+    expected = b"".join(pieces)
+    received = bytearray()
     with ThreadPoolExecutor(1) as pool:
         pool.submit(lambda: list(map(server.sendall, pieces)))
         while len(received) < len(expected) and (piece := read(reader, choices.choice(sizes))):
@@ -97,8 +97,7 @@ def test_data_is_returned_before_a_reset(ends: Ends) -> None:
             read(reader)
 
 
-def test_half_a_record_holds_back_nothing(ends: Ends) -> None:
-    """The records before it are returned without waiting for its end."""
+def test_an_incomplete_record_does_not_delay_earlier_ones(ends: Ends) -> None:
     server, reader = ends
     server.sendall(RECORD)
     socket.socket.sendall(server, RECORD_HEADER)
@@ -106,7 +105,6 @@ def test_half_a_record_holds_back_nothing(ends: Ends) -> None:
 
 
 def test_data_is_returned_before_an_error(ends: Ends) -> None:
-    """A corrupt record makes the next call raise."""
     server, reader = ends
     server.sendall(RECORD)
     socket.socket.sendall(server, RECORD_HEADER + bytes(32))
@@ -116,7 +114,6 @@ def test_data_is_returned_before_an_error(ends: Ends) -> None:
 
 
 def test_data_is_returned_before_eof(ends: Ends) -> None:
-    """If data and EOF arrive together, the data is returned first."""
     server, reader = ends
     server.sendall(RECORD)
     socket.socket.shutdown(server, socket.SHUT_WR)

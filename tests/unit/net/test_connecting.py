@@ -72,7 +72,6 @@ def connected_port(seconds: float | None = 60.0) -> int:
 def test_the_reachable_address_is_found_and_remembered(
     host: Host, seconds: float | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Unreachable addresses are skipped, and cause no delay the second time."""
     host.dead()
     host.closed()
     host.dead()
@@ -105,8 +104,8 @@ def test_a_failed_address_is_retried(host: Host) -> None:
 
 
 def test_address_families_are_interleaved() -> None:
-    """IPv4 does not wait for all IPv6 addresses."""
-    six, four = socket.AF_INET6, socket.AF_INET
+    six = socket.AF_INET6
+    four = socket.AF_INET
     found = [
         connecting._Address(family, 1, 6, place)
         for place, family in enumerate([six] * 3 + [four] * 2)
@@ -115,7 +114,6 @@ def test_address_families_are_interleaved() -> None:
 
 
 def test_all_addresses_share_one_timeout(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
-    """No further address is tried after the deadline."""
     times = iter([0.0, 0.0, 61.0])
     monkeypatch.setattr(connecting._clock, "monotonic", lambda: next(times))
     for _ in range(3):
@@ -126,7 +124,6 @@ def test_all_addresses_share_one_timeout(host: Host, monkeypatch: pytest.MonkeyP
 
 
 def test_a_refusal_is_reported_rather_than_a_timeout(host: Host) -> None:
-    """The more specific error is raised."""
     host.closed()
     host.dead()
     with pytest.raises(ConnectionRefusedError):
@@ -134,7 +131,6 @@ def test_a_refusal_is_reported_rather_than_a_timeout(host: Host) -> None:
 
 
 def test_an_abort_ends_every_attempt(host: Host) -> None:
-    """An abort from another thread ends a connect that has no timeout."""
     host.dead()
     host.dead()
     open_request = OpenRequest()
@@ -150,7 +146,8 @@ def test_an_abort_ends_the_attempt_that_outlives_a_refused_one(
     """The first address is still connecting when the last one fails."""
     host.dead()
     host.closed()
-    open_request, fail = OpenRequest(), connecting._Race._fail
+    open_request = OpenRequest()
+    fail = connecting._Race._fail
 
     def fail_and_abort(race: Any, number: int, code: int) -> None:
         fail(race, number, code)

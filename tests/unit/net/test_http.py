@@ -24,7 +24,6 @@ CONTENT = bytes(range(256)) * 1000
 
 
 def test_call_returns_status_headers_and_body(http: Http) -> None:
-    """The response is buffered, and the request has our User-Agent and a bearer token."""
     with Origin(lambda seen, wire: wire.respond(404, b"no", X_Error_Code="Gone")) as origin:
         response = http.call("GET", f"{origin.url}/x?y=1", token=TOKEN)
     assert (response.status, response.body, response.headers["x-error-code"]) == (
@@ -40,7 +39,6 @@ def test_call_returns_status_headers_and_body(http: Http) -> None:
 
 
 def test_call_without_a_credential_sends_none(http: Http) -> None:
-    """No token, no header; cookies are not kept between requests."""
     with Origin(lambda seen, wire: wire.respond(200, Set_Cookie="a=b")) as origin:
         http.call("HEAD", origin.url)
         http.call("GET", origin.url)
@@ -49,7 +47,6 @@ def test_call_without_a_credential_sends_none(http: Http) -> None:
 
 
 def test_call_body_is_bounded_also_when_compressed(http: Http) -> None:
-    """A body past the limit is refused while it is read, counted as it inflates."""
     bomb = gzip.compress(bytes(5 << 20))
 
     def handler(seen: ReceivedRequest, wire: ResponseWriter) -> None:
@@ -66,8 +63,6 @@ def test_call_body_is_bounded_also_when_compressed(http: Http) -> None:
 
 
 def test_call_follows_redirects_unless_told_not_to(http: Http) -> None:
-    """A redirect is followed by default and returned as it is on request."""
-
     def handler(seen: ReceivedRequest, wire: ResponseWriter) -> None:
         if seen.target == "/here":
             wire.respond(302, Location="/there")
@@ -102,7 +97,6 @@ def test_credential_stays_with_its_host(http: Http, via: str) -> None:
 
 
 def test_authorization_header_is_dropped_on_a_cross_host_redirect(http: Http) -> None:
-    """A caller's own header is treated like a token."""
     with Origin(lambda seen, wire: wire.respond(200, b"end")) as other:
         redirect = f"{other.url}/end"
         with Origin(lambda seen, wire: wire.respond(302, b"", Location=redirect)) as hub:
@@ -112,7 +106,6 @@ def test_authorization_header_is_dropped_on_a_cross_host_redirect(http: Http) ->
 
 
 def test_a_redirect_loop_fails(http: Http) -> None:
-    """The request fails after ten redirects."""
     with Origin(lambda seen, wire: wire.respond(302, Location="/again")) as origin:
         with pytest.raises(TransportFault, match="too many redirects"):
             http.call("GET", origin.url)
@@ -122,7 +115,6 @@ def test_a_redirect_loop_fails(http: Http) -> None:
 
 
 def test_stream_reads_a_declared_body_and_keeps_the_connection(http: Http) -> None:
-    """Bodies read to their declared end share one connection; no compression is asked for."""
     with Origin(lambda seen, wire: wire.respond(206, CONTENT, Content_Range="x")) as origin:
         for _ in range(3):
             stream = http.stream(origin.url, headers={"Range": "bytes=0-9"})
@@ -148,9 +140,7 @@ def test_stream_closed_early_discards_its_connection(http: Http) -> None:
     assert origin.connections == 2
 
 
-def test_stream_of_a_chunked_body(http: Http) -> None:
-    """A chunked body has no declared length, and truncation is detectable."""
-
+def test_a_chunked_body_has_no_length_but_is_delimited(http: Http) -> None:
     def handler(seen: ReceivedRequest, wire: ResponseWriter) -> None:
         wire.respond(200, Content_Length="", Transfer_Encoding="chunked")
         for at in range(0, len(CONTENT), 100_000):
@@ -165,9 +155,7 @@ def test_stream_of_a_chunked_body(http: Http) -> None:
         stream.close()
 
 
-def test_stream_of_a_body_that_ends_with_its_connection(http: Http) -> None:
-    """Without a length or chunked encoding, the stream is not `delimited`."""
-
+def test_a_body_that_ends_with_its_connection_is_not_delimited(http: Http) -> None:
     def handler(seen: ReceivedRequest, wire: ResponseWriter) -> str:
         wire.respond(200, CONTENT, Content_Length="")
         return HANG_UP
@@ -205,8 +193,6 @@ def test_body_that_ends_early_is_a_fault(http: Http, broken: bytes) -> None:
 @call_and_stream
 @pytest.mark.parametrize("response", [b"", b"no HTTP at all\r\n\r\n"])
 def test_connection_errors_name_no_host_or_url(http: Http, via: str, response: bytes) -> None:
-    """This holds for a disconnect, a malformed response and a closed port."""
-
     def handler(seen: ReceivedRequest, wire: ResponseWriter) -> str:
         wire.send(response)
         return HANG_UP
@@ -225,8 +211,6 @@ def test_connection_errors_name_no_host_or_url(http: Http, via: str, response: b
 
 @call_and_stream
 def test_a_dns_failure_is_named(http: Http, via: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The message points to DNS rather than to the server."""
-
     def unknown(*_: object, **__: object) -> None:
         raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
 
@@ -237,7 +221,6 @@ def test_a_dns_failure_is_named(http: Http, via: str, monkeypatch: pytest.Monkey
 
 @pytest.mark.parametrize("value", ["with\nnewline", "with space", "snow\u2603", "tab\t"])
 def test_an_invalid_token_is_never_sent(http: Http, value: str) -> None:
-    """A token that is not a valid header value is rejected without being quoted."""
     with Origin(lambda seen, wire: wire.respond(200)) as origin:
         for via in ("call", "stream"):
             with pytest.raises(CredentialFault) as caught:
@@ -247,7 +230,6 @@ def test_an_invalid_token_is_never_sent(http: Http, value: str) -> None:
 
 
 def test_debug_logging_shows_no_signed_url(http: Http, caplog: pytest.LogCaptureFixture) -> None:
-    """urllib3 logs no request targets, even at DEBUG."""
     with (
         caplog.at_level(logging.DEBUG),
         Origin(lambda seen, wire: wire.respond(200, b"ok")) as origin,

@@ -34,8 +34,7 @@ TOKEN = Token("hf_canary")
 
 
 @call_and_stream
-def test_untrusted_certificate_is_named(http: Http, via: str) -> None:
-    """An unknown CA is rejected, unless it is configured or verification is off."""
+def test_an_unknown_ca_is_rejected_unless_configured_or_unverified(http: Http, via: str) -> None:
     context, ca_pem = tls_context_and_ca()
     trusting = Http(ca_pem=ca_pem, environment={})
     unverified = Http(verify=False, environment={})
@@ -48,8 +47,7 @@ def test_untrusted_certificate_is_named(http: Http, via: str) -> None:
     unverified.close()
 
 
-def test_bundle_is_trusted_beside_the_systems() -> None:
-    """Adding a CA removes none."""
+def test_a_ca_bundle_adds_to_the_system_cas() -> None:
     _, ca_pem = tls_context_and_ca()
     before = ssl.create_default_context().cert_store_stats()["x509_ca"]
     client = Http(ca_pem=ca_pem, environment={})
@@ -117,7 +115,6 @@ def test_proxy_errors_are_attributed_to_the_proxy(
 
 
 def test_environment_proxy_may_carry_credentials() -> None:
-    """A proxy from the environment gets its user and password, for plain http in absolute form."""
     with Origin(lambda seen, wire: wire.respond(200, b"ok")) as proxy:
         where = proxy.url.replace("http://", "http://me:p%40ss@")
         client = Http(environment={"HTTP_PROXY": where})
@@ -131,7 +128,6 @@ def test_environment_proxy_may_carry_credentials() -> None:
 @pytest.mark.parametrize("tls", [False, True])
 @pytest.mark.parametrize("when", ["before", "no answer", "mid body"])
 def test_a_request_can_be_aborted_at_any_stage(when: str, *, tls: bool) -> None:
-    """An aborted request ends at once: before it starts, while it waits, and within its body."""
     context, ca_pem = tls_context_and_ca()
 
     def handler(seen: ReceivedRequest, wire: ResponseWriter) -> str:
@@ -169,7 +165,6 @@ def test_a_request_can_be_aborted_at_any_stage(when: str, *, tls: bool) -> None:
 
 
 def test_aborting_a_finished_request_has_no_effect(http: Http) -> None:
-    """Aborting after the body was read leaves the connection to its next request."""
     with Origin(lambda seen, wire: wire.respond(200, b"ok")) as origin:
         open_request = OpenRequest()
         stream = http.stream(origin.url, open_request=open_request)
@@ -183,7 +178,9 @@ def test_aborting_a_finished_request_has_no_effect(http: Http) -> None:
 
 
 @call_and_stream
-def test_a_kept_connection_that_the_server_closes_hides_no_answer(http: Http, via: str) -> None:
+def test_a_request_is_repeated_if_the_server_closes_a_reused_connection(
+    http: Http, via: str
+) -> None:
     """MinIO sometimes resets the next request after a refusal, and any server ends idle ones."""
 
     def answer(seen: ReceivedRequest, wire: ResponseWriter) -> str | None:
@@ -198,8 +195,9 @@ def test_a_kept_connection_that_the_server_closes_hides_no_answer(http: Http, vi
 
 
 @call_and_stream
-def test_a_new_connection_that_the_server_closes_is_a_fault(http: Http, via: str) -> None:
-    """It has not raced with an idle timeout, so the request is not sent again."""
+def test_a_request_is_not_repeated_if_the_server_closes_a_new_connection(
+    http: Http, via: str
+) -> None:
     with Origin(lambda seen, wire: HANG_UP) as origin:
         with pytest.raises(TransportFault, match="a connection"):
             get(http, via, origin.url)
@@ -207,7 +205,7 @@ def test_a_new_connection_that_the_server_closes_is_a_fault(http: Http, via: str
 
 
 @call_and_stream
-def test_a_kept_tls_connection_that_is_reset_before_the_request_hides_no_answer(
+def test_a_request_is_repeated_if_a_reused_tls_connection_was_reset(
     via: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The reset arrives right after the pool has found the connection alive."""

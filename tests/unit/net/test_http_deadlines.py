@@ -48,7 +48,6 @@ def endless(first: bytes, again: bytes, wire: ResponseWriter) -> None:
 
 @pytest.mark.parametrize("what", ENDLESS)
 def test_an_endless_response_times_out(http: Http, what: str) -> None:
-    """The deadline covers every part of a response."""
     with (
         Origin(lambda seen, wire: endless(*ENDLESS[what], wire)) as origin,
         pytest.raises(TransportFault, match="a timeout"),
@@ -57,7 +56,6 @@ def test_an_endless_response_times_out(http: Http, what: str) -> None:
 
 
 def test_proxy_that_never_opens_the_tunnel_is_a_timeout() -> None:
-    """The deadline covers a proxy's response to CONNECT."""
     with Origin(lambda seen, wire: endless(*ENDLESS["a header"], wire)) as proxy:
         http = Http(environment={"HTTPS_PROXY": proxy.url}, timeout_seconds=0.2)
         with pytest.raises(TransportFault, match="a timeout"):
@@ -77,8 +75,6 @@ def test_an_endless_plugin_response_times_out(what: str) -> None:
 
 
 def test_body_of_a_redirect_is_never_read() -> None:
-    """A redirect is followed without waiting for its body."""
-
     def handler(seen: ReceivedRequest, wire: ResponseWriter) -> None:
         if seen.target == "/there":
             wire.respond(200, b"here")
@@ -90,10 +86,10 @@ def test_body_of_a_redirect_is_never_read() -> None:
         assert http.call("GET", origin.url).body == b"here"
 
 
-def test_a_server_that_was_late_gets_more_time() -> None:
-    """The wait for an answer grows from one client to the next; that for a connection does not."""
+def test_a_timeout_extends_the_next_read_timeout_but_not_the_connect_timeout() -> None:
     waits = [30, 60, 120, 120]
-    slow, url = SlowServers(), "https://mirror.example/api"
+    slow = SlowServers()
+    url = "https://mirror.example/api"
     with responses.RequestsMock() as web:
         web.get(url, body=TimeoutError())
         for _ in waits:

@@ -29,7 +29,6 @@ CONTENT: Final = pattern(SEGMENT * 2 + 5)
 @call_and_stream
 @pytest.mark.parametrize("what", HEADS)
 def test_truncated_headers_are_a_transport_fault(http: Http, what: str, via: str) -> None:
-    """A response truncated at any byte of its head is rejected."""
     head = HEADS[what]
     cuts = [head[:length] for length in range(len(head))]
 
@@ -59,7 +58,8 @@ def test_informational_responses_are_skipped(http: Http, via: str) -> None:
                 whole = http.call("GET", origin.url)
                 assert (whole.status, whole.body, whole.headers.get("Link")) == (206, b"ok", None)
             else:
-                stream, view = http.stream(origin.url), memoryview(bytearray(9))
+                stream = http.stream(origin.url)
+                view = memoryview(bytearray(9))
                 assert (stream.status, bytes(view[: stream.read_into(view)])) == (206, b"ok")
                 stream.close()
 

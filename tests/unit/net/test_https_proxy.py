@@ -48,13 +48,13 @@ def client() -> Iterator[Http]:
 
 @call_and_stream
 def test_bodies_arrive_over_one_tunnel(client: Http, via: str) -> None:
-    """The connection is reused."""
     assert [get(client, via, "https://hub.example/x") for _ in range(2)] == [BODY, BODY]
 
 
 def test_a_stalled_request_can_be_aborted(client: Http) -> None:
-    """It ends at once, not at its timeout."""
-    open_request, view, left = OpenRequest(), memoryview(bytearray(len(BODY))), len(BODY)
+    open_request = OpenRequest()
+    view = memoryview(bytearray(len(BODY)))
+    left = len(BODY)
     with closing(client.stream("https://hub.example/stalled", open_request=open_request)) as stream:
         while left:
             left -= stream.read_into(view)

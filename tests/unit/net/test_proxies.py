@@ -58,14 +58,12 @@ PROXY = "http://proxy.example:3128"
         ("", "https://[::1]/x", True),
     ],
 )
-def test_no_proxy_list(no_proxy: str, url: str, *, direct: bool) -> None:
-    """Entries match as in Go, and loopback is always direct."""
+def test_no_proxy_entries_match_as_in_go(no_proxy: str, url: str, *, direct: bool) -> None:
     rule = ProxyRule.configured(PROXY, no_proxy)
     assert rule.proxy_for(url) == ("" if direct else PROXY)
 
 
 def test_configured_proxy_is_only_for_https() -> None:
-    """A target in plain http goes directly, whatever the configured proxy."""
     assert ProxyRule.configured(PROXY, "").proxy_for("http://hub.example/x") == ""
 
 
@@ -83,20 +81,17 @@ def test_configured_proxy_is_only_for_https() -> None:
     ],
 )
 def test_proxy_that_cannot_be_used_is_refused(proxy: str) -> None:
-    """A proxy of another scheme, without a host or unreadable is a fault of the configuration."""
     with pytest.raises(ConfigurationFault, match="must be an http or https URL with a host"):
         ProxyRule.configured(proxy, "")
 
 
 def test_proxy_credentials_are_rejected_and_not_quoted() -> None:
-    """A configured proxy with a password is refused, and the password is not repeated."""
     with pytest.raises(ConfigurationFault, match="must not carry") as caught:
         ProxyRule.configured("http://user:hunter2@p:1", "")
     assert "hunter2" not in f"{caught.value}{caught.value.detail}"
 
 
 def test_environment_decides_without_a_configured_proxy() -> None:
-    """Each scheme has its variable, upper case first, without a scheme meaning http."""
     rule = ProxyRule.of_environment(
         {
             "HTTPS_PROXY": "proxy.example:1",
@@ -112,13 +107,12 @@ def test_environment_decides_without_a_configured_proxy() -> None:
 
 
 def test_http_proxy_is_ignored_under_cgi() -> None:
-    """HTTP_PROXY of a CGI program came from its client and is not obeyed."""
+    """Under CGI, the client can set HTTP_PROXY through a header."""
     rule = ProxyRule.of_environment({"HTTP_PROXY": "http://evil", "REQUEST_METHOD": "GET"})
     assert rule.proxy_for("http://hub.example/") == ""
 
 
-def test_bad_environment_names_the_variable() -> None:
-    """A variable that cannot be used is named; its value, which may hold a password, is not."""
+def test_an_invalid_proxy_variable_is_named_without_its_value() -> None:
     with pytest.raises(ConfigurationFault, match="HTTPS_PROXY") as caught:
         ProxyRule.of_environment({"HTTPS_PROXY": "socks5://user:hunter2@p:1"})
     assert "hunter2" not in str(caught.value)

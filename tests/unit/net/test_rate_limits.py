@@ -57,8 +57,9 @@ COMMIT = "0" * 40
         ({"Retry-After": formatdate(2e9 + 20, usegmt=True), "Date": LATE}, 20),
     ],
 )
-def test_rate_limit_headers(headers: dict[str, str], seconds: float) -> None:
-    """Every form is parsed, and malformed values are ignored."""
+def test_rate_limit_headers_are_parsed_and_malformed_ones_ignored(
+    headers: dict[str, str], seconds: float
+) -> None:
     assert requested_pause(CaseInsensitiveDict(headers), NOW) == pytest.approx(seconds, abs=1e-3)
 
 
@@ -96,7 +97,6 @@ def test_no_request_is_sent_before_the_reset() -> None:
 
 
 def test_a_successful_response_can_exhaust_the_limit() -> None:
-    """Zero remaining requests blocks the next one, whatever the status."""
     http = Http(environment={}, rate_limits=RateLimits(SteppedClock()))
     spent = '"resolvers";r=0;t=9'
     with Origin(lambda seen, wire: wire.respond(200, b"", RateLimit=spent)) as origin:

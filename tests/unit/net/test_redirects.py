@@ -29,8 +29,9 @@ TOKEN = Token("canary")
         ("/caf\u00c3\u00a9 x", "https://hub.example/caf%C3%A9%20x", True),
     ],
 )
-def test_one_redirect(status: int, location: str, url: str, *, kept: bool) -> None:
-    """The credential is kept only for the same host and port over https."""
+def test_a_redirect_keeps_the_credential_only_for_the_same_origin(
+    status: int, location: str, url: str, *, kept: bool
+) -> None:
     chain = RedirectChain(START, TOKEN)
     assert chain.follow(status, location)
     assert chain.url == url
@@ -60,7 +61,6 @@ def test_one_redirect(status: int, location: str, url: str, *, kept: bool) -> No
 def test_https_upgrades_and_hub_aliases_keep_the_credential(
     start: str, target: str, *, kept: bool
 ) -> None:
-    """Any other change of host, port or scheme drops it."""
     chain = RedirectChain(start, TOKEN)
     chain.follow(301, target)
     assert chain.token == (TOKEN if kept else None)
@@ -69,8 +69,9 @@ def test_https_upgrades_and_hub_aliases_keep_the_credential(
 @pytest.mark.parametrize(
     ("status", "location"), [(200, "/c"), (304, "/c"), (300, "/c"), (302, None), (302, "")]
 )
-def test_other_responses_are_final(status: int, location: str | None) -> None:
-    """Only the five redirect statuses with a Location are followed."""
+def test_only_a_redirect_status_with_a_location_is_followed(
+    status: int, location: str | None
+) -> None:
     chain = RedirectChain(START, TOKEN)
     assert not chain.follow(status, location)
     assert chain.url == START
@@ -80,7 +81,6 @@ def test_other_responses_are_final(status: int, location: str | None) -> None:
     "location", ["ftp://x/", "file:///etc/passwd", "https://[x/", "https://h:99999/"]
 )
 def test_an_invalid_target_is_refused(location: str) -> None:
-    """Another scheme, no host or an unreadable URL ends the chain, without repeating the URL."""
     with pytest.raises(RedirectRefused) as caught:
         RedirectChain(START, None).follow(302, location)
     assert location not in str(caught.value)

@@ -156,6 +156,5 @@ def test_nonconforming_and_intermediate_cas_are_accepted(
 def test_each_rejection_has_its_own_message(
     send_request: Callable[[Signed, str], None], certificate: Signed, words: str
 ) -> None:
-    """It tells whether to renew the certificate, set a clock or add a CA."""
     with pytest.raises((TransportFault, Unreachable), match=words):
         send_request(certificate, ROOT.pem)

@@ -1,4 +1,4 @@
-"""No answer that proves nothing counts as access."""
+"""Tests which responses of a hub count as proof that a token may read a model."""
 
 from __future__ import annotations
 
@@ -18,7 +18,9 @@ from gpustack_delivery.vocabulary.manifest import ManifestEntry
 from gpustack_delivery.vocabulary.patterns import Patterns
 from tests.unit.net.helpers import DENIED, UNAVAILABLE, reason_of
 
-HUB, NAME, COMMIT = "https://mirror.example", "org/model", "c" * 40
+HUB = "https://mirror.example"
+NAME = "org/model"
+COMMIT = "c" * 40
 TOKEN = Token("hf_canary")
 SIZES = {".gitattributes": 9, "README.md": 70_000, "q4/model.gguf": 10**9, "q8/model.gguf": 10**10}
 FILES = [ManifestEntry(path, size, "sha256:" + "b" * 64) for path, size in SIZES.items()]
@@ -53,10 +55,10 @@ def answer(web: responses.RequestsMock, url: str, status: int, **headers: str) -
 
 @every_check
 @pytest.mark.parametrize("status", [206, 403])
-def test_a_cached_head_does_not_decide(
+def test_a_successful_head_is_confirmed_with_a_get(
     hub: Hub, web: responses.RequestsMock, check: Callable[[Hub], None], status: int
 ) -> None:
-    """The GET does, of a file that is selected and no part of the model card."""
+    """A mirror may answer a HEAD from its cache, whatever the token."""
     url = hub.file_url(NAME, COMMIT, WEIGHTS)
     web.head(url, headers={"X-Repo-Commit": COMMIT})
     web.get(url, status=status)
@@ -68,7 +70,7 @@ def test_a_cached_head_does_not_decide(
 
 
 @every_check
-def test_a_new_name_is_asked_again(
+def test_access_to_a_renamed_repository_is_checked_at_its_new_name(
     hub: Hub, web: responses.RequestsMock, check: Callable[[Hub], None]
 ) -> None:
     """The redirect from the former name says nothing about the token."""
@@ -80,10 +82,10 @@ def test_a_new_name_is_asked_again(
 
 
 @every_check
-def test_a_redirect_to_the_upstream_is_no_access(
+def test_a_redirect_to_the_upstream_neither_proves_nor_denies_access(
     hub: Hub, web: responses.RequestsMock, check: Callable[[Hub], None]
 ) -> None:
-    """Nor is the upstream's refusal a denial: it gets no token."""
+    """The upstream never sees the token."""
     url = hub.file_url(NAME, COMMIT, WEIGHTS)
     upstream = url.replace(HUB, "https://hub.example")
     answer(web, url, 308, Location=upstream)
@@ -93,6 +95,7 @@ def test_a_redirect_to_the_upstream_is_no_access(
 
 
 @pytest.mark.parametrize(("files", "chosen"), [(FILES, 2), (FILES[:2], 0), (FILES[1:2], 1)])
-def test_the_file_that_proves_access(files: list[ManifestEntry], chosen: int) -> None:
-    """A small file, and then the model card, serve only if there is nothing else."""
+def test_small_files_and_the_model_card_are_the_last_choice_to_prove_access(
+    files: list[ManifestEntry], chosen: int
+) -> None:
     assert proving_file(files) == FILES[chosen]

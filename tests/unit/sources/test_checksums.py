@@ -1,4 +1,4 @@
-"""Checksum files as the tools of each system write them, and as they go wrong."""
+"""Tests the checksum formats of common tools, and malformed checksum files."""
 
 from __future__ import annotations
 
@@ -35,14 +35,12 @@ def signature(method: str = "files", algorithm: str = "sha256") -> bytes:
         f"SHA256 hash of sub\\a b:\r\n{HEX}\r\nCertUtil: -hashfile command completed.\r\n".encode(),
     ],
 )
-def test_the_usual_forms(content: bytes) -> None:
-    """GNU, BSD, OpenSSL, PowerShell and certutil all name the same object."""
+def test_the_formats_of_common_checksum_tools_are_read(content: bytes) -> None:
     ((path, digest),) = read_checksums("SHA256SUMS", content).items()
     assert (stored_path(path, {"sub/a b"}), digest) == ("sub/a b", HEX)
 
 
-def test_names_survive() -> None:
-    """A backslash is written and read back, and macOS's form of a letter finds the uploaded one."""
+def test_paths_with_backslashes_or_decomposed_accents_are_matched() -> None:
     digests = {"a\\b": HEX, " *c": HEX, "u\u0308": HEX}
     assert read_checksums("SHA256SUMS", write_checksums(digests).encode()) == digests
     assert stored_path("u\u0308", {"\xfc"}) == "\xfc"
@@ -70,8 +68,9 @@ def test_names_survive() -> None:
         ("model.sig", signature(algorithm="blake2b"), "SHA-256 of whole files"),
     ],
 )
-def test_a_wrong_file_names_the_remedy(name: str, content: bytes, why: str) -> None:
-    """It is an invalid manifest, and the message has the command that writes a good one."""
+def test_the_error_for_an_invalid_checksum_file_names_the_remedy(
+    name: str, content: bytes, why: str
+) -> None:
     with pytest.raises(HubFault, match=f"{why}.*gpustack-delivery checksums") as caught:
         read_checksums(name, content)
     assert caught.value.reason is ResolutionReason.INVALID_MANIFEST

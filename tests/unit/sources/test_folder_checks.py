@@ -1,4 +1,4 @@
-"""Folders as people have them: the wrong level, leftovers, and the wrong content."""
+"""Tests the warnings about local folders: a wrong level, stray files and wrong content."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def write(folder: Path, files: Mapping[str, bytes]) -> None:
 
 
 def doubted(folder: Path) -> list[str]:
-    """Return the doubts about a folder from Hugging Face."""
+    """Return the warnings about a folder that was downloaded from Hugging Face."""
     return doubts(folder, list_folder(folder, HubKind.HUGGING_FACE), HubKind.HUGGING_FACE)
 
 
@@ -39,8 +39,7 @@ def doubted(folder: Path) -> list[str]:
         *(f"{REPOSITORY}/{part}" for part in ("snapshots", "blobs", "refs")),
     ],
 )
-def test_a_clients_cache_leads_to_its_snapshot(tmp_path: Path, level: str) -> None:
-    """Blobs and refs are never hashed as a model; the snapshot of main is named first."""
+def test_a_hub_cache_is_refused_with_the_path_of_its_snapshot(tmp_path: Path, level: str) -> None:
     files = {"refs/main": b"b", "blobs/1": b"{}", "snapshots/a/x": b"", "snapshots/b/x": b""}
     write(tmp_path / REPOSITORY, files)
     snapshot = tmp_path / REPOSITORY / "snapshots" / "b"
@@ -51,16 +50,14 @@ def test_a_clients_cache_leads_to_its_snapshot(tmp_path: Path, level: str) -> No
     assert main(["checksums", str(tmp_path / level)]) == 2
 
 
-def test_an_archive_is_called_one(tmp_path: Path) -> None:
-    """Both when it is named, and when it is all that a folder holds."""
+def test_an_archive_in_place_of_a_model_is_reported(tmp_path: Path) -> None:
     write(tmp_path, {"model.tar.gz": gzip.compress(b"")})
     with pytest.raises(ConfigurationFault, match="packed with gzip, so unpack it"):
         list(read_folder(tmp_path / "model.tar.gz", Patterns()))
     assert "unpack it first" in doubted(tmp_path)[0]
 
 
-def test_the_wrong_level_is_pointed_out(tmp_path: Path) -> None:
-    """The right one raises no doubt, even in the root of a volume."""
+def test_a_folder_above_or_below_the_model_gets_a_warning(tmp_path: Path) -> None:
     model = tmp_path / "model"
     write(model, MODEL | {"lost+found/1": b""})
     assert not doubted(model)
@@ -84,10 +81,9 @@ def test_the_wrong_level_is_pointed_out(tmp_path: Path) -> None:
         ("e\N{COMBINING ACUTE ACCENT}.txt", b"", "decomposed accents"),
     ],
 )
-def test_what_a_hub_hardly_has_is_pointed_out(
+def test_a_suspicious_file_gets_a_warning_but_is_still_hashed(
     tmp_path: Path, path: str, content: bytes, expected: str
 ) -> None:
-    """A repository may really hold such a file, so it is hashed all the same."""
     write(tmp_path, MODEL | {path: content})
     (doubt,) = doubted(tmp_path)
     assert expected in doubt

@@ -34,8 +34,7 @@ def read(folder: Path, patterns: Patterns | None = None) -> list[ManifestEntry]:
     return list(read_folder(folder, patterns or Patterns()))
 
 
-def test_files_have_their_hubs_digest(tmp_path: Path) -> None:
-    """Weights are known by SHA-256 and everything else by git's id, empty files too."""
+def test_weights_get_a_sha256_and_other_files_a_git_blob_id(tmp_path: Path) -> None:
     (tmp_path / "sub").mkdir()
     (tmp_path / "config.json").write_bytes(b"{}")
     (tmp_path / "sub" / "model.safetensors").write_bytes(b"weights")
@@ -62,8 +61,7 @@ def test_a_pointer_of_git_lfs_counts_as_its_file(tmp_path: Path) -> None:
     ]
 
 
-def test_git_attributes_decide(tmp_path: Path) -> None:
-    """The folder's own rules replace the usual names, the last that matches wins."""
+def test_gitattributes_decide_which_files_are_in_lfs(tmp_path: Path) -> None:
     attributes = (
         b"# a comment\n\n*.bin filter=lfs diff=lfs\nsaved/**/* filter=lfs\n"
         b"/top.txt filter=lfs\nsmall.bin -filter\n"
@@ -91,15 +89,13 @@ def test_git_attributes_decide(tmp_path: Path) -> None:
         assert entry.digest == files[entry.path](content), entry.path
 
 
-def test_large_files_are_outside_git() -> None:
-    """Beyond the hub's limit a file is a large one whatever its name."""
+def test_a_file_over_the_size_limit_is_in_lfs_whatever_its_name() -> None:
     large = LargeFiles.of_names([])
     assert large.covers("a.txt", LARGE_BYTES + 1)
     assert not large.covers("a.txt", LARGE_BYTES)
 
 
 def test_metadata_and_ignored_files_are_skipped(tmp_path: Path) -> None:
-    """An ignored file is not even opened."""
     for name in (".git/HEAD", ".cache/huggingface/x", ".cache/kept", "a.json", "a.md"):
         file = tmp_path / name
         file.parent.mkdir(parents=True, exist_ok=True)
@@ -131,14 +127,12 @@ def test_links_to_files_are_followed(tmp_path: Path) -> None:
 def test_special_files_are_rejected(
     tmp_path: Path, create: Callable[[Path], None], error: type[Exception], message: str
 ) -> None:
-    """The error names the file and the reason."""
     create(tmp_path / "odd")
     with pytest.raises(error, match=f"'odd' {message}"):
         read(tmp_path)
 
 
-def test_no_folder(tmp_path: Path) -> None:
-    """A file and a missing path are told apart."""
+def test_a_file_and_a_missing_path_get_different_errors(tmp_path: Path) -> None:
     (tmp_path / "file").write_bytes(b"")
     with pytest.raises(ConfigurationFault, match="a file, not a folder"):
         read(tmp_path / "file")
@@ -148,15 +142,15 @@ def test_no_folder(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-le", "utf-16-be"])
 @pytest.mark.parametrize("line_end", ["\n", "\r\n"])
-def test_attributes_keep_their_first_rule(tmp_path: Path, encoding: str, line_end: str) -> None:
-    """However an editor saved the file."""
+def test_the_first_rule_of_gitattributes_is_read_in_any_encoding(
+    tmp_path: Path, encoding: str, line_end: str
+) -> None:
     (tmp_path / ".gitattributes").write_bytes(f"*.a filter=lfs{line_end}".encode(encoding))
     (tmp_path / "x.a").write_bytes(b"x")
     assert read(tmp_path)[1] == ManifestEntry("x.a", 1, sha(b"x"))
 
 
 def test_patterns_match_as_in_git(tmp_path: Path) -> None:
-    """Git itself is asked about every path."""
     texts = {
         ".gitattributes": (
             "[attr]big filter=lfs -text\n*.m big\n#*.c filter=lfs\nd/*.x filter=lfs\n"
@@ -182,8 +176,8 @@ def test_patterns_match_as_in_git(tmp_path: Path) -> None:
     assert {path: large.covers(path, 0) for path in paths} == expected
 
 
-def test_the_clients_records_replace_the_guess(tmp_path: Path) -> None:
-    """A download with patterns has no .gitattributes, but the hub's id of each file."""
+def test_the_hub_clients_metadata_decides_the_hash_algorithm(tmp_path: Path) -> None:
+    """A download with patterns may lack `.gitattributes`."""
     blob = tmp_path / "blobs" / sha(b"a")[7:]
     records = tmp_path / "model" / ".cache" / "huggingface" / "download"
     for folder in (blob.parent, records):
@@ -196,7 +190,6 @@ def test_the_clients_records_replace_the_guess(tmp_path: Path) -> None:
 
 
 def test_the_copy_that_a_killed_pull_has_left_is_skipped(tmp_path: Path) -> None:
-    """It lies beside its target, in any subfolder."""
     (tmp_path / "sub").mkdir()
     for name in (f".pull-{'a' * 16}.copy", f"sub/.pull-{'a' * 16}.copy", "sub/.pull-mine.copy"):
         (tmp_path / name).touch()

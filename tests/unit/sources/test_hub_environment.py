@@ -11,22 +11,20 @@ from gpustack_delivery.errors import ConfigurationFault
 from gpustack_delivery.sources.hub_environment import read_authorities, read_proxies
 
 
-def test_lower_case_wins_and_all_proxy_fills_in() -> None:
-    """Our own client would take the upper case, and knows no ALL_PROXY."""
+def test_lower_case_proxy_variables_win_and_all_proxy_is_the_fallback() -> None:
     environment = {"https_proxy": "a:1", "HTTPS_PROXY": "b:1", "ALL_PROXY": "c:1", "no_proxy": "d"}
     assert read_proxies(environment) == {"HTTPS_PROXY": "a:1", "HTTP_PROXY": "c:1", "NO_PROXY": "d"}
 
 
 def test_a_socks_proxy_is_refused_only_where_it_would_be_used() -> None:
-    """Desktop proxies set it beside an HTTP proxy."""
+    """Desktop proxy programs set a SOCKS proxy together with an HTTP proxy."""
     socks = {"all_proxy": "socks5://a:1"}
     assert read_proxies(socks | {"https_proxy": "a:2"}) == {"HTTPS_PROXY": "a:2"}
     with pytest.raises(ConfigurationFault, match="SOCKS"):
         read_proxies(socks)
 
 
-def test_a_bundle_is_a_file_or_a_folder(tmp_path: Path) -> None:
-    """One that is missing is named by its variable."""
+def test_a_ca_bundle_may_be_a_file_or_a_folder(tmp_path: Path) -> None:
     pem = Authority("ours").certificate_pem
     (file := tmp_path / "5ed36f99.0").write_text(pem)
     assert read_authorities({}) == ""

@@ -56,7 +56,6 @@ FIRST = {"resolve": f"{MODELS}/revision/main", "list_tree": TREE, "probe": TREE}
 
 
 def test_revision_becomes_a_commit(hub: Hub, web: responses.RequestsMock) -> None:
-    """A revision with slashes is one segment of the path, and the token is sent."""
     web.get(f"{MODELS}/revision/refs%2Fpr%2F1", json={"sha": COMMIT, "id": "org/model"})
     assert hub.resolve("org/model", "refs/pr/1", TOKEN) == COMMIT
     assert web.calls[0].request.url == f"{MODELS}/revision/refs%2Fpr%2F1"
@@ -72,7 +71,6 @@ def test_revision_becomes_a_commit(hub: Hub, web: responses.RequestsMock) -> Non
 def test_response_without_a_commit_is_unavailable(
     hub: Hub, web: responses.RequestsMock, body: bytes
 ) -> None:
-    """Only a JSON object with a full commit resolves a revision."""
     web.get(f"{MODELS}/revision/main", body=body)
     assert reason_of(CALLS["resolve"], hub) is UNAVAILABLE
 
@@ -97,7 +95,7 @@ def test_response_without_a_commit_is_unavailable(
         (503, "RevisionNotFound", UNAVAILABLE),
     ],
 )
-def test_error_responses(
+def test_every_operation_maps_an_error_response_to_the_same_reason(
     hub: Hub,
     web: responses.RequestsMock,
     name: str,
@@ -105,7 +103,6 @@ def test_error_responses(
     code: str,
     expected: ResolutionReason,
 ) -> None:
-    """Every operation maps status and error code to the same reason."""
     headers = {"X-Error-Code": code} if code else {}
     web.get(FIRST[name], status=status, headers=headers, body="innards hf_canary")
     if status in {400, 404} and not code:  # the endpoint may be unimplemented
@@ -115,7 +112,6 @@ def test_error_responses(
 
 @pytest.mark.parametrize("name", CALLS)
 def test_broken_transport_is_unavailable(hub: Hub, web: responses.RequestsMock, name: str) -> None:
-    """The message of a connection error omits the hub's address."""
     web.get(FIRST[name], body=requests.ConnectionError("innards of hub.example"))
     with pytest.raises(HubFault, match=r"^a connection failure$") as caught:
         CALLS[name](hub)
@@ -129,7 +125,6 @@ def test_broken_transport_is_unavailable(hub: Hub, web: responses.RequestsMock, 
      "<ftp://hub.example/x>; rel=next", "<https://[hub/x>; rel=next", "rubbish"],
 )  # fmt: skip
 def test_next_page_elsewhere_is_refused(hub: Hub, web: responses.RequestsMock, link: str) -> None:
-    """A link to another host, port or scheme, or a malformed one, is not followed."""
     web.get(TREE, json=[file("1")], headers={"Link": link})
     assert reason_of(CALLS["list_tree"], hub) is UNAVAILABLE
     assert len(web.calls) == 1
@@ -145,7 +140,6 @@ def test_a_redirected_page_cannot_obtain_the_token(hub: Hub, web: responses.Requ
 
 
 def test_failing_page_fails_the_listing(hub: Hub, web: responses.RequestsMock) -> None:
-    """A partial listing is never returned."""
     web.get(TREE, json=[file("1")], headers={"Link": "<?cursor=2>; rel=next"})
     web.get(TREE, status=502)
     assert reason_of(CALLS["list_tree"], hub) is UNAVAILABLE
@@ -154,7 +148,6 @@ def test_failing_page_fails_the_listing(hub: Hub, web: responses.RequestsMock) -
 def test_listing_that_never_ends_is_too_large(
     hub: Hub, web: responses.RequestsMock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Entries are capped, directories counted among them."""
     monkeypatch.setattr("gpustack_delivery.vocabulary.patterns.MAX_WALKED", 100)
     for number in range(4):
         page = [{"type": "directory", "path": f"d{number}", "oid": BLOB, "size": 0}] * 30
@@ -163,7 +156,6 @@ def test_listing_that_never_ends_is_too_large(
 
 
 def test_huge_page_is_unavailable(hub: Hub, web: responses.RequestsMock) -> None:
-    """A body over 16 MiB is not read to its end."""
     web.get(TREE, body=b" " * ((16 << 20) + 1))
     assert reason_of(CALLS["list_tree"], hub) is UNAVAILABLE
 
@@ -186,16 +178,16 @@ def test_huge_page_is_unavailable(hub: Hub, web: responses.RequestsMock) -> None
         (None, UNAVAILABLE),
     ],
 )
-def test_malformed_entries(
+def test_a_malformed_entry_fails_the_listing(
     hub: Hub, web: responses.RequestsMock, item: object, expected: ResolutionReason
 ) -> None:
-    """An unsupported, inconsistent or masked entry fails the listing."""
     web.get(TREE, json=[file("a"), item])
     assert reason_of(CALLS["list_tree"], hub) is expected
 
 
-def test_probe_without_root_files_takes_any(hub: Hub, web: responses.RequestsMock) -> None:
-    """When the root holds only directories, the whole listing names a file."""
+def test_probe_uses_a_subfolder_if_the_root_has_no_files(
+    hub: Hub, web: responses.RequestsMock
+) -> None:
     folder = {"type": "directory", "path": "a", "oid": BLOB, "size": 0}
     web.get(TREE, json=[folder], match=[responses.matchers.query_param_matcher({})])
     web.get(f"{TREE}?recursive=true", json=[folder, file("a/b")])
@@ -223,24 +215,22 @@ def test_probe_passes_over_the_model_card(hub: Hub, web: responses.RequestsMock)
         (304, {}),
     ],
 )
-def test_an_answer_in_the_hubs_place_is_no_access(
+def test_a_response_from_a_proxy_neither_proves_nor_denies_access(
     hub: Hub, web: responses.RequestsMock, status: int, headers: dict[str, str]
 ) -> None:
-    """Nor is it a denial, which would revoke the artifact."""
+    """A denial would revoke the artifact."""
     web.get(TREE, json=[file("a")])
     web.head(f"{HUB}/org/model/resolve/{COMMIT}/a", status=status, headers=headers)
     assert reason_of(CALLS["probe"], hub) is UNAVAILABLE
 
 
-def test_probe_of_an_empty_commit(hub: Hub, web: responses.RequestsMock) -> None:
-    """A commit without files has nothing to probe."""
+def test_probe_fails_for_a_commit_without_files(hub: Hub, web: responses.RequestsMock) -> None:
     web.get(TREE, json=[])
     web.get(TREE, json=[])
     assert reason_of(CALLS["probe"], hub) is ResolutionReason.EMPTY_MANIFEST
 
 
-def test_token_check(hub: Hub, web: responses.RequestsMock) -> None:
-    """200 is valid, 401 invalid, and a server error raises."""
+def test_a_token_is_valid_on_200_and_invalid_on_401(hub: Hub, web: responses.RequestsMock) -> None:
     whoami = f"{HUB}/api/whoami-v2"
     web.get(whoami, json={"name": "ann"})
     assert hub.accepts(TOKEN)
@@ -251,7 +241,6 @@ def test_token_check(hub: Hub, web: responses.RequestsMock) -> None:
 
 
 def test_token_that_cannot_be_sent_is_not_accepted(hub: Hub) -> None:
-    """A token with a newline is rejected without a request."""
     broken = Token("hf_canary\n")
     assert not hub.accepts(broken)
     denied = reason_of(lambda hub: hub.resolve("org/model", "main", broken), hub)
@@ -269,7 +258,6 @@ def test_token_that_cannot_be_sent_is_not_accepted(hub: Hub) -> None:
     ],
 )
 def test_file_urls_are_escaped_once(hub: Hub, path: str, escaped: str) -> None:
-    """Each segment is escaped by itself, and nothing is normalized."""
     assert (
         hub.file_url("org/model", COMMIT, ManifestEntry(path, 1, ""))
         == f"{HUB}/org/model/resolve/{COMMIT}/{escaped}"
@@ -281,7 +269,6 @@ def test_file_urls_are_escaped_once(hub: Hub, path: str, escaped: str) -> None:
                  "https://hub.example/?x", "https://hub.example/#", "https://[hub"]
 )  # fmt: skip
 def test_endpoint_that_cannot_be_used_is_refused(endpoint: str) -> None:
-    """An endpoint must be an http or https URL with a host and nothing secret in it."""
     with pytest.raises(ConfigurationFault, match="endpoint"):
         HuggingFace(endpoint, Http(environment={}))
 

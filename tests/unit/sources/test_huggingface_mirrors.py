@@ -64,12 +64,11 @@ def test_a_mirrors_token_does_not_follow_a_link_to_the_public_hub(
 
 
 def folder(path: str) -> dict[str, Any]:
-    """Return a tree entry of a directory."""
+    """Return a tree entry of a folder."""
     return {"type": "directory", "oid": BLOB, "size": 0, "path": path}
 
 
 def test_folders_are_listed_if_recursive_is_ignored(hub: Hub, web: responses.RequestsMock) -> None:
-    """Every file is found, also in folders whose names need escaping."""
     web.get(TREE, json=[folder("a #1"), file("b"), folder("c")])
     web.get(f"{TREE}/a%20%231", json=[folder("a #1/d"), file("a #1/e")])
     web.get(f"{TREE}/a%20%231/d", json=[file("a #1/d/f")])
@@ -84,7 +83,6 @@ def test_folders_are_listed_if_recursive_is_ignored(hub: Hub, web: responses.Req
 def test_a_folder_that_cannot_be_opened_ends_the_listing(
     hub: Hub, web: responses.RequestsMock, status: int, listed: list[Any]
 ) -> None:
-    """The failure is not a denial, since the root could be listed."""
     web.get(TREE, json=[folder("a"), file("b")])
     web.get(f"{TREE}/a", json=listed, status=status)
     assert reason_of(CALLS["list_tree"], hub) is UNAVAILABLE
@@ -121,7 +119,6 @@ def test_stale_revision_details_do_not_fail_a_listing(
 def test_a_repeated_page_with_a_new_cursor_is_reported(
     hub: Hub, web: responses.RequestsMock
 ) -> None:
-    """A hub that ignores cursors but keeps issuing them causes no loop."""
     for number in range(2):
         web.get(TREE, json=[file("1")], headers={"Link": f"<?cursor={number}>; rel=next"})
     with pytest.raises(HubFault, match="the parameter cursor"):
@@ -129,8 +126,7 @@ def test_a_repeated_page_with_a_new_cursor_is_reported(
 
 
 @pytest.mark.parametrize("empty", [3, 50])
-def test_empty_pages(hub: Hub, empty: int) -> None:
-    """A few empty pages are skipped; a long run of them ends the listing."""
+def test_a_few_empty_pages_are_skipped_and_many_end_the_listing(hub: Hub, empty: int) -> None:
     with responses.RequestsMock(assert_all_requests_are_fired=False) as web:
         for number in range(empty):
             listed = [file("1")] if number == 0 else []
@@ -145,7 +141,6 @@ def test_empty_pages(hub: Hub, empty: int) -> None:
 def test_without_tree_files_come_from_the_revision(
     hub: Hub, web: responses.RequestsMock, status: int
 ) -> None:
-    """Both listing and probing fall back to the revision's details."""
     blob = {"rfilename": "a", "size": 3, "blobId": BLOB}
     heavy = blob | {"rfilename": "b/c", "lfs": {"sha256": SHA256, "size": 3, "pointerSize": 130}}
     web.get(TREE, status=status)
@@ -200,7 +195,6 @@ def test_missing_digests_come_from_file_headers(
 def test_a_missing_tree_endpoint_is_reported(
     hub: Hub, web: responses.RequestsMock, details: dict[str, Any]
 ) -> None:
-    """If no fallback works, the message names the endpoint, and it is not a denial."""
     web.get(TREE, status=404)
     web.get(f"{MODELS}/revision/{COMMIT}", json=details)
     if "size" not in str(details) and "siblings" in details:
@@ -255,15 +249,15 @@ def test_resolving_without_the_revision_endpoint(
 
 def test_json_is_read_whatever_its_content_type(hub: Hub, web: responses.RequestsMock) -> None:
     """Static servers and some proxies label everything text/html."""
-    body, kind = f'\ufeff{{"sha": "{COMMIT}"}}', "text/html"
+    body = f'\ufeff{{"sha": "{COMMIT}"}}'
+    kind = "text/html"
     web.get(f"{MODELS}/revision/v1", body=body, content_type=kind)
     assert hub.resolve("org/model", "v1", TOKEN) == COMMIT
 
 
-def test_an_unknown_revision_without_the_revision_endpoint(
+def test_an_unknown_revision_is_detected_without_the_revision_endpoint(
     hub: Hub, web: responses.RequestsMock
 ) -> None:
-    """The error code comes from the HEAD of a file."""
     web.get(f"{MODELS}/revision/v1", status=404)
     web.get(MODELS, json={"sha": COMMIT, "siblings": [{"rfilename": "a"}]})
     code = {"X-Error-Code": "RevisionNotFound"}
@@ -274,7 +268,6 @@ def test_an_unknown_revision_without_the_revision_endpoint(
 
 
 def test_a_rejected_recursive_parameter_is_dropped(hub: Hub, web: responses.RequestsMock) -> None:
-    """After a 400 the tree is listed folder by folder."""
     query = responses.matchers.query_param_matcher
     for url, listed in ((TREE, [folder("a"), file("b")]), (f"{TREE}/a", [file("a/c")])):
         web.get(url, status=400, match=[query({"recursive": "true"})])
@@ -302,7 +295,6 @@ def test_a_link_to_an_internal_port_is_rewritten(
 def test_probe_falls_back_from_head_to_get(
     hub: Hub, web: responses.RequestsMock, status: int, byte: int, *, passes: bool
 ) -> None:
-    """If HEAD is unsupported, a one-byte GET decides about access."""
     url = f"{HUB}/org/model/resolve/{COMMIT}/a"
     web.get(TREE, json=[file("a")])
     web.head(url, status=status)
@@ -322,8 +314,7 @@ def test_an_absurd_size_header_is_unavailable(hub: Hub, web: responses.RequestsM
     assert reason_of(CALLS["list_tree"], hub) is UNAVAILABLE
 
 
-def test_the_size_of_a_redirect_is_not_taken_for_the_files(http: Http) -> None:
-    """Without a listing, a git file's size is read where the hub's relative redirect leads."""
+def test_the_length_of_a_redirect_is_not_taken_for_the_file_size(http: Http) -> None:
     with HuggingFaceHub(quirks=HuggingFaceQuirks(resolve_cache=True)) as server:
         server.add_repository("org/model", {"config.json": b"{}", "model.bin": bytes(5000)})
         client = HuggingFace(server.url, http)

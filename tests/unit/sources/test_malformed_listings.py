@@ -73,7 +73,6 @@ CASES: list[tuple[type[HuggingFace | ModelScope], str, Any]] = [
 def test_a_wrong_value_anywhere_is_accepted_or_a_hub_fault(
     http: Http, kind: type[HuggingFace | ModelScope], operation: str, good: Any
 ) -> None:
-    """No other exception escapes."""
     hub = kind("https://hub.example", http)
     for body in [*ODD, *(changed for _, changed in variants(good, ODD))]:
         with responses.RequestsMock(assert_all_requests_are_fired=False) as web:

@@ -53,7 +53,7 @@ def blob(path: str, **more: Any) -> dict[str, Any]:
 
 
 def tree(path: str) -> dict[str, Any]:
-    """Return a listing's entry of a directory."""
+    """Return a listing's entry of a folder."""
     return {"Type": "tree", "Path": path, "Size": 0, "Sha256": ""}
 
 
@@ -109,14 +109,12 @@ def test_hub_and_git_agree(hub: Hub, web: responses.RequestsMock, refs: list[str
 def test_a_commit_that_git_does_not_confirm_is_unavailable(
     hub: Hub, web: responses.RequestsMock, git: dict[str, Any]
 ) -> None:
-    """Another commit, a missing ref, a malformed response or an error is never a denial."""
     web.get(f"{MODELS}/commits", json=commits(COMMIT))
     web.get(REFS, **{"content_type": MEDIA} | git)
     assert reason_of(lambda: hub.resolve("org/model", "dev", None)) is UNAVAILABLE
 
 
 def test_disagreement_names_both_commits(hub: Hub, web: responses.RequestsMock) -> None:
-    """The message lets a person see which side moved."""
     web.get(f"{MODELS}/commits", json=commits(COMMIT))
     web.get(REFS, body=advertise(f"{OTHER} refs/heads/dev"), content_type=MEDIA)
     with pytest.raises(HubFault, match=f"{COMMIT}.*{OTHER}"):
@@ -135,7 +133,7 @@ def test_disagreement_names_both_commits(hub: Hub, web: responses.RequestsMock) 
         (envelope(None), UNAVAILABLE),
     ],
 )
-def test_malformed_commits(
+def test_an_empty_or_malformed_commit_list_fails(
     hub: Hub, web: responses.RequestsMock, response: object, expected: ResolutionReason
 ) -> None:
     """An empty list is RevisionNotFound; a malformed one is SourceUnavailable."""
@@ -161,7 +159,7 @@ def test_malformed_commits(
     ],
 )
 @pytest.mark.parametrize("name", ["resolve", "list_tree", "probe"])
-def test_error_responses(
+def test_the_envelopes_error_code_takes_precedence_over_the_status(
     hub: Hub,
     web: responses.RequestsMock,
     name: str,
@@ -169,17 +167,19 @@ def test_error_responses(
     code: int,
     expected: ResolutionReason,
 ) -> None:
-    """The envelope's code takes precedence over the status."""
     revision = "dev" if name == "resolve" else COMMIT
     url = f"{MODELS}/commits" if name == "resolve" else f"{MODELS}/repo/files"
     web.get(url, json=envelope({}, code) if code else "innards", status=status)
     assert reason_of(lambda: getattr(hub, name)("org/model", revision, TOKEN)) is expected
 
 
-def test_a_directory_cycle_fails_the_listing(hub: Hub, web: responses.RequestsMock) -> None:
-    """A hub that lists a directory within itself causes no loop."""
-    cut, circle = [tree(f"{n}") for n in range(3000)], [tree(f"{n}") for n in range(2999)]
-    files, query = f"{MODELS}/repo/files", {"Recursive": "true"}
+def test_a_folder_listed_within_itself_fails_the_listing(
+    hub: Hub, web: responses.RequestsMock
+) -> None:
+    cut = [tree(f"{n}") for n in range(3000)]
+    circle = [tree(f"{n}") for n in range(2999)]
+    files = f"{MODELS}/repo/files"
+    query = {"Recursive": "true"}
     deep = query_param_matcher(query, strict_match=False)
     web.get(files, json=envelope({"Files": cut}), match=[deep])
     web.get(files, json=envelope({"Files": circle}))
@@ -198,16 +198,16 @@ def test_a_directory_cycle_fails_the_listing(hub: Hub, web: responses.RequestsMo
         (blob("x", Path=None), UNAVAILABLE),
     ],
 )
-def test_malformed_entries(
+def test_a_malformed_entry_fails_the_listing(
     hub: Hub, web: responses.RequestsMock, item: object, expected: ResolutionReason
 ) -> None:
-    """An entry without a digest, or of another kind, ends the listing."""
     web.get(f"{MODELS}/repo/files", json=envelope({"Files": [item]}))
     assert reason_of(lambda: hub.list_tree("org/model", COMMIT, None)) is expected
 
 
-def test_empty_listing(hub: Hub, web: responses.RequestsMock) -> None:
-    """A commit without files lists none, and there is nothing to probe."""
+def test_an_empty_commit_has_no_file_to_list_or_probe(
+    hub: Hub, web: responses.RequestsMock
+) -> None:
     web.get(f"{MODELS}/repo/files", json=envelope({"Files": None}))
     assert hub.list_tree("org/model", COMMIT, None) == ()
     assert (
@@ -218,8 +218,9 @@ def test_empty_listing(hub: Hub, web: responses.RequestsMock) -> None:
 @pytest.mark.parametrize(
     ("status", "passes"), [(200, True), (302, True), (204, False), (403, False)]
 )
-def test_probe(hub: Hub, web: responses.RequestsMock, status: int, *, passes: bool) -> None:
-    """A redirect, which is not followed, proves access, and so does the file's first byte."""
+def test_a_redirect_or_the_first_byte_proves_access(
+    hub: Hub, web: responses.RequestsMock, status: int, *, passes: bool
+) -> None:
     web.get(f"{MODELS}/repo/files", json=envelope({"Files": [tree("a"), blob("z"), blob("b&c")]}))
     query = {"Revision": COMMIT, "FilePath": "b&c"}
     headers = {"Location": "https://cdn.example/signed"}
@@ -232,8 +233,9 @@ def test_probe(hub: Hub, web: responses.RequestsMock, status: int, *, passes: bo
         reason_of(lambda: hub.probe("org/model", COMMIT, TOKEN))
 
 
-def test_token_check(hub: Hub, web: responses.RequestsMock) -> None:
-    """200 is valid, 401 and 403 are invalid, and anything else raises."""
+def test_a_token_is_valid_on_200_and_invalid_on_401_or_403(
+    hub: Hub, web: responses.RequestsMock
+) -> None:
     url = f"{HUB}/openapi/v1/users/me"
     web.get(url, json={})
     assert hub.accepts(TOKEN)
@@ -247,14 +249,12 @@ def test_token_check(hub: Hub, web: responses.RequestsMock) -> None:
 
 
 def test_file_urls_escape_in_the_query(hub: Hub) -> None:
-    """Revision and path are query values, escaped as such."""
     url = hub.file_url("org/model", COMMIT, ManifestEntry("a b/ü&#?%41.bin", 1, ""))
     path = "a+b%2F%C3%BC%26%23%3F%2541.bin"
     assert url == f"{MODELS}/repo?Revision={COMMIT}&FilePath={path}"
 
 
 def test_folders_are_listed_if_recursive_is_ignored(hub: Hub, web: responses.RequestsMock) -> None:
-    """Every file is found."""
     levels = {"": [blob("top"), tree("a")], "a": [tree("a/b")], "a/b": [blob("a/b/1")]}
     for root, entries in levels.items():
         query = {"Revision": COMMIT, "Recursive": "true"} | ({"Root": root} if root else {})
@@ -264,14 +264,13 @@ def test_folders_are_listed_if_recursive_is_ignored(hub: Hub, web: responses.Req
 
 
 def test_a_denied_subfolder_is_unavailable(hub: Hub, web: responses.RequestsMock) -> None:
-    """It is not a denial, since the root could be listed."""
+    """The root could be listed with the same token, so this is not a denial."""
     web.get(f"{MODELS}/repo/files", json=envelope({"Files": [tree("a")]}))
     web.get(f"{MODELS}/repo/files", status=403)
     assert reason_of(lambda: hub.list_tree("org/model", COMMIT, TOKEN)) is UNAVAILABLE
 
 
 def test_older_endpoints_get_the_token_as_a_cookie(hub: Hub, web: responses.RequestsMock) -> None:
-    """Both header and cookie are sent, and both are dropped on a cross-host redirect."""
     web.get(f"{MODELS}/repo/files", status=302, headers={"Location": "https://else.example/x"})
     web.get("https://else.example/x", json=envelope({"Files": [blob("a")]}))
     hub.list_tree("org/model", COMMIT, TOKEN)
@@ -287,7 +286,6 @@ def test_older_endpoints_get_the_token_as_a_cookie(hub: Hub, web: responses.Requ
 def test_probe_falls_back_from_head_to_get(
     hub: Hub, web: responses.RequestsMock, status: int
 ) -> None:
-    """An unsupported HEAD does not revoke access."""
     web.get(f"{MODELS}/repo/files", json=envelope({"Files": [blob("a")]}))
     web.head(f"{MODELS}/repo", status=status)
     web.get(f"{MODELS}/repo", status=206, body=b"x")

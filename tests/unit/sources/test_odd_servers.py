@@ -1,4 +1,4 @@
-"""Buckets and registries that answer as no real server of the tests can be made to."""
+"""Tests unusual responses of buckets and registries, which only a mock can produce."""
 
 from __future__ import annotations
 
@@ -35,7 +35,6 @@ def list_bucket(http: Http) -> tuple[ManifestEntry, ...]:
 
 
 def test_every_page_is_listed(http: Http, web: responses.RequestsMock) -> None:
-    """A file on the second page is found."""
     web.get(f"{BUCKET}/SHA256SUMS", body=f"{HEX}  3\n")
     web.get(f"{BUCKET}/", body=page(range(2), "a/b+c="))
     web.get(f"{BUCKET}/", body=page(range(2, 4)))
@@ -53,18 +52,18 @@ def test_every_page_is_listed(http: Http, web: responses.RequestsMock) -> None:
     ],
     ids=["long", "endless", "console", "entities"],
 )
-def test_a_listing_that_cannot_be_used(
+def test_an_unusable_bucket_listing_fails_with_its_reason(
     http: Http, web: responses.RequestsMock, body: str, why: str
 ) -> None:
-    """It ends with the reason."""
     web.get(f"{BUCKET}/SHA256SUMS", body=f"{HEX}  0\n")
     web.get(f"{BUCKET}/", body=body)
     with pytest.raises(HubFault, match=why):
         list_bucket(http)
 
 
-def test_a_document_past_its_size(http: Http, web: responses.RequestsMock) -> None:
-    """A checksum file and a manifest are too large, which no retry cures."""
+def test_an_oversized_checksum_file_or_manifest_is_refused(
+    http: Http, web: responses.RequestsMock
+) -> None:
     web.get(f"{BUCKET}/SHA256SUMS", body=bytes((16 << 20) + 1))
     web.get(MANIFEST, body=bytes((4 << 20) + 1))
     hub = Registries("https://registry.example", http)
@@ -74,8 +73,7 @@ def test_a_document_past_its_size(http: Http, web: responses.RequestsMock) -> No
     )
 
 
-def test_a_bucket_redirects_nowhere(http: Http) -> None:
-    """Neither the worker nor a download follows, not even to the same server."""
+def test_a_buckets_redirect_is_never_followed(http: Http) -> None:
     with Origin(lambda _, wire: wire.respond(307, Location="/elsewhere")) as server:
         hub = Buckets(f"lake={server.url}", http)
         with pytest.raises(HubFault, match="no redirect is followed"):
@@ -104,10 +102,9 @@ def test_a_bucket_redirects_nowhere(http: Http) -> None:
         ("https://storage.googleapis.com region=auto", "abc", "storage.googleapis.com/abc", "auto"),
     ],
 )
-def test_style_and_region_follow_the_host(
+def test_addressing_style_and_region_are_derived_from_the_host(
     http: Http, entry: str, repository: str, url: str, region: str
 ) -> None:
-    """The large providers need no options but a region that their host name lacks."""
     folder = Buckets(f"x={entry}", http).open(f"x/{repository}", None)
     assert (folder.url("w"), folder.signer.region) == (f"https://{url}/w", region)
 
@@ -115,8 +112,8 @@ def test_style_and_region_follow_the_host(
 @pytest.mark.parametrize(
     "bucket", ["b.example#", "b.example?", "u@b.example", "b.example:80", ".."]
 )
-def test_a_bucket_names_no_other_host(http: Http, bucket: str) -> None:
-    """The client refuses such a name even if no webhook has."""
+def test_a_bucket_name_cannot_change_the_host(http: Http, bucket: str) -> None:
+    """The client checks the name itself, in case the webhook is missing."""
     hub = Buckets("lake=https://s3.example addressing=virtual", http)
     assert reason_of(hub.open, f"lake/{bucket}", None) is ResolutionReason.INVALID_MANIFEST
 
@@ -134,8 +131,9 @@ def test_a_bucket_names_no_other_host(http: Http, bucket: str) -> None:
         ("https://other.example#.cdn.example/", False),
     ],
 )
-def test_the_bounds_of_a_registry(http: Http, url: str, *, followed: bool) -> None:
-    """They are its own host and those that the Setting names, over https."""
+def test_a_registry_may_redirect_only_to_itself_and_configured_hosts(
+    http: Http, url: str, *, followed: bool
+) -> None:
     hub = Registries("https://registry.example host=*.cdn.example", http)
     assert hub.signer("registry.example/a", None).may_follow(url) is followed
 
@@ -153,10 +151,9 @@ def test_the_bounds_of_a_registry(http: Http, url: str, *, followed: bool) -> No
         ({"layers": [[]]}, "without a type, a size or a SHA"),
     ],
 )
-def test_what_is_no_plain_file_is_refused(
+def test_a_layer_that_is_not_a_plain_file_is_refused(
     http: Http, web: responses.RequestsMock, manifest: Any, why: str
 ) -> None:
-    """The message says what it is."""
     web.get(MANIFEST, body=json.dumps(manifest))
     with pytest.raises(HubFault, match=why) as caught:
         Registries("https://registry.example", http).list_tree("registry.example/a", "v1", None)

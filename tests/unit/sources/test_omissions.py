@@ -1,4 +1,4 @@
-"""Every part of a bucket or a registry that a mount will lack is named."""
+"""Tests the warnings about objects and layers that a mount will lack."""
 
 from __future__ import annotations
 
@@ -51,8 +51,7 @@ def serve_bucket(web, sizes):
         ({"": 0, ".git/refs/": 0}, (), ""),
     ],
 )
-def test_what_a_bucket_cannot_deliver(web, capsys, objects, flags, said):
-    """The markers of folders that have content, or that nobody wants, are no loss."""
+def test_folder_markers_that_a_mount_would_lack_are_reported(web, capsys, objects, flags, said):
     serve_bucket(web, {f"m/{key}": size for key, size in (objects | {"w.gguf": 9}).items()})
     assert main(["manifest", "s3://models/m", *SERVER, *flags]) == 0
     warnings = capsys.readouterr().err
@@ -63,8 +62,7 @@ def test_what_a_bucket_cannot_deliver(web, capsys, objects, flags, said):
 @pytest.mark.parametrize(
     "command", [["manifest"], ["checksums"], ["manifest", "--checksums=s3://models/m/SHA256SUMS"]]
 )
-def test_a_prefix_that_names_an_object(web, capsys, command):
-    """The message has the prefix and the pattern that would work."""
+def test_a_prefix_that_names_an_object_gets_advice(web, capsys, command):
     serve_bucket(web, {"m/w.gguf": 9, "m/w.gguf.txt": 1})
     assert main([*command, "s3://models/m/w.gguf", *SERVER]) != 0
     assert "use the prefix 'm', and select 'w.gguf' with allowPatterns" in capsys.readouterr().err
@@ -86,8 +84,7 @@ def descriptor(kind, path=""):
         (descriptor("x.raw", "README.md"), (), ""),
     ],
 )
-def test_what_a_registry_cannot_deliver(web, capsys, extra, flags, said):
-    """An allow list passes over these by their names, although they may hold what it asks for."""
+def test_skipped_layers_that_may_hold_selected_files_are_reported(web, capsys, extra, flags, said):
     manifest = {"layers": [descriptor("x.raw", "w.gguf")]}
     if extra["mediaType"] == "x.config":
         manifest["config"] = extra
@@ -122,7 +119,6 @@ DENIED = {"status": 403, "body": "<Error><Code>AccessDenied</Code></Error>"}
     ],
 )
 def test_a_refusal_names_the_operation(web, capsys, path, answer, said):
-    """The server itself has answered, so no proxy is blamed."""
     serve_bucket(web, {"m/w.gguf": 9, "m/SHA256SUMS": 9})
     web.remove("GET", f"https://hub.example/models/{path}")
     web.get(f"https://hub.example/models/{path}", **answer)

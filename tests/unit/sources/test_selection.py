@@ -23,7 +23,8 @@ from gpustack_delivery.sources.oci import Registries
 from gpustack_delivery.sources.s3 import Buckets
 from gpustack_delivery.vocabulary.patterns import FileSelection, Patterns
 
-COMMIT, HEX = "c" * 40, "ab" * 32
+COMMIT = "c" * 40
+HEX = "ab" * 32
 REPOSITORY = "hub.example/model"
 MODELS = f"https://hub.example/api/models/{REPOSITORY}"
 LISTING = f"https://hub.example/api/v1/models/{REPOSITORY}/repo/files"
@@ -83,10 +84,9 @@ def listed(hub: Hub, patterns: Patterns) -> list[str]:
 @pytest.mark.parametrize(
     ("good", "bad", "why"), [(MANY, [], "over 5 files"), ([], ["data/odd"], "data/odd")]
 )
-def test_only_selected_files_count(
+def test_only_selected_files_can_fail_a_listing(
     http: Http, web: Web, source: Callable[..., Hub], good: list[str], bad: list[str], why: str
 ) -> None:
-    """Too many files, or a malformed one, fail a listing only if the patterns keep them."""
     hub = source(http, web, ["w.gguf", *good], bad)
     assert listed(hub, Patterns(allow=("*.gguf",))) == ["w.gguf"]
     assert listed(hub, Patterns(ignore=("data/",))) == ["w.gguf"]
@@ -95,15 +95,15 @@ def test_only_selected_files_count(
 
 
 @pytest.mark.parametrize("source", [hugging_face, model_scope, bucket])
-def test_the_walk_is_bounded(http: Http, web: Web, source: Callable[..., Hub]) -> None:
-    """No pattern lets a listing go on for ever."""
+def test_an_endless_listing_fails_whatever_the_patterns(
+    http: Http, web: Web, source: Callable[..., Hub]
+) -> None:
     hub = source(http, web, [str(number) for number in range(21)], [])
     with pytest.raises(HubFault, match="over 20 files and folders, selected or not"):
         listed(hub, Patterns(allow=("0",)))
 
 
-def test_access_is_checked_whatever_else_is_there(http: Http, web: Web) -> None:
-    """The later check finds a file to ask for, where the root has only the model card."""
+def test_probe_finds_a_file_if_the_root_has_only_the_model_card(http: Http, web: Web) -> None:
     hub = hugging_face(http, web, ["README.md"], [])
     hugging_face(http, web, ["README.md", *MANY], ["data/odd"])
     url = f"https://hub.example/{REPOSITORY}/resolve/{COMMIT}/data/0"
@@ -114,7 +114,6 @@ def test_access_is_checked_whatever_else_is_there(http: Http, web: Web) -> None:
 
 
 def test_a_revision_that_names_too_many_files_resolves(http: Http, web: Web) -> None:
-    """Its details are asked for again, without the names."""
     web.get(f"{MODELS}/revision/main", body=bytes(BODY_LIMIT_BYTES + 1))
     web.get(f"{MODELS}/revision/main", body=json.dumps({"sha": COMMIT}))
     assert HuggingFace("https://hub.example", http).resolve(REPOSITORY, "main", None) == COMMIT
@@ -131,8 +130,7 @@ def test_a_folder_that_model_scope_cannot_list_is_not_opened(http: Http, web: We
     ]
 
 
-def test_a_packed_folder_is_not_dropped_in_silence(http: Http, web: Web) -> None:
-    """It may hold selected files, unless the patterns rule that out."""
+def test_a_packed_folder_that_may_hold_selected_files_is_not_skipped(http: Http, web: Web) -> None:
     hub = registry(http, web, ["w.gguf"], ["vae"], **{"io.deis.oras.content.unpack": "true"})
     for patterns in (Patterns(ignore=("vae",)), Patterns(ignore=("vae/",)), Patterns(("w.*",))):
         assert listed(hub, patterns) == ["w.gguf"]
@@ -141,7 +139,6 @@ def test_a_packed_folder_is_not_dropped_in_silence(http: Http, web: Web) -> None
 
 
 def test_an_ignored_folder_on_disk_may_hold_anything(tmp_path: Path) -> None:
-    """It need not be readable, and neither must its rules for Git."""
     (tmp_path / "w.gguf").write_bytes(b"w")
     (tmp_path / "data").mkdir()
     (tmp_path / "data/.gitattributes").write_text("<!DOCTYPE html><html>")
@@ -151,8 +148,7 @@ def test_an_ignored_folder_on_disk_may_hold_anything(tmp_path: Path) -> None:
     ]
 
 
-def test_warnings_need_few_of_the_other_names() -> None:
-    """A late match of a pattern is kept, and so is a file of the root that comes after a folder."""
+def test_a_selection_remembers_the_unselected_paths_that_warnings_need() -> None:
     patterns = Patterns(("*.safetensors",), ("*.png",))
     taken = FileSelection(patterns)
     for path in (*MANY, "data/z.png", "model.safetensors", "tokenizer.json"):
@@ -172,6 +168,5 @@ NAMES = st.lists(st.sampled_from(["a", "b", "ab"]), min_size=1, max_size=2).map(
 def test_no_folder_with_a_selected_file_is_passed_over(
     allow: tuple[str, ...], ignore: tuple[str, ...], folder: str, rest: str
 ) -> None:
-    """Leaving folders unopened never changes a digest."""
     patterns = Patterns(allow, ignore)
     assert patterns.may_keep_below(folder) or not patterns.keeps(f"{folder}/{rest}")

@@ -1,4 +1,4 @@
-"""What real buckets and registries do, which no server of the tests can be made to."""
+"""Tests quirks of hosted buckets and registries, which scripted servers imitate here."""
 
 from __future__ import annotations
 
@@ -57,8 +57,7 @@ def prove_at_both(http, answer):
     ],
     ids=["ECR refuses HEAD", "Nexus fails ranges", "Nexus guesses types", "Ceph"],
 )
-def test_a_habit_still_proves_access(http, answer):
-    """The file's size decides."""
+def test_an_unusual_response_proves_access_if_its_size_matches(http, answer):
     prove_at_both(http, answer)
 
 
@@ -73,7 +72,7 @@ def test_a_habit_still_proves_access(http, answer):
     ],
 )
 def test_a_redirect_proves_only_what_its_target_sends(http, status, headers, why):
-    """A front may redirect before anything has checked the caller."""
+    """A gateway may redirect before anything has checked the caller."""
     with (
         Origin(lambda _, wire: wire.respond(status, b"other", **headers)) as edge,
         registry(
@@ -85,7 +84,7 @@ def test_a_redirect_proves_only_what_its_target_sends(http, status, headers, why
 
 
 def test_every_storage_host_is_checked(http):
-    """Docker Hub serves one repository from several."""
+    """Docker Hub serves one repository from several hosts."""
     other = ManifestEntry("x", FILE.size_bytes, f"sha256:{'cd' * 32}")
     with Origin(content) as named, Origin(content) as new:
 
@@ -101,7 +100,7 @@ def test_every_storage_host_is_checked(http):
 
 
 @pytest.mark.parametrize("form", ['{}, Basic realm="Gitea, too"', 'Basic realm="x",{}'])
-def test_two_challenges_and_a_password_of_many_lines(http, form):
+def test_login_works_with_two_challenges_and_a_multiline_password(http, form):
     """Gitea offers two schemes, Google's password is a key file, and modctl has older names."""
     password = '{\n  "type": "service_account"\n}'
     auth = base64.b64encode(f"_json_key:{password}".encode()).decode()
@@ -129,8 +128,7 @@ def test_two_challenges_and_a_password_of_many_lines(http, form):
         (200, json.dumps({"layers": [LAYER | {"mediaType": "a/vnd.kitops.x"}]}).encode(), "KitOps"),
     ],
 )
-def test_a_registrys_refusal_is_understood(http, status, body, said):
-    """Harbor has its own code for a missing tag, and ECR says why."""
+def test_vendor_specific_registry_errors_are_understood(http, status, body, said):
     with (
         registry(http, lambda _, wire: wire.respond(status, body)) as hub,
         pytest.raises(HubFault) as caught,
@@ -140,8 +138,8 @@ def test_a_registrys_refusal_is_understood(http, status, body, said):
 
 
 @pytest.mark.parametrize("kind", ["Notation", "cosign 2"])
-def test_other_signatures_are_called_by_their_names(http, kind):
-    """Even where the referrers API redirects to a web site, as GHCR's has."""
+def test_an_unsupported_signature_format_is_named(http, kind):
+    """GHCR has been seen to redirect the referrers API to a web page."""
     notation = json.dumps({"artifactType": "application/vnd.cncf.notary.signature"}).encode()
     digest = f"sha256:{hashlib.sha256(notation).hexdigest()}"
     index = json.dumps({"manifests": [{"digest": digest}]}).encode()
@@ -166,9 +164,7 @@ def test_other_signatures_are_called_by_their_names(http, kind):
         (400, "KMS.ThrottlingException", ResolutionReason.SOURCE_UNAVAILABLE),
     ],
 )
-def test_a_buckets_reason_reaches_only_the_owner(http, status, code, reason):
-    """What it echoes of the request reaches nobody."""
-
+def test_a_buckets_error_text_is_shown_only_to_the_owner(http, status, code, reason):
     def answer(seen, wire):
         echo = f"{seen.headers['x-amz-security-token']} {seen.headers['authorization'][-64:]}"
         said = f"<Error><Code>{code}</Code><Message>no kms:Decrypt {echo}</Message></Error>"
@@ -186,7 +182,7 @@ def test_a_buckets_reason_reaches_only_the_owner(http, status, code, reason):
     [(200, {"Content_Type": "text/html"}), (200, {"Content_Encoding": "gzip"}), (301, {})],
 )
 def test_a_checksum_file_elsewhere_cannot_feign_an_outage(http, status, headers):
-    """That would keep the artifact resolved, whatever the model's owner does."""
+    """An outage keeps an artifact resolved, even after the model's owner has revoked access."""
 
     def answer(seen, wire):
         if seen.target.startswith("/own/"):
@@ -199,14 +195,13 @@ def test_a_checksum_file_elsewhere_cannot_feign_an_outage(http, status, headers)
 
 
 @pytest.mark.parametrize(("name", "path"), [("acme_Models", "acme_Models"), ("t:abc", "t%3Aabc")])
-def test_a_name_that_is_no_host_name_goes_in_the_path(http, name, path):
-    """Google allows underscores, and Ceph puts a tenant in front."""
+def test_a_bucket_name_that_is_no_host_name_goes_in_the_path(http, name, path):
+    """Google allows underscores in bucket names, and Ceph prefixes them with a tenant."""
     folder = Buckets("r=https://s3.example addressing=virtual", http).open(f"r/{name}", None)
     assert folder.url("w") == f"https://s3.example/{path}/w"
 
 
-def test_a_folders_marker_is_no_file_and_a_bearer_token_is_a_key(http, web):
-    """The marker may lack its slash; an empty file is no marker."""
+def test_folder_markers_are_skipped_and_a_bearer_token_is_accepted(http, web):
     sizes = {"a": 0, "a.txt": 0, "a/b": 1}
     rows = "".join(f"<Contents><Key>{k}</Key><Size>{n}</Size></Contents>" for k, n in sizes.items())
     web.get("https://s3.example/abc/", body=f"<ListBucketResult>{rows}</ListBucketResult>")
@@ -217,7 +212,6 @@ def test_a_folders_marker_is_no_file_and_a_bearer_token_is_a_key(http, web):
 
 
 def test_no_library_logs_a_request(http, caplog):
-    """Neither under a root logger that someone has opened, nor at our own level debug."""
     with caplog.at_level(logging.DEBUG):
         prove_at_both(http, content)
     assert "canary" not in caplog.text

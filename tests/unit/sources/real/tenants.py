@@ -1,4 +1,4 @@
-"""What the tests of sources do as tenants of an emulated installation."""
+"""Helpers that create artifacts, Secrets and Pods in an emulated installation."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ FILES = {"config.json": b"{}\n", "ü +=%/model.safetensors": WEIGHTS}
 
 @dataclass
 class Tenants:
-    """Each artifact has a Secret of its own name."""
+    """Acts as the tenants of an installation. Each artifact gets a Secret with the same name."""
 
     installation: Installation
 
@@ -26,7 +26,8 @@ class Tenants:
         self, name: str, namespace: str, source: Json, secret: Mapping[str, str], **spec: object
     ) -> None:
         """Create an artifact and its Secret."""
-        client, metadata = self.installation.cluster.client, {"name": name, "namespace": namespace}
+        client = self.installation.cluster.client
+        metadata = {"name": name, "namespace": namespace}
         data = secret_data(secret)
         client.create({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": data})
         member = {kind: {**fields, "secretRef": {"name": name}} for kind, fields in source.items()}

@@ -46,7 +46,7 @@ def tenants(minio: S3Server) -> Iterator[Tenants]:
 
 
 def gets_nothing(tenants: Tenants, name: str) -> str:
-    """Have team-b mount beside the model and beside a peer with it; return why that fails."""
+    """Try team-b's mount on the node that has the model and on a peer; return why it fails."""
     digest = tenants.installation.resolved(name, "team-b")
     for node in ("node-a", "node-b"):
         tenants.pod(name, "team-b", node)
@@ -56,17 +56,17 @@ def gets_nothing(tenants: Tenants, name: str) -> str:
 
 
 @pytest.mark.parametrize(("bucket", "prefix"), [("team-b", "team-a"), ("shared", "team-b")])
-def test_a_copied_checksum_file(
+def test_a_copied_checksum_file_gives_no_access_to_cached_files(
     tenants: Tenants, minio: S3Server, bucket: str, prefix: str
 ) -> None:
-    """It gives nothing in the tenant's own bucket, nor under its prefix of the owner's."""
     minio.upload(bucket, prefix, NEARLY | {"SHA256SUMS": sums(PRIVATE)})
     tenants.create(bucket, "team-b", s3(bucket, prefix), KEYS)
     assert "overwritten, or that file is wrong" in gets_nothing(tenants, bucket)
 
 
-def test_a_checksum_file_elsewhere_gives_no_access(tenants: Tenants, minio: S3Server) -> None:
-    """The key reads the tenant's own copy of it, but of the owner's objects only the listing."""
+def test_a_checksum_file_outside_the_prefix_gives_no_access(
+    tenants: Tenants, minio: S3Server
+) -> None:
     minio.upload("shared", "team-b-sums", {"copy": sums(PRIVATE)})
     source = s3("shared", "team-a")
     source["s3"]["checksums"] = "s3://shared/team-b-sums/copy"
@@ -74,8 +74,9 @@ def test_a_checksum_file_elsewhere_gives_no_access(tenants: Tenants, minio: S3Se
     assert "the object 'model.safetensors' does not" in tenants.unresolved("elsewhere", "team-b")
 
 
-def test_a_key_that_only_lists(tenants: Tenants, minio: S3Server) -> None:
-    """The owner's own prefix does not resolve for a key that cannot read the weights."""
+def test_a_key_that_can_list_but_not_read_does_not_resolve(
+    tenants: Tenants, minio: S3Server
+) -> None:
     lister = minio.session("shared", "team-a/SHA256SUMS")
     tenants.create("lister", "team-b", s3("shared", "team-a"), lister)
     said = tenants.unresolved("lister", "team-b")
@@ -86,8 +87,9 @@ def test_a_key_that_only_lists(tenants: Tenants, minio: S3Server) -> None:
     assert resolved("lister", "team-b") == resolved("bucket", "team-a")
 
 
-def test_an_expected_digest_never_stands_in(tenants: Tenants) -> None:
-    """A server that is down leaves the artifact unresolved, for however long."""
+def test_an_expected_digest_does_not_resolve_an_artifact_whose_server_is_down(
+    tenants: Tenants,
+) -> None:
     installation = tenants.installation
     known = installation.cluster.client.get(API, "NodeModelStore", "node-a")["spec"]["hub"]
     down = f"{known['s3Endpoints']}, down=http://127.0.0.1:{free_port()}"
@@ -102,8 +104,7 @@ def test_an_expected_digest_never_stands_in(tenants: Tenants) -> None:
         assert tenants.unresolved("down", "team-b").startswith("SourceUnavailable: ")
 
 
-def test_a_registry_that_lies(tenants: Tenants) -> None:
-    """One that a tenant runs may claim any blob; its word counts only for its own trees."""
+def test_a_registry_gets_no_cached_file_by_claiming_its_hash(tenants: Tenants) -> None:
     title = {"org.opencontainers.image.title": "model.safetensors"}
     digest = f"sha256:{hashlib.sha256(WEIGHTS).hexdigest()}"
     layer = {"mediaType": "x", "size": len(WEIGHTS), "digest": digest, "annotations": title}
@@ -122,10 +123,12 @@ def test_a_registry_that_lies(tenants: Tenants) -> None:
         gets_nothing(tenants, "own")
 
 
-def test_a_place_that_another_tenant_fills_later(tenants: Tenants, minio: S3Server) -> None:
-    """The same checksums over other objects are another tree; the owner is told of it."""
+def test_the_same_checksums_over_replaced_objects_are_another_tree(
+    tenants: Tenants, minio: S3Server
+) -> None:
     # A place of its own, since the other tests share the module's model.
-    installation, place = tenants.installation, s3("shared", "handed-over")
+    installation = tenants.installation
+    place = s3("shared", "handed-over")
     minio.publish("shared", "handed-over", PRIVATE)
     tenants.create("owner", "team-a", place, KEYS)
     installation.resolved("owner", "team-a")

@@ -82,7 +82,7 @@ def test_a_private_model_reaches_its_namespace_alone(
     request: pytest.FixtureRequest,
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    """It resolves with patterns, mounts, comes from a peer, shares files, and is revoked."""
+    """The model resolves, mounts, comes from a peer, shares files, and is then revoked."""
     caplog.set_level(logging.INFO)
     server = start(name, request)
     first = {server.kind.value: server.publish("v1", FILES | {"notes.md": b"left out"})}

@@ -57,7 +57,8 @@ def publish(
     monkeypatch: pytest.MonkeyPatch,
     tmp_path: Path,
 ) -> Publish:
-    installation, kind = tenants.installation, request.param
+    installation = tenants.installation
+    kind = request.param
     monkeypatch.setenv("HF_HUB_DISABLE_IMPLICIT_TOKEN", "1")
     monkeypatch.setenv("DOCKER_CONFIG", str(tmp_path))
     for name in ("HF_TOKEN", "MODELSCOPE_API_TOKEN", "AWS_SESSION_TOKEN"):
@@ -145,11 +146,11 @@ def pull(published: Published, medium: Path, capsys: pytest.CaptureFixture[str])
     ],
     indirect=True,
 )
-def test_a_signed_selection_from_a_medium_a_peer_and_an_earlier_version(
+def test_a_signed_selection_is_the_same_from_an_import_a_peer_or_an_earlier_version(
     tenants: Tenants, publish: Publish, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """`pull` and the worker agree on the digest, and every way to a node ends in the same files."""
-    installation, newer = tenants.installation, FILES | {"config.json": b"{ }\n"}
+    installation = tenants.installation
+    newer = FILES | {"config.json": b"{ }\n"}
     installation.set_settings({SIGNATURE_POLICY.name: policy(KEY.signer)})
     first, second = (
         publish(version, files | BESIDE | {"model.sig": KEY.sign(files | BESIDE)})
@@ -175,11 +176,11 @@ def test_a_signed_selection_from_a_medium_a_peer_and_an_earlier_version(
 
 
 @pytest.mark.parametrize("publish", ["huggingFace", "modelScope"], indirect=True)
-def test_a_pinned_selection_behind_an_air_gap(
+def test_a_prefetch_spreads_an_imported_selection_behind_an_air_gap(
     tenants: Tenants, publish: Publish, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """A prefetch spreads it from the node where it was imported, and its commit finds it."""
-    installation, model = tenants.installation, publish("v1", FILES | BESIDE)
+    installation = tenants.installation
+    model = publish("v1", FILES | BESIDE)
     pulled = pull(model, tmp_path / "medium", capsys)
     for hub in installation.cluster.hubs:
         hub.faults.add(Status(503))

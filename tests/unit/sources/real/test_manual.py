@@ -1,4 +1,4 @@
-"""Every command of the pages on own weights, as it is written, on an awkward folder."""
+"""Runs the manual's commands for publishing your own weights, on a folder with odd files."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ class Terminal:
         )
 
     def run(self, words, before=""):
-        """Run the block that has some words; return what it printed."""
+        """Run the code block that contains the given words, and return its output."""
         self.unrun.remove(commands := block(words))
         script = ["bash", "-e", "-c", before + self._local(commands)]
         done = subprocess.run(  # noqa: S603 - our own page
@@ -82,7 +82,7 @@ class Terminal:
         return done.stdout + done.stderr
 
     def create(self, words, name):
-        """Create the artifact that has some words; return its digest."""
+        """Create the manual's artifact that contains the given words, and return its digest."""
         (body,) = (yaml.safe_load(self._local(one)) for one in blocks("yaml") if words in one)
         body["metadata"]["name"] = name
         self._installation.cluster.client.create(body)
@@ -96,7 +96,6 @@ class Terminal:
 
 @pytest.mark.needs("minio", "rclone", "registry", "cosign", "model-signing", "kubectl")
 def test_the_commands_deliver_the_whole_folder(minio, basic_registry, tmp_path):
-    """Links are followed, odd names kept, a client's files left out by name; digests agree."""
     folder = servers.write_files(tmp_path / "ranker", MODEL | LEFTOVERS)
     (folder / "model.safetensors").symlink_to(servers.write_files(tmp_path, LINKED) / min(LINKED))
     (folder / "logs").mkdir()
@@ -105,7 +104,8 @@ def test_the_commands_deliver_the_whole_folder(minio, basic_registry, tmp_path):
     with tenants_with({}, nodes=["node-a"]) as tenants:
         installation = tenants.installation
         terminal = Terminal(tmp_path, minio, basic_registry, installation)
-        run, create = terminal.run, terminal.create
+        run = terminal.run
+        create = terminal.create
         assert run(S3_ENDPOINTS.name).count("patched") == 2
         said = run("checksums ./ranker")
         assert "them: '.cache/', '.git/'" in said
@@ -137,7 +137,7 @@ def test_the_commands_deliver_the_whole_folder(minio, basic_registry, tmp_path):
 
 @pytest.mark.needs("rclone")
 def test_the_gateway_for_azure_delivers_without_etags(tmp_path):
-    """A local folder stands in for the container, which needs Azure or its emulator."""
+    """A local folder replaces the blob container, which would need Azure or its emulator."""
     files = MODEL | {"SHA256SUMS": servers.sums(MODEL)}
     servers.write_files(tmp_path / "data/models/ranker", files)
     address = f"127.0.0.1:{free_port()}"
@@ -156,8 +156,7 @@ def test_the_gateway_for_azure_delivers_without_etags(tmp_path):
         assert tenants.installation.files(tenants.pod("ranker", "team-a", "node-a")) == MODEL
 
 
-def test_the_entries_of_the_services_are_valid():
-    """Each is taken by its Setting."""
+def test_the_manuals_setting_entries_for_hosted_services_are_valid():
     table = PAGE.partition("| service | entry |")[2].partition("\n\n")[0]
     entries = re.findall(r"\| `([^`]*https://[^`]*)`", table.replace("NAME", "name"))
     assert len(entries) == table.count("\n") - 1

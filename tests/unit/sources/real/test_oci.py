@@ -25,9 +25,11 @@ def login(registry: Registry, user: str = "team-a") -> Token | None:
     return LOGIN.read(registry.secret(user), f"{registry.address}/any")
 
 
-def test_a_tag_is_pinned(basic_registry: Registry, http: Http) -> None:
-    """Its digest keeps naming the first files, an empty one too; an unknown tag is no denial."""
-    hub, token = Registries(basic_registry.entry, http), login(basic_registry)
+def test_a_resolved_digest_keeps_its_files_when_the_tag_moves(
+    basic_registry: Registry, http: Http
+) -> None:
+    hub = Registries(basic_registry.entry, http)
+    token = login(basic_registry)
     repository = basic_registry.push("team-a/moving:v1", FILES | {"empty": b""})[:-3]
     commit = hub.resolve(repository, "v1", token)
     basic_registry.push("team-a/moving:v1", {"other": b"x"})
@@ -42,7 +44,6 @@ def test_a_tag_is_pinned(basic_registry: Registry, http: Http) -> None:
 def test_a_model_pack_is_read_and_a_folder_refused(
     basic_registry: Registry, http: Http, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Raw layers are named by their annotation; the archive that oras makes of a folder is not."""
     notes = {"sub/weights.bin": {"org.cncf.model.filepath": "model.safetensors"}}
     (tmp_path / "notes.json").write_text(json.dumps(notes))
     raw = "sub/weights.bin:application/vnd.cncf.model.weight.v1.raw"
@@ -63,9 +64,9 @@ def test_a_model_pack_is_read_and_a_folder_refused(
 
 
 def test_an_expired_token_is_renewed(registry: Registry, tokens: TokenService, http: Http) -> None:
-    """One token serves all requests until the registry refuses it; a public one needs no login."""
     repository = registry.push("public/expiring:v1", FILES)[:-3]
-    hub, asked = Registries(registry.entry, http), len(tokens.server.seen)
+    hub = Registries(registry.entry, http)
+    asked = len(tokens.server.seen)
     commit = hub.resolve(repository, "v1", None)
     url = hub.file_url(repository, commit, hub.list_tree(repository, commit, None)[1])
     signer = hub.signer(repository, None)
@@ -77,9 +78,11 @@ def test_an_expired_token_is_renewed(registry: Registry, tokens: TokenService, h
     assert len(tokens.server.seen) == asked + 2
 
 
-def test_only_named_hosts_are_called(registry: Registry, tokens: TokenService, http: Http) -> None:
-    """Neither the token service nor the storage is, until the Setting names it; it says how."""
-    repository, token = registry.push("team-a/bounds:v1", FILES)[:-3], login(registry)
+def test_token_and_storage_hosts_are_called_only_if_the_setting_names_them(
+    registry: Registry, tokens: TokenService, http: Http
+) -> None:
+    repository = registry.push("team-a/bounds:v1", FILES)[:-3]
+    token = login(registry)
     service, storage = registry.hosts
     asked = len(tokens.server.seen)
     with pytest.raises(HubFault, match=f"token service is at another host.* host={service} "):
@@ -95,10 +98,12 @@ def test_only_named_hosts_are_called(registry: Registry, tokens: TokenService, h
         http.stream(hub.file_url(repository, commit, files[0]), token=hub.signer(repository, token))
 
 
-def test_another_repository_vouches_for_nothing(registry: Registry, http: Http) -> None:
-    """Another user cannot read a model, nor claim its blobs for a repository of their own."""
+def test_another_user_can_neither_read_a_model_nor_claim_its_blobs(
+    registry: Registry, http: Http
+) -> None:
     private, own = (registry.push(f"team-{n}/private:v1", {"w": n.encode()})[:-3] for n in "ab")
-    hub, other = Registries(registry.entry, http), login(registry, "team-b")
+    hub = Registries(registry.entry, http)
+    other = login(registry, "team-b")
     files = hub.list_tree(private, "v1", login(registry))
     assert reason_of(hub.resolve, private, "v1", other) is ResolutionReason.ACCESS_DENIED
     with pytest.raises(HubFault, match="the repository lacks the blob of 'w'"):

@@ -43,7 +43,8 @@ def download(
     http: Http, entry: str, repository: str, secret: Mapping[str, str] = KEYS
 ) -> dict[str, bytes]:
     """Resolve a folder as the worker does, and read its files as a node does."""
-    hub, key = Buckets(entry, http), key_of(secret)
+    hub = Buckets(entry, http)
+    key = key_of(secret)
     commit = hub.resolve(repository, "", key)
     files = Manifest.of(hub.list_tree(repository, commit, key)).entries
     hub.prove(repository, commit, files, key)
@@ -59,10 +60,9 @@ def refusal(http: Http, entry: str, repository: str, secret: Mapping[str, str] =
 
 
 @pytest.mark.needs("rclone")
-def test_from_a_folder_to_a_bucket(
+def test_a_folder_uploaded_with_its_checksums_downloads_unchanged(
     minio: S3Server, http: Http, tmp_path: Path, capsysbinary: pytest.CaptureFixture[bytes]
 ) -> None:
-    """What `checksums` lists and rclone uploads, in parts too, is the model, and no more."""
     files = FILES | {"empty": b"", "large.bin": bytes(range(256)) * 24_000}
     folder = servers.write_files(tmp_path / "model", files)
     assert main(["checksums", str(folder)]) == 0
@@ -75,13 +75,12 @@ def test_from_a_folder_to_a_bucket(
     assert download(http, minio.entry, "lake/models/ranker") == files
 
 
-def test_the_commands_read_a_bucket(
+def test_the_checksums_and_manifest_commands_read_a_bucket(
     minio: S3Server,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    """`checksums` hashes its objects, and `manifest` then prints the digest of the artifact."""
     minio.upload("models", "bare", FILES)
     for name, value in (KEYS | {"AWS_ENDPOINT_URL": minio.url, "AWS_REGION": REGION}).items():
         monkeypatch.setenv(name, value)
@@ -107,8 +106,9 @@ def test_the_commands_read_a_bucket(
         assert "needs the keys AWS_ACCESS_KEY_ID" in tenants.unresolved("keyless", "team-a")
 
 
-def test_sessions_anonymous_access_and_virtual_hosts(minio: S3Server, http: Http) -> None:
-    """Each reads a bucket's root; a bucket is private until its policy says otherwise."""
+def test_a_bucket_is_read_with_a_session_anonymously_and_by_virtual_host(
+    minio: S3Server, http: Http
+) -> None:
     minio.publish("open", "", FILES)
     assert download(http, minio.entry, "lake/open", minio.session("open", "*")) == FILES
     assert "cannot be read without a key" in refusal(http, minio.entry, "lake/open", {})
@@ -125,13 +125,13 @@ def test_sessions_anonymous_access_and_virtual_hosts(minio: S3Server, http: Http
         assert download(proxied, virtual, "lake/open") == FILES
 
 
-def test_what_is_wrong_is_named(
+def test_each_misconfiguration_of_a_bucket_has_its_own_message(
     minio: S3Server, http: Http, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A wrong region, key, bucket or endpoint, a missing object and a skewed clock."""
     minio.publish("models", "fine", FILES)
     minio.upload("models", "partial", {"SHA256SUMS": sums(FILES), "config.json": b"{}\n"})
-    entry, fine = minio.entry, "lake/models/fine"
+    entry = minio.entry
+    fine = "lake/models/fine"
     assert refusal(http, f"lake={minio.url}", fine).startswith(
         f"SourceUnavailable: the bucket is not in this endpoint's region us-east-1 but in {REGION}"
     )
@@ -154,7 +154,6 @@ def test_what_is_wrong_is_named(
 
 
 def test_a_prefix_that_is_one_level_off_is_named(minio: S3Server, http: Http) -> None:
-    """Advice to write a checksum file would mislead."""
     minio.publish("models", "acme/v3", FILES)
     above = sums({f"ranker/{path}": content for path, content in FILES.items()})
     minio.upload("models", "above", FILES | {"SHA256SUMS": above})
@@ -168,12 +167,12 @@ def test_a_prefix_that_is_one_level_off_is_named(minio: S3Server, http: Http) ->
 
 
 def test_a_key_is_renewed_in_mid_download(minio: S3Server) -> None:
-    """The requests after a change of the Secret carry the new session, and the Pod starts."""
     files = {f"shard-{number}": bytes([number]) * 5000 for number in range(3)}
     minio.publish("models", "renewed", files)
     old, new = (minio.session("models", "renewed/*") for _ in range(2))
     source = {"s3": {"endpoint": "lake", "bucket": "models", "prefix": "renewed"}}
-    held, renewed = threading.Event(), threading.Event()
+    held = threading.Event()
+    renewed = threading.Event()
 
     def relay(seen: ReceivedRequest, wire: ResponseWriter) -> None:
         is_old = seen.headers["x-amz-security-token"] == old["AWS_SESSION_TOKEN"]
@@ -203,18 +202,19 @@ def test_a_key_is_renewed_in_mid_download(minio: S3Server) -> None:
             assert "SourceUnavailable" not in tenants.everything_said()
 
 
-def test_the_rest_of_the_product_takes_a_bucket(
+def test_prefetch_export_pull_and_import_work_with_a_bucket(
     minio: S3Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Prefetch, the hub cache's layout, `export`, `pull` and `import` work; withdrawal is told."""
     minio.publish("models", "acme/whole", FILES)
     source = {"s3": {"endpoint": "lake", "bucket": "models", "prefix": "acme/whole"}}
     with tenants_with({S3_ENDPOINTS.name: minio.entry}) as tenants:
-        installation, client = tenants.installation, tenants.installation.cluster.client
+        installation = tenants.installation
+        client = tenants.installation.cluster.client
         tenants.create("model", "team-a", source, KEYS)
         digest = installation.resolved("model", "team-a")
         on_a = {"nodeSelector": {"matchLabels": {"kubernetes.io/hostname": "node-a"}}}
-        named, own = {"name": "model"}, {"namespace": "team-a"}
+        named = {"name": "model"}
+        own = {"namespace": "team-a"}
         for kind, where, spec in (
             ("ModelStore", {}, on_a),
             ("ModelStoreBinding", own, {"storeRefs": [named], "quota": {"bytes": "1Mi"}}),

@@ -36,11 +36,11 @@ def signer_of(hub: Hub, repository: str, revision: str, token: Token | None, tex
 
 @pytest.mark.needs("minio", "model-signing")
 def test_a_signed_model_mounts_until_its_key_is_withdrawn(minio: S3Server, tmp_path: Path) -> None:
-    """The signature may come late. A running Pod keeps its files."""
     minio.publish("signed", "ranker", FILES)
     settings = {S3_ENDPOINTS.name: minio.entry, SIGNATURE_POLICY.name: policy(KEY.signer)}
     with tenants_with(settings) as tenants:
-        installation, client = tenants.installation, tenants.installation.cluster.client
+        installation = tenants.installation
+        client = tenants.installation.cluster.client
         source = {"s3": {"endpoint": "lake", "bucket": "signed", "prefix": "ranker"}}
         tenants.create("ranker", "team-a", source, KEYS)
         assert "there is no model.sig" in tenants.unresolved("ranker", "team-a")
@@ -61,12 +61,14 @@ def test_a_signed_model_mounts_until_its_key_is_withdrawn(minio: S3Server, tmp_p
 
 
 @pytest.mark.needs("registry", "cosign")
-def test_cosign_signs_one_manifest(basic_registry: Registry, http: Http, tmp_path: Path) -> None:
-    """Its signature counts beside a stranger's `model.sig`, and not for another manifest."""
+def test_a_cosign_signature_counts_only_for_its_own_manifest(
+    basic_registry: Registry, http: Http, tmp_path: Path
+) -> None:
     files = {"config.json": b"{}\n"}
     reference = basic_registry.push("team-a/signed:v1", files | {"model.sig": KEY.sign(files)})
     basic_registry.push("team-a/signed:v2", files)
-    text, repository = policy(cosign(tmp_path, reference)), reference.removesuffix(":v1")
+    text = policy(cosign(tmp_path, reference))
+    repository = reference.removesuffix(":v1")
     hub = Registries(basic_registry.entry, http)
     token = LOGIN.read(basic_registry.secret("team-a"), repository)
     assert signer_of(hub, repository, "v1", token, text) == "cosign"
@@ -80,7 +82,7 @@ def test_cosign_signs_one_manifest(basic_registry: Registry, http: Http, tmp_pat
 
 
 def test_the_referrers_api_is_read(http: Http) -> None:
-    """Debian's registry lacks it. A deleted referrer and an SBOM are passed over."""
+    """Debian's registry lacks this API. A deleted referrer and an SBOM must be skipped."""
     answers: dict[str, bytes] = {}
 
     def stored(kind: str, content: object, media_type: str = "") -> dict[str, str]:
