@@ -38,7 +38,10 @@ SEGMENT = AHEAD_PIECES * PIECE
 def pattern(size: int, seed: int = 0) -> bytes:
     """Return pseudo-random bytes that depend only on the seed."""
     block = hashlib.sha512(seed.to_bytes(8, "big")).digest()
-    blocks = [block := hashlib.sha512(block).digest() for _ in range(size // 64 + 1)]
+    blocks = []
+    for _ in range(size // 64 + 1):
+        block = hashlib.sha512(block).digest()
+        blocks.append(block)
     return b"".join(blocks)[:size]
 
 
@@ -142,7 +145,9 @@ class MemoryStream:
         source = self._source
         position = self._position
         count = int(min(len(view), max(source.silent_from - position, 0)))
-        seconds = count / (source.bytes_per_second or float("inf")) if count else 1e9
+        seconds = 1e9
+        if count:
+            seconds = count / (source.bytes_per_second or float("inf"))
         self.pause(seconds + self._body_seconds)
         self._body_seconds = 0
         source.sent_bytes += count

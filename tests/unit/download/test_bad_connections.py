@@ -87,7 +87,11 @@ class PooledSource(MemorySource):
 
     def open(self, wanted: Wanted) -> Body:
         with self.closing:
-            fault = (self.idle.pop() if self.idle else "") or self.spoil(wanted)
+            fault = ""
+            if self.idle:
+                fault = self.idle.pop()
+            if not fault:
+                fault = self.spoil(wanted)
             self.faulty_requests += bool(fault)
         if fault == "refused":
             raise TransportFault("a refused connection")
@@ -95,7 +99,10 @@ class PooledSource(MemorySource):
             raise RetryableFailure("HTTP 503", status=503)
         stream = PooledStream(self, wanted, fault)
         try:
-            stream.pause(FOREVER if fault == "dropped" else self.latency())
+            if fault == "dropped":
+                stream.pause(FOREVER)
+            else:
+                stream.pause(self.latency())
         except TransportFault:
             stream.close()
             raise
@@ -107,13 +114,20 @@ class PooledStream(MemoryStream):
 
     def __init__(self, source: PooledSource, wanted: Wanted, fault: str) -> None:
         super().__init__(source, wanted)
-        self._fault, self._reads = fault, count()
+        self._fault = fault
+        self._reads = count()
 
     def read_into(self, view: memoryview) -> int:
         link = self._source.links.get(self._fault)
-        speed = link(next(self._reads)) if link else self._source.speed(self._wanted)
+        if link:
+            speed = link(next(self._reads))
+        else:
+            speed = self._source.speed(self._wanted)
         view = view[: int(speed / 2)]
-        self.pause(len(view) / speed if speed else FOREVER)
+        if speed:
+            self.pause(len(view) / speed)
+        else:
+            self.pause(FOREVER)
         return super().read_into(view)
 
     def close(self) -> None:
@@ -157,7 +171,8 @@ def test_a_slow_connection_that_ends_its_request_is_not_reused(tmp_path: Path) -
     source.links["slow"] = lambda _: FAST / 5
     source.spoil_at(0.2, "slow")
     source.download()
-    assert (source.faulty_requests, source.abandoned) == (1, 0)
+    assert source.faulty_requests == 1
+    assert source.abandoned == 0
 
 
 @pytest.mark.parametrize("seed", range(6))

@@ -226,7 +226,8 @@ def test_source_that_stays_silent_is_given_up(serve: Serve) -> None:
     engine, origin = serve(handler)
     fault = engine.start(entry("f", CONTENT)).outcome(step_seconds=20)
     assert isinstance(fault, AttemptFault)
-    assert (fault.reason, str(fault)) == (FailureReason.SOURCE_UNAVAILABLE, "a timeout")
+    assert fault.reason == FailureReason.SOURCE_UNAVAILABLE
+    assert str(fault) == "a timeout"
     assert len(origin.seen) == 6
     assert 0 <= engine.clock.monotonic() - (30 + 60 + 120 + 240 + 480 + 600) <= 40
     assert set(engine.delays) == {"waiting longer for an answer after a timeout"}

@@ -45,7 +45,8 @@ class Client:
         return self.http.locate(url, token=token, open_request=self.open_request)
 
     def stream(self, url: str, headers: Mapping[str, str], *, trusted: bool) -> ResponseStream:
-        return self.http.stream(url, token=Token("canary") if trusted else None, headers=headers)
+        token = Token("canary") if trusted else None
+        return self.http.stream(url, token=token, headers=headers)
 
     def now(self) -> float:
         return 0.0
@@ -98,7 +99,8 @@ def test_the_hub_is_asked_once_for_each_lifetime_of_a_url(
 ) -> None:
     location = FileLocation(hub.url + PATH, LARGE)
     client.read_together(location)
-    assert (asked(hub), statuses(hub)) == ([""], {206})
+    assert asked(hub) == [""]
+    assert statuses(hub) == {206}
     clock.advance(3601)
     client.read_together(location, THREADS)
     assert asked(hub) == ["", ""]
@@ -110,7 +112,8 @@ def test_a_small_file_is_asked_for_without_a_range_only_after_a_redirect(
     client: Client, hub: HuggingFaceHub
 ) -> None:
     client.read(FileLocation(hub.url + PATH, SMALL_FILE_BYTES), 0, 1, 2, 3)
-    assert (asked(hub), statuses(hub)) == (["bytes=0-0", ""], {206})
+    assert asked(hub) == ["bytes=0-0", ""]
+    assert statuses(hub) == {206}
 
 
 def test_a_relative_redirect_is_followed_with_the_token(
@@ -119,7 +122,8 @@ def test_a_relative_redirect_is_followed_with_the_token(
     """A renamed repository redirects to its new name, and that to the content host."""
     hub.faults.add(Redirect(PATH, 307), at="resolve", times=1)
     client.read(FileLocation(hub.url + PATH.replace("org", "old"), LARGE), 0, 1, 2)
-    assert (asked(hub), statuses(hub)) == (["", ""], {206})
+    assert asked(hub) == ["", ""]
+    assert statuses(hub) == {206}
     assert all(entry.authorized for entry in hub.requests.entries(host="hub"))
 
 
@@ -128,7 +132,9 @@ def test_a_mirror_that_redirects_to_the_hub_costs_two_hub_requests(
 ) -> None:
     with Origin(lambda seen, wire: wire.respond(308, Location=hub.url + PATH)) as mirror:
         client.read(FileLocation(mirror.url + PATH, LARGE), 0, 1, 2, 3)
-    assert (len(mirror.seen), asked(hub), statuses(hub)) == (1, ["bytes=0-0", ""], {206})
+    assert len(mirror.seen) == 1
+    assert asked(hub) == ["bytes=0-0", ""]
+    assert statuses(hub) == {206}
     assert not any(entry.authorized for entry in hub.requests.entries())
 
 
@@ -174,7 +180,8 @@ def test_a_refusal_of_the_hub_is_final(client: Client, hub: HuggingFaceHub) -> N
     hub.faults.add(Status(403), at="resolve")
     with pytest.raises(AttemptFault) as fault:
         client.read(FileLocation(hub.url + PATH, LARGE), 0)
-    assert (fault.value.reason, asked(hub)) == (FailureReason.ACCESS_DENIED, [""])
+    assert fault.value.reason == FailureReason.ACCESS_DENIED
+    assert asked(hub) == [""]
 
 
 def test_an_abort_ends_one_request_and_no_other(client: Client, clock: ManualClock) -> None:

@@ -98,7 +98,8 @@ def test_one_failure_is_survived(serve: Serve, status: int) -> None:
     engine.fetch(entry("f", CONTENT))
     assert engine.content("f") == CONTENT
     starts = [seen.byte_range[0] for seen in origin.seen]
-    assert (starts.count(PIECE), len(starts)) == (2, len(set(starts)) + 1)
+    assert starts.count(PIECE) == 2
+    assert len(starts) == len(set(starts)) + 1
 
 
 @pytest.mark.parametrize(
@@ -274,7 +275,10 @@ def test_flipped_byte_is_found(serve: Serve, at: int) -> None:
     flipped[at] ^= 1
 
     def handler(seen: ReceivedRequest, wire: ResponseWriter) -> None:
-        wire.respond_range(seen, other if seen.target == "/a" else bytes(flipped))
+        if seen.target == "/a":
+            wire.respond_range(seen, other)
+        else:
+            wire.respond_range(seen, bytes(flipped))
 
     engine, _ = serve(handler)
     engine.scheduler.change(concurrency=1, bytes_per_second=0)

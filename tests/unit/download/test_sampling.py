@@ -94,7 +94,8 @@ def test_a_sample_is_retried_after_a_temporary_failure(status, headers, times, p
         else:
             wire.respond_range(seen, CONTENT)
 
-    with Origin(handler) as hub, nullcontext() if patient else pytest.raises(AttemptFault):
+    outcome = nullcontext() if patient else pytest.raises(AttemptFault)
+    with Origin(handler) as hub, outcome:
         assert sample(hub.url, patient=patient) == CONTENT[1000:1100]
 
 

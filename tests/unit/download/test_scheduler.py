@@ -104,7 +104,8 @@ def test_a_large_node_hashes_sixteen_files_at_once(
     hub_of(engine, files)
     running = engine.start(*entries(files))
     eventually(lambda: running.done, "the end without the clock")
-    assert (running.fault, engine.files) == (None, files)
+    assert running.fault is None
+    assert engine.files == files
 
 
 def test_a_stream_with_a_file_of_its_own_makes_long_requests(engine: EngineHarness) -> None:
@@ -266,7 +267,8 @@ def test_nothing_is_read_ahead_from_a_peer_that_is_still_downloading(
 ) -> None:
     """Bytes that are read ahead cannot be passed on yet, which would delay every later node."""
     peer = MemorySource(engine.clock, ONE)
-    peer.prefixes["f"], peer.silent_from = len(CONTENT) - missing, 0
+    peer.prefixes["f"] = len(CONTENT) - missing
+    peer.silent_from = 0
     running = engine.start(*entries(ONE), steer=from_peers(peer))
     engine.clock.advance(1)
     assert len(peer.open_now) == requests
@@ -335,7 +337,8 @@ def test_a_late_range_goes_to_a_faster_source(engine: EngineHarness, *, silent: 
     """A peer at a hundredth of the speed costs seconds, not the 100 that its range would take."""
     fast = MemorySource(engine.clock, ONE, name="fast", bytes_per_second=SEGMENT)
     slow = MemorySource(engine.clock, ONE, name="slow", bytes_per_second=SEGMENT / 100)
-    slow.silent_from = 0 if silent else slow.silent_from
+    if silent:
+        slow.silent_from = 0
     engine.start(*entries(ONE), steer=from_peers(slow, fast)).finish()
     assert engine.content("f") == CONTENT
     assert engine.clock.monotonic() <= 20 / 4 + 5
@@ -440,7 +443,8 @@ def test_wrong_bytes_of_an_earlier_attempt_are_not_the_origins_fault(engine: Eng
     assert engine.resumable(*entries(ONE)) == SEGMENT + 9
     hub = hub_of(engine, ONE)
     engine.fetch(*entries(ONE))
-    assert (hub.asked[0].start, engine.content("f")) == (SEGMENT + 9, CONTENT)
+    assert hub.asked[0].start == SEGMENT + 9
+    assert engine.content("f") == CONTENT
 
 
 def test_cancellation_keeps_what_has_arrived_in_order(engine: EngineHarness) -> None:

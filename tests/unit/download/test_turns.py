@@ -108,7 +108,8 @@ def test_a_download_without_a_stream_gets_one(
         node.start(node.source({f"{number}-{n}": LARGE for n in range(8)}, speed), tenant)
     small = node.start(node.source({str(n): b"{}" for n in range(20)}), "b")
     node.clock.advance(SOON)
-    assert (small.done, small.fault) == (True, None)
+    assert small.done is True
+    assert small.fault is None
 
 
 def test_tenants_get_equal_shares_whatever_their_downloads(node: Node) -> None:
@@ -126,7 +127,8 @@ def test_no_request_is_aborted_for_a_download_without_work(node: Node) -> None:
     node.start(single)
     node.start(slow)
     node.clock.advance(20)
-    assert (len(slow.asked), len(single.asked)) == (7, 1)
+    assert len(slow.asked) == 7
+    assert len(single.asked) == 1
 
 
 def test_sources_slower_than_a_turn_all_finish(node: Node) -> None:
@@ -191,8 +193,12 @@ def test_unread_bytes_in_socket_buffers_count_as_wasted_by_an_abort(node: Node) 
 def test_constant_new_downloads_neither_wait_nor_starve_a_slow_source(
     node: Node, *, ranges: bool
 ) -> None:
-    files = {"f": LARGE} if ranges else {str(n): LARGE[: 20 * PIECE] for n in range(8)}
-    slow = node.source(files, 20 * PIECE if ranges else PIECE)
+    if ranges:
+        files = {"f": LARGE}
+        slow = node.source(files, 20 * PIECE)
+    else:
+        files = {str(n): LARGE[: 20 * PIECE] for n in range(8)}
+        slow = node.source(files, PIECE)
     slow.ranges = ranges
     slow.answer_seconds = 8
     running = node.start(slow, "a")
@@ -205,7 +211,8 @@ def test_constant_new_downloads_neither_wait_nor_starve_a_slow_source(
 def test_requests_too_costly_to_abort_use_at_most_half_of_the_streams(node: Node) -> None:
     """A source without ranges sends most of each file, and then slows to a trickle."""
     plain = node.source({str(n): LARGE for n in range(8)})
-    plain.ranges, plain.silent_from = False, len(LARGE) - PIECE
+    plain.ranges = False
+    plain.silent_from = len(LARGE) - PIECE
     node.start(plain, "a")
     burst = [node.start(node.source({str(n): LARGE[:PIECE]}, PIECE / 2)) for n in range(7)]
     assert all(node.ends_within(running, 10) for running in burst)
@@ -283,7 +290,9 @@ def test_read_ahead_behind_a_slow_request_leaves_memory_for_other_tenants(node: 
     fast = stuck.open
 
     def open_(wanted: Wanted) -> Body:
-        return fast(wanted) if wanted.start else slow.open(wanted)
+        if wanted.start:
+            return fast(wanted)
+        return slow.open(wanted)
 
     stuck.open = open_  # type: ignore[method-assign]
     node.start(stuck, "a")

@@ -31,7 +31,9 @@ STALLED_REQUESTS = {
 
 def respond(request: Request) -> Response:
     """Respond with two bytes, or with more than the socket buffers hold."""
-    return Response(200, [], b"x" * (64 << 20) if request.path == "/large" else b"ok")
+    if request.path == "/large":
+        return Response(200, [], b"x" * (64 << 20))
+    return Response(200, [], b"ok")
 
 
 @pytest.mark.parametrize("sent", STALLED_REQUESTS.values(), ids=STALLED_REQUESTS.keys())

@@ -68,7 +68,10 @@ FORMS: dict[str, Callable[[str], bytes]] = {
 @pytest.mark.parametrize("pem", [ONE, ONE + TWO], ids=["one", "two"])
 def test_text_formats_are_read(form: str, pem: str) -> None:
     found = read_certificates(FORMS[form](pem))
-    assert found == ((ONE, TWO) if TWO in pem else (ONE,))
+    if TWO in pem:
+        assert found == (ONE, TWO)
+    else:
+        assert found == (ONE,)
     ssl.create_default_context(cadata="".join(found))
 
 

@@ -218,7 +218,8 @@ def test_done_is_called_once(serve: Serve, tmp_path: Path) -> None:
         if request.path == "/file":
             response.body = FileSlice(path.open("rb"), 10, 100)
         elif request.path == "/short":
-            response.headers, response.body = [("Content-Length", "9")], iter([b"ab"])
+            response.headers = [("Content-Length", "9")]
+            response.body = iter([b"ab"])
         return response
 
     server = serve(handler)

@@ -26,13 +26,12 @@ CONTENT = bytes(range(256)) * 1000
 def test_call_returns_status_headers_and_body(http: Http) -> None:
     with Origin(lambda seen, wire: wire.respond(404, b"no", X_Error_Code="Gone")) as origin:
         response = http.call("GET", f"{origin.url}/x?y=1", token=TOKEN)
-    assert (response.status, response.body, response.headers["x-error-code"]) == (
-        404,
-        b"no",
-        "Gone",
-    )
+    assert response.status == 404
+    assert response.body == b"no"
+    assert response.headers["x-error-code"] == "Gone"
     (seen,) = origin.seen
-    assert (seen.method, seen.target) == ("GET", "/x?y=1")
+    assert seen.method == "GET"
+    assert seen.target == "/x?y=1"
     assert seen.headers["user-agent"].startswith(f"gpustack-delivery/{build_version()} ")
     assert "gpustack-operator" in seen.headers["user-agent"]
     assert seen.headers["authorization"] == "Bearer hf_canary"
@@ -72,7 +71,8 @@ def test_call_follows_redirects_unless_told_not_to(http: Http) -> None:
     with Origin(handler) as origin:
         assert http.call("GET", f"{origin.url}/here").url == f"{origin.url}/there"
         response = http.call("HEAD", f"{origin.url}/here", follow=False)
-        assert (response.status, response.url) == (302, f"{origin.url}/here")
+        assert response.status == 302
+        assert response.url == f"{origin.url}/here"
 
 
 @call_and_stream
@@ -118,7 +118,8 @@ def test_stream_reads_a_declared_body_and_keeps_the_connection(http: Http) -> No
     with Origin(lambda seen, wire: wire.respond(206, CONTENT, Content_Range="x")) as origin:
         for _ in range(3):
             stream = http.stream(origin.url, headers={"Range": "bytes=0-9"})
-            assert (stream.status, stream.declared_bytes) == (206, len(CONTENT))
+            assert stream.status == 206
+            assert stream.declared_bytes == len(CONTENT)
             assert stream.headers["content-range"] == "x"
             assert read_all(stream) == CONTENT
             stream.close()
@@ -150,7 +151,8 @@ def test_a_chunked_body_has_no_length_but_is_delimited(http: Http) -> None:
 
     with Origin(handler) as origin:
         stream = http.stream(origin.url)
-        assert (stream.declared_bytes, stream.delimited) == (None, True)
+        assert stream.declared_bytes is None
+        assert stream.delimited is True
         assert read_all(stream) == CONTENT
         stream.close()
 
@@ -162,7 +164,8 @@ def test_a_body_that_ends_with_its_connection_is_not_delimited(http: Http) -> No
 
     with Origin(handler) as origin:
         stream = http.stream(origin.url)
-        assert (stream.declared_bytes, stream.delimited) == (None, False)
+        assert stream.declared_bytes is None
+        assert stream.delimited is False
         assert read_all(stream) == CONTENT
         stream.close()
 

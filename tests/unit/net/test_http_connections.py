@@ -111,7 +111,8 @@ def test_proxy_errors_are_attributed_to_the_proxy(
         with pytest.raises(TransportFault) as raised:
             get(client, via, target)
         client.close()
-    assert (str(raised.value), "canary" in raised.value.detail) == (words, False)
+    assert str(raised.value) == words
+    assert "canary" not in raised.value.detail
 
 
 def test_environment_proxy_may_carry_credentials() -> None:

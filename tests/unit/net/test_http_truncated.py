@@ -56,11 +56,14 @@ def test_informational_responses_are_skipped(http: Http, via: str) -> None:
         for _ in range(2):  # the second request reuses the connection
             if via == "call":
                 whole = http.call("GET", origin.url)
-                assert (whole.status, whole.body, whole.headers.get("Link")) == (206, b"ok", None)
+                assert whole.status == 206
+                assert whole.body == b"ok"
+                assert whole.headers.get("Link") is None
             else:
                 stream = http.stream(origin.url)
                 view = memoryview(bytearray(9))
-                assert (stream.status, bytes(view[: stream.read_into(view)])) == (206, b"ok")
+                assert stream.status == 206
+                assert bytes(view[: stream.read_into(view)]) == b"ok"
                 stream.close()
 
 

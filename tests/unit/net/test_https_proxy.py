@@ -33,7 +33,8 @@ def client() -> Iterator[Http]:
             sinks = {wire._sock: other, other: wire._sock}
             while True:
                 for source in select.select(list(sinks), [], [])[0]:
-                    if not (data := source.recv(65536)):
+                    data = source.recv(65536)
+                    if not data:
                         return HANG_UP
                     sinks[source].sendall(data)
 

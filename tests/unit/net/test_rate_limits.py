@@ -68,7 +68,10 @@ def test_no_request_is_sent_before_the_reset() -> None:
 
     def handler(seen: ReceivedRequest, wire: ResponseWriter) -> None:
         spent = seen.target.startswith("/api/models/") and "authorization" not in seen.headers
-        wire.respond(429 if spent else 200, b"", RateLimit=f'"api";r={int(not spent)};t=243')
+        if spent:
+            wire.respond(429, b"", RateLimit='"api";r=0;t=243')
+        else:
+            wire.respond(200, b"", RateLimit='"api";r=1;t=243')
 
     clock = SteppedClock()
     limits = RateLimits(clock)
@@ -79,7 +82,8 @@ def test_no_request_is_sent_before_the_reset() -> None:
             with pytest.raises(HubFault, match="the rate limit is used up, HTTP 429") as caught:
                 hub.resolve("org/model", "main", None)
             assert caught.value.reason is ResolutionReason.SOURCE_UNAVAILABLE
-            assert (caught.value.answered, caught.value.pause_seconds) == (True, 244)
+            assert caught.value.answered is True
+            assert caught.value.pause_seconds == 244
         with pytest.raises(RateLimited):
             second.stream(f"{origin.url}/api/models/org/other")
         assert len(origin.seen) == 1

@@ -68,7 +68,8 @@ def sign(
     if address:
         names = x509.SubjectAlternativeName([x509.IPAddress(ipaddress.ip_address(address))])
         builder = builder.add_extension(names, critical=False)
-    return Signed(builder.sign(issuer.key if issuer else key, hashes.SHA256()), key)
+    signing_key = issuer.key if issuer else key
+    return Signed(builder.sign(signing_key, hashes.SHA256()), key)
 
 
 ROOT = sign("root")

@@ -37,7 +37,8 @@ def signature(method: str = "files", algorithm: str = "sha256") -> bytes:
 )
 def test_the_formats_of_common_checksum_tools_are_read(content: bytes) -> None:
     ((path, digest),) = read_checksums("SHA256SUMS", content).items()
-    assert (stored_path(path, {"sub/a b"}), digest) == ("sub/a b", HEX)
+    assert stored_path(path, {"sub/a b"}) == "sub/a b"
+    assert digest == HEX
 
 
 def test_paths_with_backslashes_or_decomposed_accents_are_matched() -> None:

@@ -83,7 +83,10 @@ def test_gitattributes_decide_which_files_are_in_lfs(tmp_path: Path) -> None:
     for name in files:
         file = tmp_path / name
         file.parent.mkdir(parents=True, exist_ok=True)
-        file.write_bytes(attributes if name == ".gitattributes" else name.encode())
+        if name == ".gitattributes":
+            file.write_bytes(attributes)
+        else:
+            file.write_bytes(name.encode())
     for entry in read(tmp_path):
         content = (tmp_path / entry.path).read_bytes()
         assert entry.digest == files[entry.path](content), entry.path

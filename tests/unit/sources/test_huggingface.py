@@ -106,7 +106,10 @@ def test_every_operation_maps_an_error_response_to_the_same_reason(
     headers = {"X-Error-Code": code} if code else {}
     web.get(FIRST[name], status=status, headers=headers, body="innards hf_canary")
     if status in {400, 404} and not code:  # the endpoint may be unimplemented
-        web.get(MODELS if name == "resolve" else f"{MODELS}/revision/{COMMIT}", status=status)
+        if name == "resolve":
+            web.get(MODELS, status=status)
+        else:
+            web.get(f"{MODELS}/revision/{COMMIT}", status=status)
     assert reason_of(CALLS[name], hub) is expected
 
 

@@ -133,7 +133,10 @@ def test_a_few_empty_pages_are_skipped_and_many_end_the_listing(hub: Hub, empty:
             web.get(TREE, json=listed, headers={"Link": f"<?cursor={number}>; rel=next"})
         web.get(TREE, json=[file("2")])
         paths = [entry.path for entry in hub.list_tree("org/model", COMMIT, TOKEN)]
-        assert paths == (["1", "2"] if empty == 3 else ["1"])
+        if empty == 3:
+            assert paths == ["1", "2"]
+        else:
+            assert paths == ["1"]
         assert len(web.calls) < 15
 
 
@@ -174,8 +177,10 @@ def test_missing_digests_come_from_file_headers(
             web.head(url, headers=headers | {"Content-Length": str(size)})
         else:
             web.head(url, status=405)
-            part = {"Content-Range": f"bytes 0-0/{size}" if size else "bytes */0"}
-            web.get(url, status=206 if size else 416, headers=headers | part)
+            if size:
+                web.get(url, status=206, headers=headers | {"Content-Range": f"bytes 0-0/{size}"})
+            else:
+                web.get(url, status=416, headers=headers | {"Content-Range": "bytes */0"})
     web.head(f"{HUB}/org/model/resolve/{COMMIT}/d", status=302, headers=large)
     assert hub.list_tree("org/model", COMMIT, TOKEN) == (
         ManifestEntry("a", 3, f"gitsha1:{BLOB}"),

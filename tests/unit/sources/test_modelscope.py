@@ -61,7 +61,9 @@ def advertise(*lines: str) -> bytes:
     """Return git's response with some refs, each given as `<commit> <name>`."""
     body = b"001e# service=git-upload-pack\n0000"
     for number, line in enumerate(lines):
-        text = line + ("\0multi_ack thin-pack" if number == 0 else "") + "\n"
+        text = f"{line}\n"
+        if number == 0:
+            text = f"{line}\0multi_ack thin-pack\n"
         body += f"{len(text) + 4:04x}{text}".encode()
     return body + b"0000"
 
@@ -167,8 +169,12 @@ def test_the_envelopes_error_code_takes_precedence_over_the_status(
     code: int,
     expected: ResolutionReason,
 ) -> None:
-    revision = "dev" if name == "resolve" else COMMIT
-    url = f"{MODELS}/commits" if name == "resolve" else f"{MODELS}/repo/files"
+    if name == "resolve":
+        revision = "dev"
+        url = f"{MODELS}/commits"
+    else:
+        revision = COMMIT
+        url = f"{MODELS}/repo/files"
     web.get(url, json=envelope({}, code) if code else "innards", status=status)
     assert reason_of(lambda: getattr(hub, name)("org/model", revision, TOKEN)) is expected
 
@@ -257,7 +263,9 @@ def test_file_urls_escape_in_the_query(hub: Hub) -> None:
 def test_folders_are_listed_if_recursive_is_ignored(hub: Hub, web: responses.RequestsMock) -> None:
     levels = {"": [blob("top"), tree("a")], "a": [tree("a/b")], "a/b": [blob("a/b/1")]}
     for root, entries in levels.items():
-        query = {"Revision": COMMIT, "Recursive": "true"} | ({"Root": root} if root else {})
+        query = {"Revision": COMMIT, "Recursive": "true"}
+        if root:
+            query["Root"] = root
         response = envelope({"Files": entries})
         web.get(f"{MODELS}/repo/files", json=response, match=[query_param_matcher(query)])
     assert {entry.path for entry in hub.list_tree("org/model", COMMIT, TOKEN)} == {"top", "a/b/1"}
@@ -275,10 +283,8 @@ def test_older_endpoints_get_the_token_as_a_cookie(hub: Hub, web: responses.Requ
     web.get("https://else.example/x", json=envelope({"Files": [blob("a")]}))
     hub.list_tree("org/model", COMMIT, TOKEN)
     first, second = (call.request.headers for call in web.calls)
-    assert (first["Authorization"], first["Cookie"]) == (
-        "Bearer ms_canary",
-        "m_session_id=ms_canary",
-    )
+    assert first["Authorization"] == "Bearer ms_canary"
+    assert first["Cookie"] == "m_session_id=ms_canary"
     assert not {"Authorization", "Cookie"} & set(second)
 
 

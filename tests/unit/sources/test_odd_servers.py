@@ -106,7 +106,8 @@ def test_addressing_style_and_region_are_derived_from_the_host(
     http: Http, entry: str, repository: str, url: str, region: str
 ) -> None:
     folder = Buckets(f"x={entry}", http).open(f"x/{repository}", None)
-    assert (folder.url("w"), folder.signer.region) == (f"https://{url}/w", region)
+    assert folder.url("w") == f"https://{url}/w"
+    assert folder.signer.region == region
 
 
 @pytest.mark.parametrize(

@@ -89,7 +89,10 @@ def test_every_storage_host_is_checked(http):
     with Origin(content) as named, Origin(content) as new:
 
         def answer(seen, wire):
-            wire.respond(307, Location=named.url if HEX in seen.target else new.url)
+            if HEX in seen.target:
+                wire.respond(307, Location=named.url)
+            else:
+                wire.respond(307, Location=new.url)
 
         with (
             registry(http, answer, f"host=127.0.0.1:{named.port}") as hub,
@@ -144,13 +147,16 @@ def test_an_unsupported_signature_format_is_named(http, kind):
     digest = f"sha256:{hashlib.sha256(notation).hexdigest()}"
     index = json.dumps({"manifests": [{"digest": digest}]}).encode()
     stored = {f"sha256-{HEX}": index, digest: notation}
-    stored = stored if kind == "Notation" else {f"sha256-{HEX}.sig": b'{"layers": []}'}
+    if kind != "Notation":
+        stored = {f"sha256-{HEX}.sig": b'{"layers": []}'}
 
     def answer(seen, wire):
         if "/referrers/" in seen.target:
             return wire.respond(303, Location="https://site.example/")
         found = stored.get(seen.target.rpartition("/")[2])
-        return wire.respond(200 if found else 404, found or error("MANIFEST_UNKNOWN"))
+        if found:
+            return wire.respond(200, found)
+        return wire.respond(404, error("MANIFEST_UNKNOWN"))
 
     with registry(http, answer) as hub, pytest.raises(HubFault, match=f"signed with {kind}, "):
         list(hub.signatures("r/a", FILE.digest, None))
@@ -174,7 +180,8 @@ def test_a_buckets_error_text_is_shown_only_to_the_owner(http, status, code, rea
         HubFault, match=r"says 'no kms:Decrypt \(withheld\) \(withheld\)'"
     ) as caught:
         prove_at_both(http, answer)
-    assert (caught.value.reason, "kms:" in caught.value.public) == (reason, False)
+    assert caught.value.reason == reason
+    assert "kms:" not in caught.value.public
 
 
 @pytest.mark.parametrize(

@@ -43,7 +43,9 @@ class Terminal:
     """Runs the page's blocks in a folder, with loopback servers in place of the examples."""
 
     def __init__(self, home, minio, registry, installation):
-        self._home, self._installation, self.unrun = home, installation, set(blocks("sh"))
+        self._home = home
+        self._installation = installation
+        self.unrun = set(blocks("sh"))
         self._here = {
             "https://s3.eu-west-1.amazonaws.com --": f"'{minio.url} region={servers.REGION}' --",
             "lake='": "'lake=",
@@ -73,7 +75,8 @@ class Terminal:
 
     def run(self, words, before=""):
         """Run the code block that contains the given words, and return its output."""
-        self.unrun.remove(commands := block(words))
+        commands = block(words)
+        self.unrun.remove(commands)
         script = ["bash", "-e", "-c", before + self._local(commands)]
         done = subprocess.run(  # noqa: S603 - our own page
             script, cwd=self._home, env=self._variables, capture_output=True, text=True, check=False

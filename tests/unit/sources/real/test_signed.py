@@ -94,7 +94,10 @@ def test_the_referrers_api_is_read(http: Http) -> None:
     def answer(seen: ReceivedRequest, wire: ResponseWriter) -> None:
         found = answers.get(seen.target)
         unknown = b'{"errors": [{"code": "MANIFEST_UNKNOWN"}]}'
-        wire.respond(200 if found else 404, found or unknown)
+        if found:
+            wire.respond(200, found)
+        else:
+            wire.respond(404, unknown)
 
     commit = "sha256:" + "0" * 64
     sbom = stored("blobs", "sbom", "application/spdx+json")
