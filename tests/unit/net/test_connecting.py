@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import gc
 import select
 import socket
 import threading
@@ -178,3 +179,6 @@ def test_a_connection_that_is_reset_at_once_is_closed(
     with closing(Http(environment={})) as http, pytest.raises(TransportFault):
         http.call("GET", f"{scheme}://{HOST}/")
     assert {connection.fileno() for connection in made} == {-1}
+    # Older Pythons leave the TLS socket to the garbage collector. conftest.py ignores that warning,
+    # but the collection at pytest's exit would still report it.
+    gc.collect()
