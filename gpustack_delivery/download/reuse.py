@@ -106,15 +106,18 @@ def reuse_files(
     """
     # Cached, because the seal calls it for every reused file, and each call reads every tree.
     saw_damage = cache(trees.watch_damage())
-    reuse, digest = _Reuse(ingest, trees, hashed, saw_damage), ingest.manifest.digest
-    if (old := trees.damaged_copy(digest)) is not None:
+    reuse = _Reuse(ingest, trees, hashed, saw_damage)
+    digest = ingest.manifest.digest
+    old = trees.damaged_copy(digest)
+    if old is not None:
         with suppress(OSError):  # restores modes, without which the files would have to be copied
             compare_folder(old, ingest.manifest)
         own = ((each, Copy(digest, old / each.path, linkable=True)) for each in ingest.missing())
         _run((partial(reuse.salvage, *each) for each in own), cancelled)
     if sample is not None:
         missing = ingest.missing().keys() - {entry for entry, _ in reuse.unshared}
-        copies, same = trees.copies(missing), defaultdict[Content, list[ManifestEntry]](list)
+        copies = trees.copies(missing)
+        same = defaultdict[Content, list[ManifestEntry]](list)
         for entry in filter(copies.has, missing):
             same[entry.content].append(entry)
         proofs = AccessProofs(sample)
@@ -148,14 +151,16 @@ class _Reuse:
 
     def share(self, entries: list[ManifestEntry], copies: list[Copy], proofs: AccessProofs) -> None:
         """Share files that all have the same content, if one sample proves access to it."""
-        if (proof := proofs.of(entries[0])) is None:
+        proof = proofs.of(entries[0])
+        if proof is None:
             return
         begin, sample = proof
         copies = [copy for copy in copies if _read_sample(copy.path, begin) == sample]
         for entry in entries:
             if not any(self._take(entry, copy) for copy in copies):
-                intact = (copy for copy in copies if self.trees.has(copy.tree))
-                self.unshared += [(entry, copy) for copy in intact][:1]
+                intact = [copy for copy in copies if self.trees.has(copy.tree)]
+                if intact:
+                    self.unshared.append((entry, intact[0]))
 
     def copy(self, entry: ManifestEntry, copy: Copy) -> None:
         """Copy a file that could not be shared, and discard its tree if the file is damaged."""

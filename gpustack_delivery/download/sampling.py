@@ -59,10 +59,13 @@ class Sampler:
             AttemptFault: the origin denies access, keeps failing or has a different file, or the
                 attempt was cancelled.
         """
-        failures, waited, user = 0, 0.0, StreamUser(self.tenant)
+        failures = 0
+        waited = 0.0
+        user = StreamUser(self.tenant)
         while True:
             try:
-                if (sample := self._request(user, Wanted(entry, start, end, failures))) is not None:
+                sample = self._request(user, Wanted(entry, start, end, failures))
+                if sample is not None:
                     return sample
             except RetryableFailure as failure:
                 failures += 1
@@ -75,7 +78,8 @@ class Sampler:
 
     def _request(self, user: StreamUser, wanted: Wanted) -> bytes | None:
         """Wait for a stream and fetch the range. Return None if the stream was taken back."""
-        cancellation, open_request = self.cancellation, wanted.open_request
+        cancellation = self.cancellation
+        open_request = wanted.open_request
         try:
             with (
                 self.scheduler.sample_stream(user, open_request, cancellation) as stream,
@@ -106,12 +110,12 @@ def sends_content(origin: Source, ingest: Ingest, cancellation: Cancellation) ->
 
     This takes none of the node's streams, because all of them may be waiting for broken peers.
     """
-    missing = (
-        (entry, at) for entry, at in ingest.missing().items() if at < origin.available(entry)
-    )
-    if (largest := max(missing, key=lambda file: file[0].size_bytes, default=None)) is None:
+    offsets = ingest.missing()
+    missing = [entry for entry, offset in offsets.items() if offset < origin.available(entry)]
+    if not missing:
         return False
-    entry, offset = largest
+    entry = max(missing, key=lambda entry: entry.size_bytes)
+    offset = offsets[entry]
     wanted = Wanted(entry, offset, offset + 1)
     try:
         with (
@@ -127,9 +131,11 @@ def _read(body: Body, wanted: Wanted) -> bytes:
     if body.whole and wanted.entry.size_bytes > _LIMIT_BYTES:
         raise AttemptFault(FailureReason.SOURCE_UNAVAILABLE, "the source ignores ranges")
     first = 0 if body.whole else wanted.start
-    view, filled = memoryview(bytearray(wanted.end - first)), 0
+    view = memoryview(bytearray(wanted.end - first))
+    filled = 0
     while filled < len(view):
-        if not (count := body.stream.read_into(view[filled:])):
+        count = body.stream.read_into(view[filled:])
+        if not count:
             raise TransportFault(Cause.CUT_SHORT)
         filled += count
     return bytes(view[wanted.start - first :])

@@ -15,7 +15,7 @@ from gpustack_delivery.sources.hub_api import unavailable
 from gpustack_delivery.vocabulary.manifest import ManifestEntry
 from gpustack_delivery.vocabulary.patterns import FileSelection, Patterns, check_walked
 
-# What a gated repository may show to everybody.
+# A gated repository may show these files to everybody.
 _MODEL_CARD: Final = re.compile(
     r"(?:.*/)?(?:readme|licen[cs]e|notice)[^/]*|.*\.(?:md|html?|pdf|png|jpe?g|gif|svg|webp|mp4)",
     re.IGNORECASE,
@@ -129,7 +129,8 @@ def proving_file(files: Iterable[ManifestEntry]) -> ManifestEntry:
     """
 
     def rank(entry: ManifestEntry) -> tuple[bool, bool, int, str]:
-        is_card, distance = _card_last(entry.path)[0], entry.size_bytes - _DESCRIPTION_BYTES
+        is_card = _card_last(entry.path)[0]
+        distance = entry.size_bytes - _DESCRIPTION_BYTES
         return is_card, distance < 0, abs(distance), entry.path
 
     return min(files, key=rank)

@@ -42,7 +42,7 @@ from gpustack_delivery.vocabulary.sources import HubKind
 from gpustack_delivery.vocabulary.sources.registries import REPOSITORY, REVISION
 
 MANIFEST_BYTES: Final = 4 << 20
-"""What the distribution specification asks registries to accept."""
+"""The largest manifest that we read. The OCI specification asks registries to accept this size."""
 
 _ACCEPT: Final = {
     # This includes the types that `list_tree` refuses, because a registry answers 404 for a type
@@ -98,7 +98,8 @@ class Registries(Hub):
     ) -> tuple[ManifestEntry, ...]:
         """Return a manifest's selected layers."""
         manifest = decode(self.manifest(repository, commit, token), dict)
-        config, layers = manifest.get("config"), manifest.get("layers")
+        config = manifest.get("config")
+        layers = manifest.get("layers")
         if "manifests" in manifest:
             raise invalid(
                 "the reference names an index; name one of its manifests by digest, or use the "
@@ -108,8 +109,10 @@ class Registries(Hub):
             raise invalid(f"the reference names an image; use the source `image`, or {_REPACK}")
         if not isinstance(layers, list):
             raise invalid(f"the manifest has no layers; {_REPACK}")
-        registry, selection = repository.partition("/")[0], selection or FileSelection()
-        if (title := str(_notes(config).get(_TITLE, ""))) and selection.patterns.keeps(title):
+        registry = repository.partition("/")[0]
+        selection = selection or FileSelection()
+        title = str(_annotations(config).get(_TITLE, ""))
+        if title and selection.patterns.keeps(title):
             selection.omitted[title] = Omission.CONFIG_BLOB
         return tuple(_entry(layer, registry) for layer in layers if _is_taken(layer, selection))
 
@@ -152,12 +155,15 @@ class Registries(Hub):
         Raises:
             HubFault: also `NotSigned`, if there is only a signature of another kind.
         """
-        login, blobs, other = self.signer(repository, token), [], ""
+        login = self.signer(repository, token)
+        blobs = []
+        other = ""
         # The index does not always have an entry's true artifactType, so each is opened.
         for digest in self._referrers(repository, commit, token)[-_MOST_REFERRERS:]:
             manifest = self._optional(repository, digest, token)  # may be deleted, and still listed
             blobs += _digests(manifest.get("layers"), _BUNDLE)[:1]
-            other = "Notation" if _NOTATION in str(manifest) else other
+            if _NOTATION in str(manifest):
+                other = "Notation"
         for blob in blobs:
             yield get_file(
                 self._http, f"{self._url(repository)}/blobs/{blob}", login, ServerKind.REGISTRY
@@ -184,7 +190,8 @@ class Registries(Hub):
         """Request the manifest of a tag or a digest; for a digest, verify the content too."""
         if not REVISION.fullmatch(revision):
             raise invalid("the reference has neither a tag nor a digest")
-        url, login = f"{self._url(repository)}/manifests/{revision}", self.signer(repository, token)
+        url = f"{self._url(repository)}/manifests/{revision}"
+        login = self.signer(repository, token)
         with within_limit("the registry's manifest", MANIFEST_BYTES):
             response = call(
                 self._http, "GET", url, login, headers=_ACCEPT, limit_bytes=MANIFEST_BYTES
@@ -207,7 +214,8 @@ class Registries(Hub):
             return {}
 
     def _referrers(self, repository: str, commit: str, token: Token | None) -> list[str]:
-        url, login = f"{self._url(repository)}/referrers/{commit}", self.signer(repository, token)
+        url = f"{self._url(repository)}/referrers/{commit}"
+        login = self.signer(repository, token)
         ask = partial(
             call, self._http, "GET", url, login, headers=_ACCEPT, limit_bytes=MANIFEST_BYTES
         )
@@ -241,9 +249,11 @@ def _tag_of(digest: str) -> str:
 
 def _digests(descriptors: Any, media_type: str = "") -> list[str]:
     """Return the digests of the well-formed descriptors whose type begins with `media_type`."""
+    if not isinstance(descriptors, list):
+        return []
     return [
         one["digest"]
-        for one in (descriptors if isinstance(descriptors, list) else ())
+        for one in descriptors
         if isinstance(one, dict)
         and is_digest(str(one.get("digest")))
         and str(one.get("mediaType")).startswith(media_type)
@@ -251,12 +261,18 @@ def _digests(descriptors: Any, media_type: str = "") -> list[str]:
 
 
 def _path(notes: dict[str, Any]) -> Any:
-    return next(filter(None, map(notes.get, _PATHS)), "")
+    for key in _PATHS:
+        if notes.get(key):
+            return notes[key]
+    return ""
 
 
-def _notes(descriptor: Any) -> dict[str, Any]:
-    notes = descriptor.get("annotations") if isinstance(descriptor, dict) else None
-    return notes if isinstance(notes, dict) else {}
+def _annotations(descriptor: Any) -> dict[str, Any]:
+    if isinstance(descriptor, dict):
+        notes = descriptor.get("annotations")
+        if isinstance(notes, dict):
+            return notes
+    return {}
 
 
 def _is_archive(media_type: str, notes: dict[str, Any]) -> bool:
@@ -265,7 +281,8 @@ def _is_archive(media_type: str, notes: dict[str, Any]) -> bool:
 
 
 def _is_taken(layer: Any, selection: FileSelection) -> bool:
-    notes, patterns = _notes(layer), selection.patterns
+    notes = _annotations(layer)
+    patterns = selection.patterns
     path = str(_path(notes)).removeprefix("./")
     # A packed folder may hold files that the patterns keep, although they do not keep its name.
     if notes.get(_PACKED_FOLDER) == "true" and not patterns.ignores(path):
@@ -274,7 +291,9 @@ def _is_taken(layer: Any, selection: FileSelection) -> bool:
         return True
     # Any other archive may too, but it often holds just the one file that it is named after. So it
     # gets a warning, and is not refused.
-    media_type = str(layer.get("mediaType")) if isinstance(layer, dict) else ""
+    media_type = ""
+    if isinstance(layer, dict):
+        media_type = str(layer.get("mediaType"))
     if not path:
         selection.omitted[media_type] = Omission.UNNAMED_LAYER
     elif _is_archive(media_type, notes) and not any(map(patterns.ignores, (path, f"{path}/"))):
@@ -284,7 +303,9 @@ def _is_taken(layer: Any, selection: FileSelection) -> bool:
 
 def _entry(layer: Any, registry: str) -> ManifestEntry:
     try:
-        notes, size, digest = layer.get("annotations") or {}, layer["size"], layer["digest"]
+        notes = layer.get("annotations") or {}
+        size = layer["size"]
+        digest = layer["digest"]
         path = _path(notes)
         packed = _is_archive(layer["mediaType"], notes)
         readable = isinstance(path, str) and type(size) is int and is_digest(digest)
@@ -293,10 +314,11 @@ def _entry(layer: Any, registry: str) -> ManifestEntry:
     if not readable:
         raise invalid("the manifest has a layer without a type, a size or a SHA-256")
     if not path:
-        tools = (
-            f", as {tool} packs it" for kind, tool in _PACKERS.items() if kind in layer["mediaType"]
-        )
-        raise invalid(f"the manifest has a layer that names no file{next(tools, '')}; {_REPACK}")
+        problem = "the manifest has a layer that names no file"
+        for kind, tool in _PACKERS.items():
+            if kind in layer["mediaType"]:
+                raise invalid(f"{problem}, as {tool} packs it; {_REPACK}")
+        raise invalid(f"{problem}; {_REPACK}")
     if packed or notes.get(_PACKED_FOLDER) == "true":
         raise invalid(
             f"the layer {path!a:.200} is an archive; {_REPACK}; "
@@ -309,7 +331,7 @@ def _entry(layer: Any, registry: str) -> ManifestEntry:
 
 
 def _refusal(response: HttpResponse, login: RegistryLogin) -> HubFault:
-    at_login = login.refusal if response.status == 401 else ""
-    return with_reason(
-        refusal_of(response, ServerKind.REGISTRY), at_login or registry_message(response)
-    )
+    fault = refusal_of(response, ServerKind.REGISTRY)
+    if response.status == 401 and login.refusal:
+        return with_reason(fault, login.refusal)
+    return with_reason(fault, registry_message(response))

@@ -38,7 +38,10 @@ SEGMENT = AHEAD_PIECES * PIECE
 def pattern(size: int, seed: int = 0) -> bytes:
     """Return pseudo-random bytes that depend only on the seed."""
     block = hashlib.sha512(seed.to_bytes(8, "big")).digest()
-    blocks = [block := hashlib.sha512(block).digest() for _ in range(size // 64 + 1)]
+    blocks = []
+    for _ in range(size // 64 + 1):
+        block = hashlib.sha512(block).digest()
+        blocks.append(block)
     return b"".join(blocks)[:size]
 
 
@@ -84,7 +87,10 @@ class MemorySource:
         streams: int = 4,
         bytes_per_second: float = 0,
     ) -> None:
-        self.clock, self.files, self.name, self.streams = clock, files, name, streams
+        self.clock = clock
+        self.files = files
+        self.name = name
+        self.streams = streams
         self.kind = ByteSource.PEER if name else ByteSource.HUB
         self.bytes_per_second = bytes_per_second
         self.prefixes: dict[str, int] = {}
@@ -116,7 +122,8 @@ class MemoryStream:
     delimited = True
 
     def __init__(self, source: MemorySource, wanted: Wanted) -> None:
-        self._source, self._wanted = source, wanted
+        self._source = source
+        self._wanted = wanted
         self._position = wanted.start if source.ranges else 0
         self._body_seconds = source.body_seconds
         self._ended = Cancellation()
@@ -135,9 +142,12 @@ class MemoryStream:
             raise TransportFault("a connection failure")
 
     def read_into(self, view: memoryview) -> int:
-        source, position = self._source, self._position
+        source = self._source
+        position = self._position
         count = int(min(len(view), max(source.silent_from - position, 0)))
-        seconds = count / (source.bytes_per_second or float("inf")) if count else 1e9
+        seconds = 1e9
+        if count:
+            seconds = count / (source.bytes_per_second or float("inf"))
         self.pause(seconds + self._body_seconds)
         self._body_seconds = 0
         source.sent_bytes += count

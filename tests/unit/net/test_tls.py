@@ -68,7 +68,8 @@ def sign(
     if address:
         names = x509.SubjectAlternativeName([x509.IPAddress(ipaddress.ip_address(address))])
         builder = builder.add_extension(names, critical=False)
-    return Signed(builder.sign(issuer.key if issuer else key, hashes.SHA256()), key)
+    signing_key = issuer.key if issuer else key
+    return Signed(builder.sign(signing_key, hashes.SHA256()), key)
 
 
 ROOT = sign("root")
@@ -156,6 +157,5 @@ def test_nonconforming_and_intermediate_cas_are_accepted(
 def test_each_rejection_has_its_own_message(
     send_request: Callable[[Signed, str], None], certificate: Signed, words: str
 ) -> None:
-    """It tells whether to renew the certificate, set a clock or add a CA."""
     with pytest.raises((TransportFault, Unreachable), match=words):
         send_request(certificate, ROOT.pem)
