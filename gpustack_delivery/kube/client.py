@@ -261,7 +261,8 @@ class KubeClient:
         return response
 
     def _request(self, forwarded: ForwardedRequest, seconds: float) -> Any:
-        headers, server = dict(forwarded.headers), forwarded.server or self._base
+        headers = dict(forwarded.headers)
+        server = forwarded.server or self._base
         if bearer := self._identity.authorization():
             headers["Authorization"] = bearer.reveal()
         try:

@@ -126,7 +126,8 @@ class Contact(BackgroundThread):
         return ""
 
     def _run(self) -> None:
-        answered, before = True, ""
+        answered = True
+        before = ""
         while self._pause(self._interval_seconds if answered else _RETRY_SECONDS):
             answered = self._beat()
             problem = self.problem()

@@ -179,7 +179,8 @@ class Controller:
             requeue = self._reconcile(key)
         except DeliveryError as error:
             stale = isinstance(error, NotFound | Conflict) and key not in self._failures
-            level, name = logging.DEBUG if stale else logging.WARNING, "/".join(key)
+            level = logging.DEBUG if stale else logging.WARNING
+            name = "/".join(key)
             _log.log(level, "%s %s failed: %s %s", self._name, name, error, error.detail)
             retry_after = error.retry_after_seconds if isinstance(error, ApiFault) else 0.0
             return max(self._next_backoff(key), retry_after), not stale

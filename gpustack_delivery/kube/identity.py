@@ -71,7 +71,9 @@ class Kubeconfig:
                 f"the kubeconfig {self._path} has a token that is not a valid header value: "
                 "it must be one line of ASCII text"
             )
-        self.settings, self.pool, self.namespace = settings, pool, selected.namespace
+        self.settings = settings
+        self.pool = pool
+        self.namespace = selected.namespace
 
     def authorization(self) -> Token:
         """Return the Authorization header's value; empty for client certificates."""

@@ -142,13 +142,16 @@ class Informer(Generic[Record]):
             now = self._clock.monotonic()
             if self._watch is None or now - self._restarted_at < MAX_BACKOFF_SECONDS:
                 return
-            self._restarted_at, watch = now, self._watch
+            self._restarted_at = now
+            watch = self._watch
         watch.close()
 
     def _run(self) -> None:
         backoff = INITIAL_BACKOFF_SECONDS
         while not self._stopping:
-            fresh, began, retry_after = not self._version, self._clock.monotonic(), 0.0
+            fresh = not self._version
+            began = self._clock.monotonic()
+            retry_after = 0.0
             self.outage.attempt()
             try:
                 if fresh:
@@ -156,14 +159,17 @@ class Informer(Generic[Record]):
                 good = self._run_watch()
             except Gone:
                 # Relist at once, unless the version that expired came from a fresh list.
-                self._version, good = "", not fresh
+                self._version = ""
+                good = not fresh
             except ApiFault as fault:
                 self.outage.failed(fault)
                 self._log_fault(fault)
-                good, retry_after = False, fault.retry_after_seconds
+                good = False
+                retry_after = fault.retry_after_seconds
             except Exception as error:  # noqa: BLE001 - a dead thread means a stale cache
                 _log.error("informer failed with an internal error: %s", describe_defect(error))
-                self._version, good = "", False
+                self._version = ""
+                good = False
             if good or (not retry_after and self._clock.monotonic() - began >= MAX_BACKOFF_SECONDS):
                 backoff = INITIAL_BACKOFF_SECONDS
                 continue
@@ -175,7 +181,8 @@ class Informer(Generic[Record]):
     def _log_fault(self, fault: ApiFault) -> None:
         """Log a new kind of failure as a warning, and its repetitions at debug level."""
         level = logging.DEBUG if self._last_fault is type(fault) else logging.WARNING
-        kind, self._last_fault = self._selection.resource.plural, type(fault)
+        kind = self._selection.resource.plural
+        self._last_fault = type(fault)
         _log.log(level, "watch of %s lost: %s (%s)", kind, fault, fault.detail)
 
     def _list(self) -> None:
@@ -188,11 +195,13 @@ class Informer(Generic[Record]):
                 record = self._read(item)
                 if record is not None:
                     found[_key(item)] = record
-            token, version = page.continue_token, page.resource_version
+            token = page.continue_token
+            version = page.resource_version
             if not token:
                 break
         with self._changed:
-            before, self._records = self._records, found
+            before = self._records
+            self._records = found
         for key in before.keys() - found.keys():
             self._notify(key, before[key], None)
         for key, record in found.items():
@@ -203,7 +212,8 @@ class Informer(Generic[Record]):
         with self._changed:
             self._synced = True
             self._changed.notify_all()
-            calls, self._when_synced = self._when_synced, []
+            calls = self._when_synced
+            self._when_synced = []
         for call in calls:
             call()
 

@@ -28,7 +28,8 @@ def list_all(
     label_selector: str = "",
 ) -> Iterator[Json]:
     """Yield the objects of every page of a collection."""
-    selection, token = ListSelection(resource, namespace, label_selector, field_selector), ""
+    selection = ListSelection(resource, namespace, label_selector, field_selector)
+    token = ""
     while True:
         page = kube.list_page(selection, token)
         yield from page.items

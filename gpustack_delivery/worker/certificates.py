@@ -128,7 +128,8 @@ class CertificateDirectory:
         return f"{error.filename}: {error.strerror}"
 
     def _warn(self, pem: str) -> None:
-        file, names = self._path / _CERTIFICATE, hosts_of(pem)
+        file = self._path / _CERTIFICATE
+        names = hosts_of(pem)
         if self._clock and (ends_at := expiry_of(pem).ends_at) < self._clock.now():
             day = datetime.fromtimestamp(ends_at, UTC).date()
             _log.warning("%s expired on %s: renew it", file, day)
@@ -171,7 +172,8 @@ class SharedSecret:
         current = self._decode(secret)
         pem = current.pair.certificate_pem
         try:
-            names, issuer = hosts_of(pem), issuer_of(pem)
+            names = hosts_of(pem)
+            issuer = issuer_of(pem)
         except ValueError as error:
             raise self._unusable(f"{_CERTIFICATE}: {error}") from None
         missing = [host for host in self._hosts if host not in names]
@@ -352,7 +354,8 @@ class ServingCertificate:
                 return
             context = server_context(identity.pair, self._client_ca)
             self._trust(identity.ca_pem)
-            before, self._trusted = self._trusted, identity
+            before = self._trusted
+            self._trusted = identity
             if identity != before and self.seconds_left > 0:
                 _log.info("a replaced certificate is trusted, and served from the next refresh on")
                 return
@@ -364,5 +367,6 @@ class ServingCertificate:
                 detail,
             )
             return
-        self._context, self._identity = context, identity
+        self._context = context
+        self._identity = identity
         _log.info("the replaced certificate is in service")

@@ -53,7 +53,8 @@ class Health:
 
     def _count_nodes(self) -> Counter[NodeState]:
         """Count the nodes that run the plugin or once did, by state."""
-        informers, now = self._informers, self._clock.now()
+        informers = self._informers
+        now = self._clock.now()
         registered = {key for key, listed in informers.csi_nodes.items().items() if listed}
         states: Counter[NodeState] = Counter()
         for _, name in informers.node_stores.items().keys() | registered:

@@ -147,5 +147,6 @@ class LeaderTerm:
 def _new_settings(
     kube: Kube, clock: Clock, options: WorkerOptions, events: EventRecorder
 ) -> Settings:
-    namespace, environment = options.namespace, options.environment
+    namespace = options.namespace
+    environment = options.environment
     return Settings(kube, clock, namespace, environment, events, options.webhook_configuration)

@@ -110,7 +110,8 @@ class NodeJudge(Reconciler):
         return self._informers.node_stores.get(name)
 
     def _judge(self, name: str, store: NodeModelStore | None) -> NodeHealth:
-        informers, now = self._informers, self._clock.now()
+        informers = self._informers
+        now = self._clock.now()
         if store is not None and store.outage.counts_until is None:
             # If the node has an outage, then it has just begun, and this record will be written.
             store = replace(store, outage=OutageRecord(int(now + RESTART_SECONDS)))

@@ -216,13 +216,15 @@ class Worker:
     def _end_term(self) -> None:
         """End the term; called when the Lease is lost or released."""
         self._metrics.set_leader(leading=False)
-        term, self._term = self._term, None
+        term = self._term
+        self._term = None
         if term is not None:
             term.stop()
 
     def _handle(self, request: Request) -> Response:
         """Serve webhooks, the public API, metrics and probes."""
-        webhooks, public_api = self._webhooks, self._public_api
+        webhooks = self._webhooks
+        public_api = self._public_api
         first = request.path.split("/")[1]
         if first in ROUTES and webhooks is not None:
             return webhooks.handle(request)
@@ -305,7 +307,9 @@ class Worker:
             self._server.renew_connections()
 
     def _start_public_api(self) -> None:
-        options, forwarder, plugins = self._options, self._forwarder, self._plugins
+        options = self._options
+        forwarder = self._forwarder
+        plugins = self._plugins
         if forwarder is None or plugins is None or not options.public_api_service:
             return
         self._public_api = PublicApi(

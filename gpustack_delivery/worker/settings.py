@@ -187,7 +187,8 @@ class Settings(BackgroundThread):
         while not self._stopping:
             try:
                 step()
-                step, pause = self._save, _RESYNC_SECONDS
+                step = self._save
+                pause = _RESYNC_SECONDS
             except ApiFault as fault:
                 self._not_kept(f"the copy of the Settings is not read or saved: {_why(fault)}")
                 pause = _RETRY_SECONDS
@@ -215,7 +216,8 @@ class Settings(BackgroundThread):
 
     def _save(self) -> None:
         with self._changed:
-            kept, stored = self._kept, self._stored
+            kept = self._kept
+            stored = self._stored
         if stored is None:
             return
         # The warning is repeated at every resync, because Events expire.
@@ -276,7 +278,9 @@ class Settings(BackgroundThread):
         self.invalid_count = len(now.invalid) + len(secret.misspelled)
         self._in_force = now
         with self._changed:
-            self._kept, self._stored, self._unsaved = now.kept, stored, True
+            self._kept = now.kept
+            self._stored = stored
+            self._unsaved = True
             self._changed.notify_all()
         for listener in self._listeners:
             listener()

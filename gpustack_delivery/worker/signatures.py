@@ -81,7 +81,8 @@ class SignatureCheck:
             return SignatureCheck([*self.seen, *self.signers], self.now).signers_of(revision)
         if not (self.signers or self.required):
             return ()
-        found, refusal = dict[str, None](), None
+        found = dict[str, None]()
+        refusal = None
         try:
             for bundle in _bundles(revision):
                 try:
@@ -121,7 +122,9 @@ def _later_bundles(revision: ListedRevision) -> Iterator[bytes]:
     Adding a signature creates a new commit. The signature covers files and not a commit, so it is
     also valid for the resolved commit if the files are the same.
     """
-    hub, repository, token = revision.hub, revision.repository, revision.token
+    hub = revision.hub
+    repository = revision.repository
+    token = revision.token
     try:
         commit = hub.resolve(repository, revision.moving, token)
         if commit != revision.commit:
@@ -152,7 +155,8 @@ def _to_be_signed(files: Iterable[ManifestEntry]) -> list[ManifestEntry]:
 
 def _difference(revision: ListedRevision, signed: Mapping[str, str]) -> str:
     """Return how the selected files differ from the signed ones, "" if they do not."""
-    listed, keeps = {entry.path: entry for entry in revision.files}, revision.patterns.keeps
+    listed = {entry.path: entry for entry in revision.files}
+    keeps = revision.patterns.keeps
     wanted = {stored_path(path, listed) or path: digest for path, digest in signed.items()}
     kept = _to_be_signed(listed[path] for path in filter(keeps, listed))
     if not kept:

@@ -92,7 +92,8 @@ class SecurityTokenService:
         return keys, expires_at
 
     def _fault(self, response: HttpResponse) -> HubFault:
-        code, said = s3_error_code(response), read_xml(response).findtext(".//{*}Message") or ""
+        code = s3_error_code(response)
+        said = read_xml(response).findtext(".//{*}Message") or ""
         why = f"HTTP {response.status} {code}".rstrip() + quote_server(said)
         reason = judge(ServerKind.TOKEN_SERVICE, response)
         if _ABOUT_AUDIENCE.search(said):

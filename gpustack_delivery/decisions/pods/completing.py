@@ -68,7 +68,8 @@ def incomplete_volumes(pod: Mapping[str, Any]) -> tuple[IncompleteVolume, ...]:
         ours = source.get("driver") == DRIVER_NAME and ATTRIBUTE_ARTIFACT in attributes
         if ours and len(given) < 2:
             has_secret = source.get(_SECRET_REF) is not None
-            name, read = attributes[ATTRIBUTE_ARTIFACT], read_attributes(attributes)
+            name = attributes[ATTRIBUTE_ARTIFACT]
+            read = read_attributes(attributes)
             fault = read.fault if read.by_name else ""
             found.append(IncompleteVolume(index, name, given, has_secret, fault))
     return tuple(found)
@@ -103,7 +104,8 @@ def complete(
             f"there, name an existing one, or let the Pod wait for it with {ATTRIBUTE_NAME}"
         )
         return Denial(here, message)
-    source, resolved = artifact.spec.source, artifact.status.resolved
+    source = artifact.spec.source
+    resolved = artifact.status.resolved
     if not isinstance(source, HubSource):
         message = (
             f"the ModelArtifact {name} is a claim or an image: mount that as a volume of its own; "

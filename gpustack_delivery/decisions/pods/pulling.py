@@ -60,8 +60,10 @@ class StartingPod:
     @classmethod
     def from_wire(cls, body: Mapping[str, Any]) -> Self:
         """Read a Pod."""
-        metadata, spec = Metadata.from_wire(body), body["spec"]
-        node, containers = spec.get("nodeName", ""), _containers(spec)
+        metadata = Metadata.from_wire(body)
+        spec = body["spec"]
+        node = spec.get("nodeName", "")
+        containers = _containers(spec)
         waits = node and containers and not (metadata.terminating or volumes_are_mounted(body))
         pull_spec = _pull_spec(spec, containers) if waits else None
         return cls(metadata, node, tuple(used_model_volumes(body)), pull_spec)
@@ -96,7 +98,8 @@ class PullPod:
     @classmethod
     def from_wire(cls, body: Mapping[str, Any]) -> Self:
         """Read a Pod that has our label."""
-        metadata, status = Metadata.from_wire(body), body.get("status") or {}
+        metadata = Metadata.from_wire(body)
+        status = body.get("status") or {}
         owner = next((one for one in metadata.owners if one.kind == PODS.kind), None)
         if status.get("phase") == "Failed" and status.get("reason"):  # rejected or evicted
             return cls(metadata, owner, done=True, failure=_because(status))

@@ -65,7 +65,8 @@ class VolumeAttributes:
 
 def read_attributes(attributes: Mapping[str, str]) -> VolumeAttributes:
     """Read a Pod's `volumeAttributes`, or the volume context that kubelet makes of them."""
-    by_name, unknown = ATTRIBUTE_NAME in attributes, _describe_unknown(attributes)
+    by_name = ATTRIBUTE_NAME in attributes
+    unknown = _describe_unknown(attributes)
     complete = all(
         key in attributes for key in (ATTRIBUTE_ARTIFACT, ATTRIBUTE_UID, ATTRIBUTE_DIGEST)
     )

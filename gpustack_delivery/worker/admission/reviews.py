@@ -53,9 +53,11 @@ class Review:
         request = wire.get("request") if isinstance(wire, dict) else None
         if not isinstance(request, dict) or wire.get("apiVersion") != REVIEW_VERSION:
             raise ValueError(f"the body must be an AdmissionReview of {REVIEW_VERSION}")
-        resource, user = request.get("resource") or {}, request.get("userInfo") or {}
+        resource = request.get("resource") or {}
+        user = request.get("userInfo") or {}
         extra = {key: tuple(values) for key, values in (user.get("extra") or {}).items()}
-        group, plural = resource.get("group", ""), resource.get("resource", "")
+        group = resource.get("group", "")
+        plural = resource.get("resource", "")
         known = group == GROUP or (group, plural) == (PODS.group, PODS.plural)
         return cls(
             uid=request.get("uid", ""),

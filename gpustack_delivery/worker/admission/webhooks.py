@@ -250,7 +250,8 @@ def _find_pod(kube: Kube, name: str, namespace: str) -> PodFacts | None:
     """Read a Pod from the API server, since it may be newer than any cache."""
     if (pod := get_or_none(kube, PODS, name, namespace)) is None:
         return None
-    metadata, spec = pod.get("metadata") or {}, pod.get("spec") or {}
+    metadata = pod.get("metadata") or {}
+    spec = pod.get("spec") or {}
     return PodFacts(metadata.get("uid", ""), spec.get("nodeName", ""))
 
 

@@ -182,7 +182,8 @@ class Consumers:
 
         Rule: NS-MNT-01.
         """
-        namespace, found = plan.owner.metadata.namespace, []
+        namespace = plan.owner.metadata.namespace
+        found = []
         by_node = self._settings.values()[DELIVERY_MODE.name] == NODE_DELIVERY
         for each in plan.volumes:
             name = each.artifact_name

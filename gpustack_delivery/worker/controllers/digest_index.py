@@ -40,7 +40,8 @@ class DigestIndex:
 
     def _changed(self, key: Key, old: NodeModelStore | None, new: NodeModelStore | None) -> None:
         _, node = key
-        before, after = _by_digest(old), _by_digest(new)
+        before = _by_digest(old)
+        after = _by_digest(new)
         changed = [
             (digest, before.get(digest), after.get(digest))
             for digest in before.keys() | after.keys()

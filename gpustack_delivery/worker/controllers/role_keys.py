@@ -141,8 +141,10 @@ class RoleKeys(Reconciler):
             wait = max(wait, last.at + last.pause_seconds - self._clock.monotonic())
             if wait > 0:
                 return wait
-        failure, pause = self._renew(key, secret), _PAUSE_SECONDS
-        now, refused_seconds = self._clock.monotonic(), 0.0
+        failure = self._renew(key, secret)
+        pause = _PAUSE_SECONDS
+        now = self._clock.monotonic()
+        refused_seconds = 0.0
         if failure is not None:
             if last and _is_denial(last.failure) and _is_denial(failure):
                 refused_seconds = last.refused_seconds + now - last.at
@@ -163,7 +165,8 @@ class RoleKeys(Reconciler):
 
     def _renew(self, key: Key, secret: RoleSecret) -> StepFailure | None:
         (namespace, name), request = key, secret.request
-        reason, answered = ResolutionReason.ACCESS_DENIED, True
+        reason = ResolutionReason.ACCESS_DENIED
+        answered = True
         try:
             if fault := object_name_problem(request.service_account):
                 message = f"its annotation {roles.SERVICE_ACCOUNT} {fault}"
@@ -183,9 +186,11 @@ class RoleKeys(Reconciler):
             if _is_refusal(fault):
                 message += "; the ServiceAccount must exist, and the Secret must not be immutable"
             else:
-                reason, answered = ResolutionReason.SOURCE_UNAVAILABLE, False
+                reason = ResolutionReason.SOURCE_UNAVAILABLE
+                answered = False
         except HubFault as fault:
-            reason, answered = fault.reason, fault.answered
+            reason = fault.reason
+            answered = fault.answered
             message = with_remedy(fault.with_host(), fault.cause, OF_ARTIFACT)
         message = f"the Secret {name} cannot be given keys: {message}"
         return StepFailure(reason, message, from_hub=False, answered=answered)
@@ -219,10 +224,8 @@ class RoleKeys(Reconciler):
                 "spec": {"audiences": [service.audience], "expirationSeconds": _TOKEN_SECONDS},
             }
             issued = self._kube.create(SERVICE_ACCOUNTS, wanted, namespace, subresource="token")
-            token, session = (
-                Token(issued["status"]["token"]),
-                f"{namespace}.{request.service_account}",
-            )
+            token = Token(issued["status"]["token"])
+            session = f"{namespace}.{request.service_account}"
             with self._timeouts.hub_call():
                 keys, expires_at = service.assume(request.role, session, token)
         now = self._clock.now()

@@ -33,7 +33,8 @@ class StartupTaint(Reconciler):
 
     def _reconcile(self, key: Key) -> None:
         name = key[1]
-        node, store = self._informers.nodes.get(name), self._informers.node_stores.get(name)
+        node = self._informers.nodes.get(name)
+        store = self._informers.node_stores.get(name)
         if node is None or all(taint.key != self._taint for taint in node.taints):
             return
         ready = store is not None and holds(store.status.conditions, READY)

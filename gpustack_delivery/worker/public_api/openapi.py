@@ -102,7 +102,9 @@ class OpenApi:
         try:
             forwarded = ForwardedRequest("GET", STORED_PATH, headers)
             reply = self._forwarder.forward(forwarded, timeout_seconds=_FETCH_SECONDS)
-            raw, status, etag = reply.read(), reply.status, reply.header("Etag")
+            raw = reply.read()
+            status = reply.status
+            etag = reply.header("Etag")
             if status == 304 and known.etag:
                 return True
             if status != 200:

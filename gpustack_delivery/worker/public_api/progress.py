@@ -62,7 +62,8 @@ class PluginEndpoint:
     @classmethod
     def from_wire(cls, body: Mapping[str, Any]) -> PluginEndpoint:
         """Read the plugin's Pod."""
-        spec, status = body.get("spec") or {}, body.get("status") or {}
+        spec = body.get("spec") or {}
+        status = body.get("status") or {}
         ready = not body["metadata"].get("deletionTimestamp") and any(
             condition["type"] == "Ready" and condition["status"] == "True"
             for condition in status.get("conditions") or ()

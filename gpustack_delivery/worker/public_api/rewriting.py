@@ -107,7 +107,8 @@ def delete_options(raw: bytes, content_type: str) -> bytes:
 
 def _step(step: Json) -> Json:
     """Rename the versions in one operation of a JSON patch."""
-    path, value = step.get("path", ""), step.get("value")
+    path = step.get("path", "")
+    value = step.get("value")
     if not isinstance(path, str):
         raise bad_request("the path of a JSON patch operation must be a string")
     if path == "" and isinstance(value, dict):

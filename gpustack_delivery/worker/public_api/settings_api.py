@@ -107,7 +107,9 @@ class SettingsApi:
         for term in filter(None, target.parameter("fieldSelector").split(",")):
             if not (match := _FIELD_TERM.fullmatch(term)):
                 raise bad_request("settings are selected by metadata.name and metadata.namespace")
-            field, equal, value = match[1], match[2] != "!=", match[3]
+            field = match[1]
+            equal = match[2] != "!="
+            value = match[3]
             objects = [one for one in objects if (one["metadata"][field] == value) == equal]
         return objects
 

@@ -47,7 +47,8 @@ def read_edit(target: RequestTarget, request: Request) -> tuple[Edit | None, lis
         hint = "; write every value in quotes, as text" if "spec.value" in str(error) else ""
         raise bad_request(f"the edit is not a Setting: {error}{hint}") from None
     warnings = _unknown(body, target)
-    version, name = wanted.apiVersion, wanted.metadata.name
+    version = wanted.apiVersion
+    name = wanted.metadata.name
     if version not in {"", _RESOURCE.api_version} or name not in {"", target.name}:
         message = f"the edit must be of {_RESOURCE.api_version} and of the Setting {target.name}"
         raise bad_request(message)

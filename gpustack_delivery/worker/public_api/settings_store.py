@@ -129,7 +129,8 @@ class SettingsStore:
     def objects(self, current: SettingsSecret) -> dict[str, Json]:
         """Return every Setting as an object, by name."""
         now = in_force(current.stored, current.kept, self._environment)
-        values, stored = dict(now.values), current.stored.values
+        values = dict(now.values)
+        stored = current.stored.values
         messages = {
             near.name: f"the worker's variable {variable} is ignored: use {near.seed_variable}"
             for variable, near in read_unknown_seeds(self._environment).items()

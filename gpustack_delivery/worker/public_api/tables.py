@@ -23,7 +23,11 @@ _TABLE_VERSION: Final = "meta.k8s.io/v1"
 # How many characters of the commit the Revision column shows (VW-RES-02).
 _REVISION_LENGTH: Final = 12
 _UNKNOWN: Final = "<unknown>"
-_SECOND, _MINUTE, _HOUR, _DAY, _YEAR = 1, 60, 3600, 86400, 365 * 86400
+_SECOND = 1
+_MINUTE = 60
+_HOUR = 3600
+_DAY = 86400
+_YEAR = 365 * 86400
 INCLUDE_OBJECT_VALUES: Final = ("", "Metadata", "Object", "None")
 # (upper bound in seconds, major unit and its suffix, optional minor unit and its suffix)
 _STEPS: Final = (
@@ -127,7 +131,8 @@ def _artifact(body: Mapping[str, Any]) -> list[Any]:
     Rule: VW-RES-02.
     """
     status = body.get("status") or {}
-    resolved, nodes = status.get("resolved") or {}, status.get("nodes") or {}
+    resolved = status.get("resolved") or {}
+    nodes = status.get("nodes") or {}
     size = resolved.get("sizeBytes")
     return [
         _object_name(body),

@@ -132,10 +132,12 @@ def parse(request: Request) -> RequestTarget:
     parts = request.path.split("/")[1:]
     if len(parts) < 4 or parts[0] != "apis" or parts[2] != VERSION:
         raise no_such_path()
-    group, rest = parts[1], [unquote(part) for part in parts[3:]]
+    group = parts[1]
+    rest = [unquote(part) for part in parts[3:]]
     namespace = ""
     if rest[0] == "namespaces" and len(rest) >= 3:
-        namespace, rest = _name(rest[1]), rest[2:]
+        namespace = _name(rest[1])
+        rest = rest[2:]
     served = next((one for one in SERVED.get(group, ()) if one.resource.plural == rest[0]), None)
     if served is None or len(rest) > 3 or (namespace and not served.resource.namespaced):
         raise no_such_path()

@@ -119,7 +119,8 @@ class PublicWatchBody:
         while True:
             try:
                 event = msgspec.json.decode(self._line())
-                kind, body = event["type"], event["object"]
+                kind = event["type"]
+                body = event["object"]
                 self._track_version((body.get("metadata") or {}).get("resourceVersion", ""))
             except (ApiFault, msgspec.DecodeError, AttributeError, KeyError, TypeError) as error:
                 _log.info("a proxied watch failed: %s", error)
