@@ -64,9 +64,10 @@ class Kubeconfig:
             )
         if not (settings.api_key or settings.cert_file):
             why = "; ".join(messages) or "it ended without one"
-            if problem := plugin_problem(self._path, why, self._context):
+            problem = plugin_problem(self._path, why, self._context)
+            if problem:
                 raise ConfigurationFault(f"the kubeconfig {problem}")
-        elif _header(settings) is None:
+        elif not _is_header_value(_header(settings)):
             raise ConfigurationFault(
                 f"the kubeconfig {self._path} has a token that is not a valid header value: "
                 "it must be one line of ASCII text"
@@ -78,7 +79,7 @@ class Kubeconfig:
     def authorization(self) -> Token:
         """Return the Authorization header's value; empty for client certificates."""
         value = _header(self.settings)
-        if value is None:  # a refresh returned an invalid token
+        if not _is_header_value(value):  # a refresh returned an invalid token
             raise Unreachable("the kubeconfig's new token is not a valid HTTP header value")
         return Token(value)
 
@@ -150,17 +151,13 @@ def _captured_log() -> Iterator[list[str]]:
         root.removeFilter(keep)
 
 
-def _header(settings: client.Configuration) -> str | None:
-    """Return the Authorization header's value, or None if it is invalid.
-
-    HTTP libraries quote an invalid header in their errors, so it must not reach them. Like kubectl,
-    this allows a trailing newline in a token file.
-    """
-    value = (settings.get_api_key_with_prefix("BearerToken", "authorization") or "").strip()
-    return value if _is_header_value(value) else None
+def _header(settings: client.Configuration) -> str:
+    """Return the Authorization header's value. Like kubectl, ignore a token's trailing newline."""
+    return (settings.get_api_key_with_prefix("BearerToken", "authorization") or "").strip()
 
 
 def _is_header_value(value: str) -> bool:
+    """Return whether a value is safe to send. HTTP libraries quote an invalid one in errors."""
     return value.isascii() and value.isprintable()
 
 

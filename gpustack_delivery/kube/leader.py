@@ -101,15 +101,18 @@ class Elector:
         """Acquire or renew the Lease periodically until `stop`."""
         while True:
             began = self._clock.monotonic()
+            held = False
+            lost = False
             try:
                 held = self._acquire_or_renew()
+                lost = not held
             except ApiFault as fault:
+                # A failed request leaves a leader in place until its deadline.
                 _log.warning("the Lease cannot be acquired or renewed: %s %s", fault, fault.detail)
-                held = None
             with self._changed:
-                if held is True:
+                if held:
                     self._renewed_at = began
-                elif held is False or not self.leading:
+                elif lost or not self.leading:
                     self._renewed_at = None
                 self._changed.notify_all()
                 jitter = random.uniform(0.8, 1.2)  # noqa: S311 - jitter, not cryptography
@@ -154,8 +157,10 @@ class Elector:
         holder = spec.get("holderIdentity") or ""
         if holder not in {"", self._identity} and not self._expired(spec):
             return False
-        changes = 0 if holder == self._identity else 1
-        body = self._body(spec, spec.get("leaseTransitions", 0) + changes)
+        transitions = spec.get("leaseTransitions", 0)
+        if holder != self._identity:
+            transitions += 1
+        body = self._body(spec, transitions)
         # The resourceVersion lets only one of two racing replicas succeed.
         self._kube.update(LEASES, lease | {"spec": body["spec"]})
         return True
@@ -172,7 +177,9 @@ class Elector:
 
     def _body(self, spec: Json, transitions: int) -> Json:
         now = format_micro_time(self._clock.now())
-        ours = spec.get("holderIdentity") == self._identity
+        acquired = now
+        if spec.get("holderIdentity") == self._identity:
+            acquired = spec.get("acquireTime", now)
         return {
             "apiVersion": LEASES.api_version,
             "kind": LEASES.kind,
@@ -180,7 +187,7 @@ class Elector:
             "spec": {
                 "holderIdentity": self._identity,
                 "leaseDurationSeconds": self._lease_seconds,
-                "acquireTime": spec.get("acquireTime", now) if ours else now,
+                "acquireTime": acquired,
                 "renewTime": now,
                 "leaseTransitions": transitions,
             },

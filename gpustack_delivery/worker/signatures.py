@@ -91,20 +91,21 @@ class SignatureCheck:
                     if fault.reason is not ResolutionReason.NOT_SIGNED:
                         raise
                     refusal = refusal or fault
-                if len(found) == len(self.signers) > 0:
+                if found and len(found) == len(self.signers):
                     break
         except HubFault as fault:
-            refusal = refusal if refusal and fault.reason is refusal.reason else fault
+            if refusal is None or fault.reason is not refusal.reason:
+                refusal = fault
         if self.required and not found:
             raise refusal or not_signed(_absence(revision.paths))
         return tuple(found)
 
     def _signer(self, revision: ListedRevision, bundle: bytes) -> str:
         statement = verify_bundle(bundle, self.signers, self.now)
-        if statement.files is None and revision.commit not in statement.manifests:
+        if statement.files is not None:
+            _verify_files(revision, statement.files)
+        elif revision.commit not in statement.manifests:
             raise not_signed("the signature is of another artifact")
-        if statement.files is not None and (difference := _difference(revision, statement.files)):
-            raise not_signed(difference)
         return statement.signer
 
 
@@ -144,8 +145,9 @@ def _absence(paths: Sequence[str]) -> str:
         return (
             f"{missing}; {_OF_KAGGLE} is a keyless signature, which is not accepted: {SIGN_AGAIN}"
         )
-    if other := next(filter(_OTHER_NAME.fullmatch, paths), ""):
-        return f"{missing}, but {other!a:.200}: if that is the model's signature, rename it"
+    for path in paths:
+        if _OTHER_NAME.fullmatch(path):
+            return f"{missing}, but {path!a:.200}: if that is the model's signature, rename it"
     return f"{missing}: sign the folder with model-signing, or a registry's artifact with cosign 3"
 
 
@@ -153,33 +155,41 @@ def _to_be_signed(files: Iterable[ManifestEntry]) -> list[ManifestEntry]:
     return [one for one in files if one.size_bytes > _UNSIGNED_BYTES.get(one.path, -1)]
 
 
-def _difference(revision: ListedRevision, signed: Mapping[str, str]) -> str:
-    """Return how the selected files differ from the signed ones, "" if they do not."""
+def _verify_files(revision: ListedRevision, signed: Mapping[str, str]) -> None:
+    """Check that the selected files are the signed ones, given as their SHA-256 by path.
+
+    Raises:
+        HubFault: `NotSigned` if they differ, or the hub's own failure.
+    """
     listed = {entry.path: entry for entry in revision.files}
     keeps = revision.patterns.keeps
     wanted = {stored_path(path, listed) or path: digest for path, digest in signed.items()}
     kept = _to_be_signed(listed[path] for path in filter(keeps, listed))
     if not kept:
-        return "the patterns select no signed file"
-    if added := [entry.path for entry in kept if entry.path not in wanted]:
-        return (
+        raise not_signed("the patterns select no signed file")
+    added = [entry.path for entry in kept if entry.path not in wanted]
+    if added:
+        raise not_signed(
             f"the signature leaves out {_name(added)}: sign anew, or use ignorePatterns for what "
             "the model does not need"
         )
     # The signing tool also covers hidden files, such as a download cache, which are usually not
     # uploaded. Their absence is no error.
     absent = filter(needs_checksum, wanted.keys() - listed)
-    if gone := [path for path in absent if is_wanted(path, revision.patterns)]:
-        return f"the source lacks the signed {_name(gone)}: finish the upload, or sign anew"
+    gone = [path for path in absent if is_wanted(path, revision.patterns)]
+    if gone:
+        raise not_signed(
+            f"the source lacks the signed {_name(gone)}: finish the upload, or sign anew"
+        )
     found = {entry.path: entry.hex for entry in kept if entry.algorithm == "sha256"}
 
     def hash_file(entry: ManifestEntry) -> None:
         found[entry.path] = hashlib.sha256(_read(revision, entry)).hexdigest()
 
     for_each(hash_file, [entry for entry in kept if entry.path not in found])
-    if changed := [path for path, digest in found.items() if digest != wanted[path]]:
-        return f"{_name(changed)} changed after signing: find out why, or sign anew"
-    return ""
+    changed = [path for path, digest in found.items() if digest != wanted[path]]
+    if changed:
+        raise not_signed(f"{_name(changed)} changed after signing: find out why, or sign anew")
 
 
 def _read(revision: ListedRevision, entry: ManifestEntry) -> bytes:
@@ -201,5 +211,7 @@ def _read(revision: ListedRevision, entry: ManifestEntry) -> bytes:
 
 
 def _name(paths: Sequence[str]) -> str:
-    more = f" and {len(paths) - 1} more" if len(paths) > 1 else ""
-    return f"{min(paths)!a:.200}{more}"
+    first = f"{min(paths)!a:.200}"
+    if len(paths) == 1:
+        return first
+    return f"{first} and {len(paths) - 1} more"

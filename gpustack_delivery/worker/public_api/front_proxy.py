@@ -76,8 +76,7 @@ class FrontProxy:
         Raises:
             StatusError: the request did not come through the aggregator.
         """
-        name = _common_name(request.client_certificate)
-        if name is None or (self.names and name not in self.names):
+        if not self._is_proxy(request.client_certificate):
             message = "Unauthorized: this server is reached through the cluster's API server only"
             raise StatusError(401, "Unauthorized", message)
         username = _first(request.headers, self.user_headers)
@@ -92,6 +91,12 @@ class FrontProxy:
             _first(request.headers, self.uid_headers),
             self._extra(request.headers),
         )
+
+    def _is_proxy(self, certificate: Mapping[str, Any] | None) -> bool:
+        """Return whether the client has a verified certificate with an allowed common name."""
+        if certificate is None:
+            return False
+        return not self.names or _common_name(certificate) in self.names
 
     def _extra(self, headers: Headers) -> dict[str, tuple[str, ...]]:
         found: dict[str, list[str]] = {}
@@ -115,12 +120,16 @@ def _names(data: Json, key: str) -> tuple[str, ...]:
 
 
 def _first(headers: Headers, names: Sequence[str]) -> str:
-    return next((value for name in names if (value := headers.get(name))), "")
+    for name in names:
+        value = headers.get(name)
+        if value:
+            return value
+    return ""
 
 
-def _common_name(certificate: Mapping[str, Any] | None) -> str | None:
-    for group in (certificate or {}).get("subject", ()):
+def _common_name(certificate: Mapping[str, Any]) -> str:
+    for group in certificate.get("subject", ()):
         for key, value in group:
             if key == "commonName":
                 return str(value)
-    return None if certificate is None else ""
+    return ""
