@@ -58,7 +58,7 @@ def connect(
     Args:
         kubeconfig: one path, or several with colons between them.
         context: defaults to the current context.
-        account: the directory of the Pod's ServiceAccount files.
+        account: the folder of the Pod's ServiceAccount files.
         environment: holds the API server's address in a Pod.
 
     Raises:
@@ -135,7 +135,8 @@ class KubeClient:
         )
         resource = selection.resource
         body = self._object(_Call("GET", resource.path(selection.namespace), query))
-        metadata = body.get("metadata") or {}  # items of built-in types lack kind and apiVersion
+        metadata = body.get("metadata") or {}
+        # The items of built-in types lack kind and apiVersion.
         named = {"apiVersion": resource.api_version, "kind": resource.kind}
         return ListPage(
             items=[named | item for item in body.get("items") or ()],
@@ -167,7 +168,10 @@ class KubeClient:
     ) -> Json:
         """Create an object, or submit a review, or post to a subresource."""
         namespace = namespace or (body.get("metadata") or {}).get("namespace", "")
-        path = _path_of(resource, body, subresource) if subresource else resource.path(namespace)
+        if subresource:
+            path = _path_of(resource, body, subresource)
+        else:
+            path = resource.path(namespace)
         return self._object(_Call("POST", path, body=body))
 
     def update(self, resource: Resource, body: Json, *, subresource: str = "") -> Json:
@@ -209,7 +213,7 @@ class KubeClient:
         self._object(_Call("DELETE", resource.path(namespace, name), body=options))
 
     def get_raw(self, path: str, *, timeout_seconds: float, server: str = "") -> bytes:
-        """Return the body of a path outside the resources, of the API server or of a kubelet."""
+        """GET a path from the API server, or from the kubelet at `server`, and return the body."""
         with self._abortable():
             call = _Call("GET", path, server=server)
             return drain(self._send(call, seconds=timeout_seconds))
@@ -240,10 +244,13 @@ class KubeClient:
     def _send(self, call: _Call, *, seconds: float) -> Any:
         """Send a request and return the unread response; raise for an error status."""
         headers = {"Accept": "application/json", "User-Agent": USER_AGENT}
+        body = b""
         if call.body is not None:
             headers["Content-Type"] = call.content_type
-        target = f"{call.path}?{urlencode(call.query)}" if call.query else call.path
-        body = b"" if call.body is None else msgspec.json.encode(call.body)
+            body = msgspec.json.encode(call.body)
+        target = call.path
+        if call.query:
+            target += f"?{urlencode(call.query)}"
         forwarded = ForwardedRequest(call.method, target, headers, body, call.server)
         response = self._authorized(forwarded, seconds)
         if response.status >= 300:
@@ -263,7 +270,8 @@ class KubeClient:
     def _request(self, forwarded: ForwardedRequest, seconds: float) -> Any:
         headers = dict(forwarded.headers)
         server = forwarded.server or self._base
-        if bearer := self._identity.authorization():
+        bearer = self._identity.authorization()
+        if bearer:
             headers["Authorization"] = bearer.reveal()
         try:
             return self._pool.request(

@@ -24,7 +24,7 @@ from gpustack_delivery.waiting import BackgroundThread, wait_until
 
 HEARTBEAT_SECONDS: Final = 60.0
 CUT_OFF_SECONDS: Final = 150.0
-"""How long requests must fail.
+"""How long requests must fail before the process counts as cut off.
 
 The cluster must know within five minutes. That also has to cover the wait for the next heartbeat,
 15 seconds of failed readiness probes, and the minute that the worker allows a plugin to restart.
@@ -54,7 +54,7 @@ def send_heartbeat(kube: Kube) -> None:
 
 
 class Outage:
-    """For how long one kind of request has had no success. One thread writes, and any may read.
+    """Measures how long one kind of request has been failing. One thread writes, and any may read.
 
     The time counts from the first attempt, not from the last success or the first error. A request
     that hangs is therefore an outage, and a pause between requests is not.
@@ -91,12 +91,12 @@ class Outage:
             self.end()
 
     def end(self) -> None:
-        """Record that no request is left without an answer."""
+        """End the outage, because the server has answered or no request is pending."""
         self._since = inf
 
 
 class Contact(BackgroundThread):
-    """Sends the heartbeat, and judges its outage together with those of other requests.
+    """Sends the heartbeat, and reports when it or another kind of request has failed for too long.
 
     Args:
         heartbeat: sends a cheap request that needs this process's credential.
@@ -126,10 +126,11 @@ class Contact(BackgroundThread):
         return ""
 
     def _run(self) -> None:
-        answered = True
+        pause = self._interval_seconds
         before = ""
-        while self._pause(self._interval_seconds if answered else _RETRY_SECONDS):
+        while self._pause(pause):
             answered = self._beat()
+            pause = self._interval_seconds if answered else _RETRY_SECONDS
             problem = self.problem()
             if problem and not before:
                 _log.error("not ready, %s", problem)

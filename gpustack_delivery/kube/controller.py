@@ -131,7 +131,8 @@ class Controller:
         with self._changed:
             while not self._stopping:
                 wait = self._collect_due()
-                if (key := self._next_ready()) is not None:
+                key = self._next_ready()
+                if key is not None:
                     del self._due[key]
                     self._running.add(key)
                     self._keep_a_thread_free()
@@ -156,21 +157,31 @@ class Controller:
         return None
 
     def _next_ready(self) -> Key | None:
-        full = len(self._running) >= self._shared_threads
-        served = {namespace for namespace, _ in self._running} if full else set()
-        namespace = next((one for one in self._ready if one not in served), None)
+        """Take a key of the namespace whose turn it is, and move that namespace to the back."""
+        namespace = self._next_namespace()
         if namespace is None:
             return None
         keys = self._ready.pop(namespace)
-        del keys[key := next(iter(keys))]
+        key = next(iter(keys))
+        del keys[key]
         if keys:
             self._ready[namespace] = keys
         return key
 
+    def _next_namespace(self) -> str | None:
+        skipped: set[str] = set()
+        if len(self._running) >= self._shared_threads:
+            skipped = {namespace for namespace, _ in self._running}
+        for namespace in self._ready:
+            if namespace not in skipped:
+                return namespace
+        return None
+
     def _keep_a_thread_free(self) -> None:
         if len(self._running) == len(self._threads) < self._most_threads:
             with suppress(HostFault):  # the next reconcile tries again
-                start(thread := self._new_thread(len(self._threads)))
+                thread = self._new_thread(len(self._threads))
+                start(thread)
                 self._threads.append(thread)
 
     def _try_reconcile(self, key: Key) -> tuple[float | None, bool]:
@@ -182,8 +193,10 @@ class Controller:
             level = logging.DEBUG if stale else logging.WARNING
             name = "/".join(key)
             _log.log(level, "%s %s failed: %s %s", self._name, name, error, error.detail)
-            retry_after = error.retry_after_seconds if isinstance(error, ApiFault) else 0.0
-            return max(self._next_backoff(key), retry_after), not stale
+            delay = self._next_backoff(key)
+            if isinstance(error, ApiFault):
+                delay = max(delay, error.retry_after_seconds)
+            return delay, not stale
         except Exception as error:  # noqa: BLE001 - one defect must not end a thread that serves others
             _log.error("%s %s failed: %s", self._name, "/".join(key), describe_defect(error))
             return self._next_backoff(key), True
@@ -191,6 +204,7 @@ class Controller:
         return requeue, False
 
     def _next_backoff(self, key: Key) -> float:
-        failures = self._failures[key] = self._failures.get(key, 0) + 1
+        failures = self._failures.get(key, 0) + 1
+        self._failures[key] = failures
         longest = min(INITIAL_BACKOFF_SECONDS * 2.0 ** min(failures - 1, 16), MAX_BACKOFF_SECONDS)
         return longest * random.uniform(0.5, 1.0)  # noqa: S311 - jitter, not cryptography

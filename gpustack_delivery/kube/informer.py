@@ -180,7 +180,10 @@ class Informer(Generic[Record]):
 
     def _log_fault(self, fault: ApiFault) -> None:
         """Log a new kind of failure as a warning, and its repetitions at debug level."""
-        level = logging.DEBUG if self._last_fault is type(fault) else logging.WARNING
+        if self._last_fault is type(fault):
+            level = logging.DEBUG
+        else:
+            level = logging.WARNING
         kind = self._selection.resource.plural
         self._last_fault = type(fault)
         _log.log(level, "watch of %s lost: %s (%s)", kind, fault, fault.detail)
@@ -188,7 +191,7 @@ class Informer(Generic[Record]):
     def _list(self) -> None:
         """Read every page, then replace the cache in one step."""
         found: dict[Key, Record] = {}
-        token = version = ""
+        token = ""
         while True:
             page = self._kube.list_page(self._selection, token)
             for item in page.items:
@@ -242,7 +245,9 @@ class Informer(Generic[Record]):
     def _apply(self, change: WatchEvent) -> None:
         if change.type != "BOOKMARK":
             key = _key(change.object)
-            record = None if change.type == "DELETED" else self._read(change.object)
+            record = None
+            if change.type != "DELETED":
+                record = self._read(change.object)
             with self._changed:
                 old = self._records.pop(key, None)
                 if record is not None:

@@ -26,8 +26,8 @@ class KeyIndex(Generic[T, V]):
 
     def changed(self, key: Key, old: T | None, new: T | None) -> set[V]:
         """Apply an informer event; return the index values that were added or removed."""
-        before = set() if old is None else set(self._values(key, old))
-        after = set() if new is None else set(self._values(key, new))
+        before = self._values_of(key, old)
+        after = self._values_of(key, new)
         with self._lock:
             for value in before - after:
                 self._keys[value].discard(key)
@@ -41,3 +41,8 @@ class KeyIndex(Generic[T, V]):
         """Return the keys of the objects with this index value."""
         with self._lock:
             return set(self._keys.get(value, ()))
+
+    def _values_of(self, key: Key, record: T | None) -> set[V]:
+        if record is None:
+            return set()
+        return set(self._values(key, record))

@@ -33,7 +33,8 @@ def list_all(
     while True:
         page = kube.list_page(selection, token)
         yield from page.items
-        if not (token := page.continue_token):
+        token = page.continue_token
+        if not token:
             return
 
 

@@ -25,7 +25,7 @@ class OptionalKinds:
         self._clock = clock
 
     def list_page(self, selection: ListSelection, continue_token: str = "") -> ListPage:
-        """Return one page; an empty one of a kind that is missing."""
+        """Return one page of a collection, or an empty page if the kind is not installed."""
         try:
             return self._kube.list_page(selection, continue_token)
         except NotFound:

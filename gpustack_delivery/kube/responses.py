@@ -80,8 +80,10 @@ def _from_status(code: int, status: Json) -> ApiFault:
 
 
 def _class_of(code: int, reason: str) -> type[ApiFault]:
+    if code == 409 and reason == "AlreadyExists":
+        return AlreadyExists
     if code == 409:
-        return AlreadyExists if reason == "AlreadyExists" else Conflict
+        return Conflict
     if code == 429 or code >= 500:
         return Unreachable
     return _BY_CODE.get(code, Invalid)

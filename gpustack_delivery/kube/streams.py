@@ -88,12 +88,14 @@ def drain(response: Any) -> bytes:
 
 def unreachable(error: Exception, address: str = "") -> Unreachable:
     """Convert a transport error; `address` is the server's host and port."""
-    who = f"the Kubernetes API at {address}" if address else "the Kubernetes API"
+    server = "the Kubernetes API"
+    if address:
+        server += f" at {address}"
+    message = f"{server} does not answer"
     why = _reason(error)
-    return Unreachable(
-        f"{who} does not answer" + (f": {why}" if why else ""),
-        detail=f"{type(error).__name__}: {error}",
-    )
+    if why:
+        message += f": {why}"
+    return Unreachable(message, detail=f"{type(error).__name__}: {error}")
 
 
 def _reason(error: BaseException) -> str:
@@ -106,11 +108,19 @@ def _reason(error: BaseException) -> str:
             return certificate_problem(found)
         if isinstance(found, OSError) and found.strerror:
             return found.strerror
-        inside = (getattr(found, "reason", None), *found.args)
-        found = next((e for e in inside if isinstance(e, BaseException)), found.__cause__)
+        found = _wrapped_error(found)
     # Checked last: urllib3's error for a refused connection is a subclass of its timeout.
-    timed_out = any(isinstance(one, TransportTimeout) for one in seen)
-    return "no answer in time" if timed_out else ""
+    if any(isinstance(one, TransportTimeout) for one in seen):
+        return "no answer in time"
+    return ""
+
+
+def _wrapped_error(error: BaseException) -> BaseException | None:
+    """Return the error behind another. urllib3 keeps it in `reason` or among the arguments."""
+    for inner in (getattr(error, "reason", None), *error.args):
+        if isinstance(inner, BaseException):
+            return inner
+    return error.__cause__
 
 
 def _lines(response: Any) -> Iterator[bytes]:

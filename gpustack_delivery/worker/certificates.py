@@ -1,6 +1,6 @@
 """The worker's serving certificate: where it comes from, and how it is replaced without a restart.
 
-The first configured source is used: a mounted directory with `tls.crt`, `tls.key` and optionally
+The first configured source is used: a mounted folder with `tls.crt`, `tls.key` and optionally
 `ca.crt`; a Secret that the first replica creates and all share; or a certificate generated in
 memory.
 
@@ -85,7 +85,7 @@ class CertificateSource(Protocol):
 
 
 class CertificateDirectory:
-    """A mounted directory; without a `ca.crt`, clients are given `tls.crt` itself to trust.
+    """A certificate in a mounted folder. Without a `ca.crt`, clients trust `tls.crt` itself.
 
     Args:
         hosts: the names that the certificate should have.
@@ -130,9 +130,11 @@ class CertificateDirectory:
     def _warn(self, pem: str) -> None:
         file = self._path / _CERTIFICATE
         names = hosts_of(pem)
-        if self._clock and (ends_at := expiry_of(pem).ends_at) < self._clock.now():
-            day = datetime.fromtimestamp(ends_at, UTC).date()
-            _log.warning("%s expired on %s: renew it", file, day)
+        if self._clock:
+            ends_at = expiry_of(pem).ends_at
+            if ends_at < self._clock.now():
+                day = datetime.fromtimestamp(ends_at, UTC).date()
+                _log.warning("%s expired on %s: renew it", file, day)
         missing = [host for host in self._hosts if not {host, _wildcard(host)} & names]
         if missing:
             _log.warning("%s lacks %s: reissue it with these names", file, ", ".join(missing))
@@ -156,7 +158,9 @@ class SharedSecret:
         for _ in range(_ATTEMPTS):
             secret = get_or_none(self._kube, SECRETS, self._name, self._namespace)
             try:
-                return self._create() if secret is None else self._ensure_hosts(secret)
+                if secret is None:
+                    return self._create()
+                return self._ensure_hosts(secret)
             except (AlreadyExists, Conflict):
                 continue  # another replica wrote first: read its certificate
         message = f"the Secret {self._name} changes faster than it can be read"
@@ -253,7 +257,7 @@ def generate_identity(hosts: Sequence[str]) -> ServingIdentity:
 
 
 def _read_identity(certificate: bytes, key: bytes, ca: bytes) -> ServingIdentity:
-    """Parse the three files.
+    """Parse the contents of `tls.crt`, `tls.key` and `ca.crt`, and check that they belong together.
 
     Raises:
         ValueError: the text begins with the name of the file at fault.
@@ -314,7 +318,8 @@ class ServingCertificate:
         self._source = source
         self._clock = clock
         self._trust = trust
-        self._identity = self._trusted = source.read()
+        self._identity = source.read()
+        self._trusted = self._identity
         self._client_ca = client_ca
         try:
             self._context = server_context(self._identity.pair, client_ca)

@@ -114,6 +114,7 @@ class Hubs:
         if not name:
             return ""
         config_map = get_or_none(self._kube, CONFIG_MAPS, name, self._namespace)
-        if problem := ca_bundle_problem(name, config_map):
+        problem = ca_bundle_problem(name, config_map)
+        if problem:
             raise ConfigurationFault(problem)
         return ca_bundle_of(config_map or {})

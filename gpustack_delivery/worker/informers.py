@@ -107,10 +107,14 @@ def is_node_ready(node: Mapping[str, Any]) -> bool:
 def _kubelet(status: Mapping[str, Any]) -> str:
     """Return the URL of a kubelet that supports `nodes/configz`, "" for an older one."""
     version = re.match(r"v1\.(\d+)\.", (status.get("nodeInfo") or {}).get("kubeletVersion", ""))
+    if not version or int(version[1]) < _CONFIGZ_MINOR:
+        return ""
     endpoint = (status.get("daemonEndpoints") or {}).get("kubeletEndpoint") or {}
     for address in status.get("addresses") or ():
-        if address["type"] == "InternalIP" and version and int(version[1]) >= _CONFIGZ_MINOR:
-            host = f"[{address['address']}]" if ":" in address["address"] else address["address"]
+        if address["type"] == "InternalIP":
+            host = address["address"]
+            if ":" in host:
+                host = f"[{host}]"
             return f"https://{host}:{endpoint.get('Port') or 10250}"
     return ""
 

@@ -94,16 +94,18 @@ class LeaderTerm:
             PullPods(context),
             SuspectPods(context),
         ]
-        if taint := options.startup_taint:
-            self._controllers.append(StartupTaint(context, taint))
+        if options.startup_taint:
+            self._controllers.append(StartupTaint(context, options.startup_taint))
         if options.runs_consumers:
             self._controllers.append(Consumers(context))
-        if name := options.webhook_configuration:
+        name = options.webhook_configuration
+        if name:
             of_pods = options.pod_webhook_configuration
             self._controllers.append(CaBundleWriter(context, name, ca_pem, of_pods))
         self._informers.prefetches.subscribe(lambda _key, _old, _new: on_prefetch_change())
         self._started: list[LeaderComponent] = []
-        self._stopping = self._complete = False
+        self._stopping = False
+        self._complete = False
         self._thread = threading.Thread(target=self._run, name="term", daemon=True)
 
     def start(self) -> None:

@@ -83,7 +83,8 @@ class WorkerMetrics:
 
     def reconciled(self, controller: str, seconds: float, *, failed: bool) -> None:
         """Record one reconcile."""
-        self._reconciles.labels(controller, "failed" if failed else "done").inc()
+        result = "failed" if failed else "done"
+        self._reconciles.labels(controller, result).inc()
         self._seconds.labels(controller).observe(seconds)
 
     def hub_queried(self, result: str) -> None:
@@ -96,7 +97,7 @@ class WorkerMetrics:
 
     def set_leader(self, *, leading: bool) -> None:
         """Record whether this replica leads."""
-        self._leader.set(1 if leading else 0)
+        self._leader.set(int(leading))
 
     def render(self) -> bytes:
         """Return everything in Prometheus' text form."""

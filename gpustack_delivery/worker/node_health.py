@@ -1,4 +1,4 @@
-"""Judges every node for the leader's controllers, and records outages on its NodeModelStore.
+"""Tracks each node's health for the controllers, and records outages on its NodeModelStore.
 
 While a plugin's Pod is being replaced, no object of Kubernetes says when the node last had a
 plugin. The leader therefore writes down when the grace period ends. The next leader, the other
@@ -30,7 +30,7 @@ _THREADS: Final = 2
 
 
 class NodeJudge(Reconciler):
-    """A controller whose keys are node names. Start it before those that ask it.
+    """The controller of node health, keyed by node name. Start it before those that use it.
 
     `_lock` guards `_judged`, which caches what `judge_node` says about the informers' objects.
     Listeners are called without it.
@@ -78,7 +78,7 @@ class NodeJudge(Reconciler):
             self._controller.enqueue(("", name))
 
     def _reconcile(self, key: Key) -> float | None:
-        """Write or remove a node's record, and come back when its grace period ends."""
+        """Write or remove a node's outage record, and requeue it for its grace period's end."""
         _, name = key
         store, health = self._update(name)
         if health.counts and health.counts_until < inf:
@@ -94,7 +94,7 @@ class NodeJudge(Reconciler):
         return None
 
     def _update(self, name: str) -> tuple[NodeModelStore | None, NodeHealth]:
-        """Judge a node again and tell the listeners; also return the object that was judged."""
+        """Recompute a node's health, notify the listeners, and return its store and its health."""
         with self._lock:
             store = self._store(name)
             health = self._judge(name, store)
@@ -117,11 +117,12 @@ class NodeJudge(Reconciler):
             store = replace(store, outage=OutageRecord(int(now + RESTART_SECONDS)))
         node = informers.nodes.get(name)
         pods = (informers.plugins.get(pod, space) for space, pod in self._plugins.keys(name))
+        joined_at = node.created_at if node else None
         evidence = NodeEvidence(
             store,
             node_ready=node is None or node.ready,
             registered=bool(informers.csi_nodes.get(name)),
             plugins=[pod for pod in pods if pod is not None],
-            joined_at=node.created_at if node else None,
+            joined_at=joined_at,
         )
         return judge_node(evidence, now)

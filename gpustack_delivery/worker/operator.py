@@ -184,8 +184,9 @@ class Worker:
         """The port of the public API: its own or else the webhooks'; 0 if it is not served."""
         if self._public_api is None or self._server is None:
             return 0
-        shared = self._options.own_public_api_port is None
-        return self._server.port if shared else self._public_api.port
+        if self._options.own_public_api_port is None:
+            return self._server.port
+        return self._public_api.port
 
     @property
     def leading(self) -> bool:
@@ -254,13 +255,16 @@ class Worker:
                 self._public_api.refresh()
 
     def _refresh_pause(self) -> float:
-        """Return the seconds until the next refresh. With an expired certificate, look often."""
+        """Return the seconds until the next refresh, which are few once the certificate expires."""
         usual = self._options.certificate_seconds
-        left = self._certificate.seconds_left if self._certificate else usual
+        if self._certificate is None:
+            return usual
+        left = self._certificate.seconds_left
         return min(usual, max(left, _EXPIRED_PAUSE_SECONDS))
 
     def _trust(self, ca_pem: str) -> None:
-        if name := self._options.webhook_configuration:
+        name = self._options.webhook_configuration
+        if name:
             of_pods = self._options.pod_webhook_configuration
             inject_ca_into_webhooks(self._kube, name, ca_pem, of_pods)
 

@@ -86,14 +86,16 @@ class WorkerOptions:
             ("--pod-webhook-configuration", self.pod_webhook_configuration or "unset"),
             ("--public-api-service", self.public_api_service or "unset"),
         ):
-            if problem := object_name_problem(value):
+            problem = object_name_problem(value)
+            if problem:
                 raise ConfigurationFault(f"{flag} {problem}: {value!r}")
         if self.startup_taint and not KEY.fullmatch(self.startup_taint):
             raise ConfigurationFault(
                 f"--startup-taint must be a taint's key, such as {DRIVER_NAME}/agent-not-ready: "
                 f"{self.startup_taint!r}"
             )
-        if problem := listening_problem(self.host):
+        problem = listening_problem(self.host)
+        if problem:
             raise ConfigurationFault(f"--host {problem}: {self.host!r}")
         if not 0 <= self.webhook_port <= 65535:
             raise ConfigurationFault("--webhook-port must be a whole number from 0 to 65535")
@@ -108,8 +110,9 @@ class WorkerOptions:
     @property
     def own_public_api_port(self) -> int | None:
         """Return the port that only the public API listens on, None if it has none."""
-        shared = self.public_api_port == self.webhook_port != 0
-        return None if shared else self.public_api_port
+        if self.webhook_port != 0 and self.public_api_port == self.webhook_port:
+            return None
+        return self.public_api_port
 
     @property
     def plugin_username(self) -> str:

@@ -68,6 +68,7 @@ def _pair(values: re.Pattern[str]) -> Callable[[str], tuple[str, str]]:
 
 
 def _name(text: str) -> str:
-    if problem := object_name_problem(text):
+    problem = object_name_problem(text)
+    if problem:
         raise argparse.ArgumentTypeError(f"{problem}: {text!r}")
     return text

@@ -75,13 +75,16 @@ def missing_namespaces(kube: Kube, policy: str) -> str:
     """
     try:
         named = parse_policy(policy).named_namespaces
-        existing = {one["metadata"]["name"] for one in list_all(kube, NAMESPACES)} if named else ()
+        if not named:
+            return ""
+        existing = {one["metadata"]["name"] for one in list_all(kube, NAMESPACES)}
     except ValueError:
         return ""
     except ApiFault as fault:
         _log.warning("the policy's namespaces are not checked: %s %s", fault, fault.detail)
         return ""
-    if not (missing := sorted(named.difference(existing))):
+    missing = sorted(named.difference(existing))
+    if not missing:
         return ""
     return (
         f"names namespaces that do not exist: {abbreviate(missing, limit=10)}; check the spelling, "
@@ -203,16 +206,22 @@ class Settings(BackgroundThread):
     def _load(self) -> None:
         """Read the saved copy, then start watching the Secret, so no controller runs without it."""
         self._kept = read_kept(self._kube, self._configuration)
-        if not self._kept.exists and (nodes := list(list_all(self._kube, NODE_MODEL_STORES))):
-            # A worker has run before, and what it gave the nodes are the last valid values.
-            specs = (NodeStoreSpec.from_wire(one.get("spec") or {}) for one in nodes)
-            self._kept = KeptSettings(max(map(settings_of, specs), key=len))
-            if self._configuration:
-                self._not_kept(
-                    "the copy of the Settings is missing, as after `helm upgrade --force`; a value "
-                    "that was in the copy but not in the Secret no longer applies: store it again"
-                )
+        if not self._kept.exists:
+            self._recover_from_nodes()
         self._informer.start()
+
+    def _recover_from_nodes(self) -> None:
+        """Rebuild a missing copy from the last valid values, which the nodes' specs still have."""
+        nodes = list(list_all(self._kube, NODE_MODEL_STORES))
+        if not nodes:
+            return
+        specs = (NodeStoreSpec.from_wire(one.get("spec") or {}) for one in nodes)
+        self._kept = KeptSettings(max(map(settings_of, specs), key=len))
+        if self._configuration:
+            self._not_kept(
+                "the copy of the Settings is missing, as after `helm upgrade --force`; a value "
+                "that was in the copy but not in the Secret no longer applies: store it again"
+            )
 
     def _save(self) -> None:
         with self._changed:
@@ -229,7 +238,8 @@ class Settings(BackgroundThread):
         if stored.reset:
             patch = {"metadata": {"annotations": reset_notes(stored.reset, noted=False)}}
             self._kube.merge_patch(SECRETS, SECRET_NAME, patch, self._namespace)
-        if warning := missing_namespaces(self._kube, self.values()[SIGNATURE_POLICY.name]):
+        warning = missing_namespaces(self._kube, self.values()[SIGNATURE_POLICY.name])
+        if warning:
             self._warn(stored, f"the Setting {SIGNATURE_POLICY.name} {warning}")
 
     def _write_copy(self, kept: KeptSettings) -> None:
@@ -256,7 +266,8 @@ class Settings(BackgroundThread):
 
     def _copy_changed(self, _key: Key, _old: object, copy: KeptSettings | None) -> None:
         with self._changed:
-            self._unsaved |= self._stored is not None and copy != self._kept
+            if self._stored is not None and copy != self._kept:
+                self._unsaved = True
             self._changed.notify_all()
 
     def _synced(self) -> None:
@@ -289,12 +300,16 @@ class Settings(BackgroundThread):
         ended = set(self._kept.ended(kept, self._environment))
         # An invalid policy is never in the saved copy, but it had an effect: it refused every
         # artifact. So its removal is reported too.
-        removed = self._stored.values.keys() - stored.values if self._stored else set()
-        if SIGNATURE_POLICY.name in (removed - kept.lost) & self._in_force.invalid.keys():
-            ended.add(SIGNATURE_POLICY.name)
+        policy = SIGNATURE_POLICY.name
+        was_stored = self._stored is not None and policy in self._stored.values
+        removed = was_stored and policy not in stored.values and policy not in kept.lost
+        if removed and policy in self._in_force.invalid:
+            ended.add(policy)
         for name in sorted(ended):
             # Resetting an ordinary Setting is routine, so it is no warning.
-            kind = WARNING if name in PROTECTIONS.keys() | self._kept.lost else NORMAL
+            kind = NORMAL
+            if name in PROTECTIONS or name in self._kept.lost:
+                kind = WARNING
             message = f"the Setting {name} is back at its seed or its default"
             self._record(stored, kind, "SettingEnded", message)
         for name, origin in self._kept.returned(kept).items():
@@ -305,7 +320,8 @@ class Settings(BackgroundThread):
         self._record(stored, WARNING, reason, message)
 
     def _record(self, stored: StoredSettings, kind: str, reason: str, message: str) -> None:
-        _log.log(logging.WARNING if kind == WARNING else logging.INFO, "%s", message)
+        level = logging.WARNING if kind == WARNING else logging.INFO
+        _log.log(level, "%s", message)
         secret = Metadata(SECRET_NAME, self._namespace, stored.uid)
         self._events.record(SECRETS, secret, kind, reason, message)
 

@@ -53,14 +53,19 @@ class SecurityTokenService:
         Raises:
             HubFault: `SourceUnavailable` if the entry names none.
         """
-        if not (urls := endpoint.values("sts")):
+        urls = endpoint.values("sts")
+        if not urls:
             raise unavailable(
                 f"the endpoint {endpoint.name} has no token service; an administrator adds sts=URL "
                 f"to it in the Setting {S3_ENDPOINTS.name}"
             )
         url = urls[-1]
-        default = _AWS_AUDIENCE if _AWS_STS.fullmatch(url) else url
-        return cls(http, url, [default, *endpoint.values("audience")][-1])
+        audiences = endpoint.values("audience")
+        if audiences:
+            return cls(http, url, audiences[-1])
+        if _AWS_STS.fullmatch(url):
+            return cls(http, url, _AWS_AUDIENCE)
+        return cls(http, url, audience=url)
 
     def assume(self, role: str, session: str, token: Token) -> tuple[Token, float]:
         """Return a role's keys and when they expire; `session` names the caller in audit logs.
@@ -85,7 +90,10 @@ class SecurityTokenService:
             expires_at = parse_time((answer.findtext(".//{*}Expiration") or "").strip())
         except ValueError:
             expires_at = 0.0
-        if not (all(parts) and expires_at and (keys := Token.of_parts(*parts))):
+        keys = None
+        if all(parts) and expires_at:
+            keys = Token.of_parts(*parts)
+        if not keys:
             raise unavailable(
                 "the token service answers without keys; check its URL in sts=", answered=False
             )

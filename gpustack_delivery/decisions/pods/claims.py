@@ -40,7 +40,8 @@ def claimed(volume: Mapping[str, Any]) -> VolumeAttributes | None:
     for prefix, layout in PREFIXES.items():
         if name.startswith(prefix):
             artifact = name.removeprefix(prefix)
-            if problem := object_name_problem(artifact):
+            problem = object_name_problem(artifact)
+            if problem:
                 problem = f"the ModelArtifact's name after {prefix} {problem}"
             return VolumeAttributes(artifact, layout=layout, by_name=True, fault=problem or "")
     return None
@@ -66,11 +67,12 @@ def inline_source(
             f"the ModelArtifact {name} is a claim or an image: mount that itself; "
             f"`gpustack-delivery volume {name} -n {namespace}` prints the volume"
         )
-    secret = {"nodePublishSecretRef": {"name": source.secret_name}} if source.secret_name else {}
-    return {
+    inline: Json = {
         "driver": DRIVER_NAME,
         # Always read-only, because under SELinux the runtime would relabel a writable volume.
         "readOnly": True,
         "volumeAttributes": present({ATTRIBUTE_NAME: name, ATTRIBUTE_LAYOUT: wanted.layout}),
-        **secret,
     }
+    if source.secret_name:
+        inline["nodePublishSecretRef"] = {"name": source.secret_name}
+    return inline

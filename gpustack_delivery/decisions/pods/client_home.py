@@ -37,14 +37,14 @@ Higher exit codes come from a signal, as when the container ran out of memory.
 
 @dataclass(frozen=True, slots=True)
 class SuspectPod:
-    """A Pod with `AT_HOME_LABEL`; `advice` is "" unless a suspected container is down."""
+    """A Pod that may mount a model at the client's home. It has `advice` once that has failed."""
 
     metadata: Metadata
     advice: str
 
     @classmethod
     def from_wire(cls, body: Mapping[str, Any]) -> Self:
-        """Read a stored Pod, which later webhooks may have corrected."""
+        """Read a stored Pod. Its spec is checked again, as a later webhook may have changed it."""
         status = body.get("status") or {}
         failed = {
             one["name"]
@@ -52,8 +52,11 @@ class SuspectPod:
             for one in status.get(key) or ()
             if _has_failed(one)
         }
-        found = (advice for name, advice in suspects(body.get("spec") or {}) if name in failed)
-        return cls(Metadata.from_wire(body), next(found, ""))
+        metadata = Metadata.from_wire(body)
+        for name, advice in suspects(body.get("spec") or {}):
+            if name in failed:
+                return cls(metadata, advice)
+        return cls(metadata, advice="")
 
 
 def suspects(spec: Mapping[str, Any], replaced: Collection[int] = ()) -> Iterator[tuple[str, str]]:

@@ -139,4 +139,6 @@ def complete(
 def _state(artifact: ModelArtifact) -> str:
     """Return the reason of the Resolved condition; its message may hold untrusted text."""
     condition = find(artifact.status.conditions, RESOLVED)
-    return condition.reason if condition and condition.reason else "Resolving"
+    if condition and condition.reason:
+        return condition.reason
+    return "Resolving"

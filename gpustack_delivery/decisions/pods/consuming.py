@@ -22,7 +22,6 @@ from gpustack_delivery.vocabulary.artifact import ClaimSource, ImageSource, Mode
 from gpustack_delivery.vocabulary.metadata import Metadata, OwnerReference
 from gpustack_delivery.vocabulary.resources import PODS, Json, Resource
 from gpustack_delivery.vocabulary.sources import HubSource
-from gpustack_delivery.vocabulary.wire import present
 
 CONSUMER_LABEL: Final = "worker.gpustack.ai/consumer"
 _PARTS: Final[tuple[tuple[str, type], ...]] = (
@@ -50,8 +49,9 @@ class MountedArtifact:
     @property
     def digest(self) -> str:
         """Return the digest that the node plugin delivers, "" if it delivers nothing."""
-        of_hub = isinstance(self.artifact.spec.source, HubSource)
-        return self.artifact.status.digest if of_hub else ""
+        if isinstance(self.artifact.spec.source, HubSource):
+            return self.artifact.status.digest
+        return ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,7 +73,8 @@ def template_problem(template: Json) -> str:
         for step in path.split("."):
             part = part.get(step) if isinstance(part, dict) else None
         if part is not None and not isinstance(part, form):
-            return f"template.{path} must be {'a list' if form is list else 'an object'}"
+            expected = "a list" if form is list else "an object"
+            return f"template.{path} must be {expected}"
     spec = template.get("spec") or {}
     for name in ("volumes", "initContainers", "containers"):
         for index, item in enumerate(spec.get(name) or ()):
@@ -140,18 +141,18 @@ def render(
         container["volumeMounts"] = [*(container.get("volumeMounts") or ()), *mounts]
     digests = dict.fromkeys(use.digest for use in uses if use.digest)
     prefer(spec, given, (hostnames.get(digest, ()) for digest in digests), lightest=True)
-    pull_early = {PULL_EARLY_LABEL: "true"} if any(use.digest for use in uses) else {}
+    labels = {}
+    if digests:
+        labels[PULL_EARLY_LABEL] = "true"
+    labels.update(given.get("labels") or {})
+    labels[CONSUMER_LABEL] = owner.resource.plural
     return {
         "apiVersion": PODS.api_version,
         "kind": PODS.kind,
         "metadata": {
             "name": name,
             "namespace": owner.metadata.namespace,
-            "labels": {
-                **pull_early,
-                **(given.get("labels") or {}),
-                CONSUMER_LABEL: owner.resource.plural,
-            },
+            "labels": labels,
             "annotations": dict(annotations),
             "ownerReferences": [reference.to_wire()],
         },
@@ -165,6 +166,7 @@ def _mount(use: MountedArtifact) -> Json:
     Rule: NS-REQ-02.
     """
     source = use.artifact.spec.source
-    path = source.path if isinstance(source, ClaimSource) else ""
     mount: Json = {"name": use.name, "mountPath": use.mount_path, "readOnly": True}
-    return mount | present({"subPath": path})
+    if isinstance(source, ClaimSource) and source.path:
+        mount["subPath"] = source.path
+    return mount

@@ -64,8 +64,9 @@ class StartingPod:
         spec = body["spec"]
         node = spec.get("nodeName", "")
         containers = _containers(spec)
-        waits = node and containers and not (metadata.terminating or volumes_are_mounted(body))
-        pull_spec = _pull_spec(spec, containers) if waits else None
+        pull_spec = None
+        if node and containers and not metadata.terminating and not volumes_are_mounted(body):
+            pull_spec = _pull_spec(spec, containers)
         return cls(metadata, node, tuple(used_model_volumes(body)), pull_spec)
 
     def pull_pod(self) -> Json:
@@ -111,10 +112,10 @@ class PullPod:
         waiting = [state["waiting"] for state in states if "waiting" in state]
         if not states or any(one.get("reason", "") in _STILL_PULLING for one in waiting):
             return cls(metadata, owner, done=False)
-        failures = (
-            _because(one) for one in waiting if not one["reason"].startswith(_PAST_THE_PULL)
-        )
-        return cls(metadata, owner, done=True, failure=next(failures, ""))
+        for state in waiting:
+            if not state["reason"].startswith(_PAST_THE_PULL):
+                return cls(metadata, owner, done=True, failure=_because(state))
+        return cls(metadata, owner, done=True)
 
 
 def _because(state: Mapping[str, Any]) -> str:
@@ -130,9 +131,16 @@ def _containers(spec: Mapping[str, Any]) -> list[Json]:
     return list(found.values())
 
 
+def _user_id(spec: Mapping[str, Any], containers: list[Json]) -> int:
+    """Return the waiting Pod's non-root user if it has one, as a namespace may allow only some."""
+    for part in (*containers, spec):
+        user: int | None = (part.get("securityContext") or {}).get("runAsUser")
+        if user:
+            return user
+    return _NOBODY
+
+
 def _pull_spec(spec: Mapping[str, Any], containers: list[Json]) -> Json:
-    # A namespace may allow only some user IDs, and the waiting Pod's is one of them.
-    users = ((one.get("securityContext") or {}).get("runAsUser") for one in (*containers, spec))
     return present({key: spec.get(key) for key in _COPIED}) | {
         "restartPolicy": "Never",
         "terminationGracePeriodSeconds": 1,
@@ -140,7 +148,7 @@ def _pull_spec(spec: Mapping[str, Any], containers: list[Json]) -> Json:
         "enableServiceLinks": False,
         "securityContext": {
             "runAsNonRoot": True,
-            "runAsUser": next(filter(None, users), _NOBODY),
+            "runAsUser": _user_id(spec, containers),
             "seccompProfile": {"type": "RuntimeDefault"},
         },
         "containers": [_pulling(number, one) for number, one in enumerate(containers)],

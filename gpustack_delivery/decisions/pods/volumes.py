@@ -70,18 +70,24 @@ def read_attributes(attributes: Mapping[str, str]) -> VolumeAttributes:
     complete = all(
         key in attributes for key in (ATTRIBUTE_ARTIFACT, ATTRIBUTE_UID, ATTRIBUTE_DIGEST)
     )
-    tolerated = complete and not by_name
-    problem = "" if tolerated else unknown
+    artifact = attributes.get(ATTRIBUTE_ARTIFACT, "")
+    problem = ""
+    ignored = ""
     if by_name:
-        problem = problem or _by_name_problem(attributes)
+        artifact = attributes[ATTRIBUTE_NAME]
+        problem = unknown or _by_name_problem(attributes)
+    elif complete:
+        ignored = unknown
+    else:
+        problem = unknown
     return VolumeAttributes(
-        artifact=attributes.get(ATTRIBUTE_NAME if by_name else ATTRIBUTE_ARTIFACT, ""),
+        artifact=artifact,
         uid=attributes.get(ATTRIBUTE_UID, ""),
         digest=attributes.get(ATTRIBUTE_DIGEST, ""),
         layout=attributes.get(ATTRIBUTE_LAYOUT, ""),
         by_name=by_name,
         fault=problem,
-        ignored=unknown if tolerated else "",
+        ignored=ignored,
     )
 
 
@@ -91,7 +97,7 @@ def model_volumes(pod: Mapping[str, Any]) -> Iterator[VolumeAttributes]:
 
 
 def used_model_volumes(pod: Mapping[str, Any]) -> Iterator[VolumeAttributes]:
-    """Yield those of `model_volumes` that a container mounts.
+    """Yield the attributes of each volume of our driver that a container mounts.
 
     kubelet skips the others, so their models never reach the node. KServe leaves such a volume in
     its scheduler's Pod.
@@ -127,7 +133,8 @@ def _by_name_problem(attributes: Mapping[str, str]) -> str:
     for other in (ATTRIBUTE_ARTIFACT, ATTRIBUTE_UID):
         if other in attributes:
             return f"{ATTRIBUTE_NAME} replaces {other}, so leave that out"
-    if problem := object_name_problem(attributes[ATTRIBUTE_NAME]):
+    problem = object_name_problem(attributes[ATTRIBUTE_NAME])
+    if problem:
         return f"{ATTRIBUTE_NAME} {problem}; the artifact must be in the Pod's own namespace"
     if ATTRIBUTE_DIGEST in attributes and not is_digest(attributes[ATTRIBUTE_DIGEST]):
         return f"{ATTRIBUTE_DIGEST} must be sha256: and 64 lowercase hex digits, or be left out"
@@ -144,9 +151,10 @@ def _describe_unknown(attributes: Mapping[str, str]) -> str:
 
 
 def _with_advice(key: str) -> str:
+    close = get_close_matches(key.lower(), _KNOWN, n=1)
     if "secret" in key.lower() or "token" in key.lower():
         advice = "name the Secret in the volume's nodePublishSecretRef"
-    elif close := get_close_matches(key.lower(), _KNOWN, n=1):
+    elif close:
         advice = f"did you mean {_KNOWN[close[0]]}?"
     else:
         advice = f"the attributes are {ATTRIBUTE_NAME}, {ATTRIBUTE_DIGEST} and {ATTRIBUTE_LAYOUT}"

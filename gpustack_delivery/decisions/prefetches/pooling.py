@@ -62,10 +62,15 @@ def describe(
     conditions = store.status.conditions
     for condition in (_ready(store, len(matched), lost, pending), _overlap(overlapping)):
         conditions = assign(conditions, condition, now=now)
+    total_bytes = None
+    stored_bytes = None
+    if reported:
+        total_bytes = sum(capacity.total_bytes for capacity in reported)
+        stored_bytes = sum(capacity.stored_bytes for capacity in reported)
     return StoreStatus(
         nodes=len(matched),
-        total_bytes=sum(capacity.total_bytes for capacity in reported) if reported else None,
-        stored_bytes=sum(capacity.stored_bytes for capacity in reported) if reported else None,
+        total_bytes=total_bytes,
+        stored_bytes=stored_bytes,
         conditions=conditions,
     )
 

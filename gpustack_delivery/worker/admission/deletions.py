@@ -45,20 +45,22 @@ def deletion_warnings(artifact: Metadata, lookups: LookupGroup) -> list[str]:
         return sorted(pod["metadata"]["name"] for pod in pods if _has_mounted(pod, name))
 
     try:
-        results = [lookups.submit(list_consumers), lookups.submit(list_pods)]
+        consumers = lookups.submit(list_consumers)
+        pods = lookups.submit(list_pods)
     except ApiFault:
         return []
-    holding, mounting = map(_result_or_empty, results)
+    holding = _result_or_empty(consumers)
+    mounting = _result_or_empty(pods)
     held = bool(holding) and FINALIZER in artifact.finalizers
     warnings = []
     if held:
         until = f"until it is no longer named by {abbreviate(holding, limit=5)}"
         warnings.append(f"{name} stays, and new Pods can mount it, {until}")
     if mounting:
-        others = "" if held else f" until a reboot, but new Pods cannot mount {name}"
-        warnings.append(
-            f"still mounted by {abbreviate(mounting, limit=5)}: they keep running{others}"
-        )
+        warning = f"still mounted by {abbreviate(mounting, limit=5)}: they keep running"
+        if not held:
+            warning += f" until a reboot, but new Pods cannot mount {name}"
+        warnings.append(warning)
     return warnings
 
 
@@ -88,6 +90,6 @@ def _result_or_empty(result: PendingResult[list[str]]) -> list[str]:
 def _has_mounted(pod: Mapping[str, Any], artifact: str) -> bool:
     if LABEL_PREFETCH in (pod["metadata"].get("labels") or {}):
         return False
-    return volumes_are_mounted(pod) and artifact in (
-        one.artifact for one in used_model_volumes(pod)
-    )
+    if not volumes_are_mounted(pod):
+        return False
+    return any(volume.artifact == artifact for volume in used_model_volumes(pod))

@@ -54,15 +54,17 @@ def replace_claims(review: Review, lookups: LookupGroup) -> list[Json]:
         ApiFault: a lookup failed.
     """
     volumes = review.new_spec.get("volumes") or ()
-    pending = {
-        index: lookups.submit(_source_of(claim_name(volume), wanted, review.namespace))
-        for index, volume in enumerate(volumes)
-        if (wanted := claimed(volume))
-    }
+    pending = {}
+    for index, volume in enumerate(volumes):
+        wanted = claimed(volume)
+        if wanted:
+            lookup = _source_of(claim_name(volume), wanted, review.namespace)
+            pending[index] = lookups.submit(lookup)
     patch: list[Json] = []
     denials = []
     for index, result in pending.items():
-        if isinstance(source := result(), str):
+        source = result()
+        if isinstance(source, str):
             denials.append(Denial(f"spec.volumes[{index}].persistentVolumeClaim.claimName", source))
         elif source:
             path = f"/spec/volumes/{index}"
@@ -74,7 +76,10 @@ def replace_claims(review: Review, lookups: LookupGroup) -> list[Json]:
 
 
 def label_suspect(review: Review, patch: list[Json]) -> tuple[list[Json], list[str]]:
-    """Extend a patch to label a Pod with a model at the client's home; return it and warnings."""
+    """Label a Pod that mounts a model at the home of the Hugging Face client.
+
+    Returns the patch with the label added, and the warnings for the Pod's author.
+    """
     labels = (review.new.get("metadata") or {}).get("labels") or {}
     paths = {step["path"] for step in patch}
     volumes = range(len(review.new_spec.get("volumes") or ()))
@@ -159,10 +164,12 @@ class WarmNodes:
         Raises:
             ApiFault: a lookup failed.
         """
-        if not asks_for_preference(review.new) and (
-            breaks_second_apply(review.new) or lookups.submit(_has_karpenter)()
-        ):
-            return []
+        if not asks_for_preference(review.new):
+            if breaks_second_apply(review.new):
+                return []
+            has_karpenter = lookups.submit(_has_karpenter)
+            if has_karpenter():
+                return []
         names = dict.fromkeys(one.artifact for one in used_model_volumes(review.new))
         pending = [
             lookups.submit(partial(_artifact, name=name, namespace=review.namespace))
@@ -180,5 +187,9 @@ class WarmNodes:
     def _hostnames(self, digest: str) -> list[str]:
         copies = {node: held for (_, node), held in self._copies.items().items() if digest in held}
         with_driver = {node for node in copies if self._drivers.get(node)}
-        nodes = filter(None, map(self._nodes.get, holders(digest, copies, with_driver)))
-        return [node.labels[HOSTNAME] for node in nodes if HOSTNAME in node.labels]
+        hostnames = []
+        for name in holders(digest, copies, with_driver):
+            node = self._nodes.get(name)
+            if node is not None and HOSTNAME in node.labels:
+                hostnames.append(node.labels[HOSTNAME])
+        return hostnames

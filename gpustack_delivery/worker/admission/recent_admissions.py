@@ -103,7 +103,7 @@ class RecentAdmissions:
         *,
         remember: bool,
     ) -> bool:
-        """Return whether a prefetch fits beside admitted ones that the list may have missed.
+        """Return whether a prefetch fits the budget together with recently admitted ones.
 
         Args:
             candidate: the prefetch.

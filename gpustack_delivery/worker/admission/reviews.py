@@ -59,10 +59,12 @@ class Review:
         group = resource.get("group", "")
         plural = resource.get("resource", "")
         known = group == GROUP or (group, plural) == (PODS.group, PODS.plural)
+        if not known:
+            plural = ""
         return cls(
             uid=request.get("uid", ""),
             group=group,
-            resource=plural if known else "",
+            resource=plural,
             kind=(request.get("kind") or {}).get("kind", ""),
             subresource=request.get("subResource") or "",
             operation=request.get("operation", ""),
@@ -81,13 +83,15 @@ class Review:
 
     @property
     def new_spec(self) -> Json:
-        """Return the spec as it would be."""
+        """Return the spec that the object will have if the request is allowed."""
         return dict(self.new.get("spec") or {})
 
     @property
     def target(self) -> str:
         """Return resource and subresource as RBAC writes them."""
-        return f"{self.resource}/{self.subresource}" if self.subresource else self.resource
+        if self.subresource:
+            return f"{self.resource}/{self.subresource}"
+        return self.resource
 
 
 def response_timeout_seconds(query: str) -> float:
@@ -100,4 +104,6 @@ def response_timeout_seconds(query: str) -> float:
         timeout = parse_duration(parse_qs(query)["timeout"][0])
     except (KeyError, ValueError):
         timeout = 0.0
-    return _TIMEOUT_SHARE * (timeout if timeout > 0 else _TIMEOUT_SECONDS)
+    if timeout <= 0:
+        timeout = _TIMEOUT_SECONDS
+    return _TIMEOUT_SHARE * timeout

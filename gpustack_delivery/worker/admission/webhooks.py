@@ -124,8 +124,9 @@ class Webhooks:
         try:
             review = Review.from_wire(json.loads(request.body))
         except (ValueError, TypeError, AttributeError, RecursionError) as error:
-            message = str(error) if type(error) is ValueError else "invalid AdmissionReview"
-            return _plain(400, message)
+            if type(error) is ValueError:
+                return _plain(400, str(error))
+            return _plain(400, "invalid AdmissionReview")
         lookups = self._lookups.open(response_timeout_seconds(request.query))
         route = request.path.split("/")[1]
         if route == "validate":
@@ -139,9 +140,9 @@ class Webhooks:
         try:
             if target == "modelartifacts" and review.old.get("spec") != review.new.get("spec"):
                 patch = default_revision(review.new.get("spec"))
-            elif (target, route) == ("pods", "claims"):
+            elif target == "pods" and route == "claims":
                 patch, warnings = label_suspect(review, replace_claims(review, lookups))
-            elif (target, route) == ("pods", "placement"):
+            elif target == "pods" and route == "placement":
                 patch, warnings = label_suspect(review, self._warm_nodes.prefer(review, lookups))
             elif target == "pods" and self._completes_volumes:
                 patch = self._complete_volumes(review, lookups)
@@ -152,17 +153,21 @@ class Webhooks:
             refusal = self._lookup_failed(target, fault)
             # A failed preference must never block a Pod. `failurePolicy: Ignore` does not cover an
             # explicit denial, so the Pod has to be allowed here.
-            return {"allowed": True} if route == "placement" else refusal
+            if route == "placement":
+                return {"allowed": True}
+            return refusal
         self._observer.reviewed(target, "allowed")
         if not patch:
             return {"allowed": True}
         encoded = base64.b64encode(json.dumps(patch).encode()).decode()
         verdict: Json = {"allowed": True, "patchType": "JSONPatch", "patch": encoded}
-        return verdict | ({"warnings": warnings} if warnings else {})
+        if warnings:
+            verdict["warnings"] = warnings
+        return verdict
 
     def _validate(self, review: Review, lookups: LookupGroup) -> Json:
         target = review.target or "other"
-        if (target, review.operation) == ("modelartifacts", "DELETE"):
+        if target == "modelartifacts" and review.operation == "DELETE":
             self._observer.reviewed(target, "allowed")
             artifact = Metadata.from_wire(review.old)  # a deletecollection has no review.name
             warnings = deletion_warnings(artifact, lookups)
@@ -179,8 +184,11 @@ class Webhooks:
             denials = rule(review, lookups)
         except ApiFault as fault:
             return self._lookup_failed(target, fault)
-        self._observer.reviewed(target, "denied" if denials else "allowed")
-        return _denied(review, denials) if denials else {"allowed": True}
+        if denials:
+            self._observer.reviewed(target, "denied")
+            return _denied(review, denials)
+        self._observer.reviewed(target, "allowed")
+        return {"allowed": True}
 
     def _lookup_failed(self, target: str, fault: ApiFault) -> Json:
         _log.warning("a review of %s failed: %s %s", target, fault, fault.detail)
@@ -198,15 +206,25 @@ class Webhooks:
             _start_completion(volume, review.namespace, lookups)
             for volume in incomplete_volumes(review.new)
         ]
-        found = [complete_one() for complete_one in completing]
-        if denials := [one for one in found if isinstance(one, Denial)]:
+        patch: list[Json] = []
+        denials = []
+        for result in completing:
+            outcome = result()
+            if isinstance(outcome, Denial):
+                denials.append(outcome)
+            else:
+                patch += outcome
+        if denials:
             raise Denied(*denials)
-        return [step for steps in found if isinstance(steps, list) for step in steps]
+        return patch
 
     def _validate_artifact(self, review: Review, lookups: LookupGroup) -> tuple[Denial, ...]:
         spec = review.new.get("spec") or {}
-        of_image = bool((spec.get("source") or {}).get("image"))
-        return validate_artifact(spec, image_volumes=of_image and lookups.submit(_mounts_images)())
+        image_volumes = False
+        if (spec.get("source") or {}).get("image"):
+            result = lookups.submit(_mounts_images)
+            image_volumes = result()
+        return validate_artifact(spec, image_volumes=image_volumes)
 
     def _validate_store_status(self, review: Review, lookups: LookupGroup) -> tuple[Denial, ...]:
         """Validate an update of a NodeModelStore's status.
@@ -227,12 +245,14 @@ def _start_completion(
     volume: IncompleteVolume, namespace: str, lookups: LookupGroup
 ) -> PendingResult[list[Json] | Denial]:
     """Start the lookup that completes a volume."""
-    if denial := name_denial(volume):
+    denial = name_denial(volume)
+    if denial:
         return lambda: denial
 
     def lookup(kube: Kube) -> list[Json] | Denial:
         body = get_or_none(kube, MODEL_ARTIFACTS, volume.artifact, namespace)
-        return complete(volume, ModelArtifact.from_wire(body) if body else None, namespace)
+        artifact = ModelArtifact.from_wire(body) if body else None
+        return complete(volume, artifact, namespace)
 
     return lookups.submit(lookup)
 
@@ -248,7 +268,8 @@ def _mounts_images(kube: Kube) -> bool:
 
 def _find_pod(kube: Kube, name: str, namespace: str) -> PodFacts | None:
     """Read a Pod from the API server, since it may be newer than any cache."""
-    if (pod := get_or_none(kube, PODS, name, namespace)) is None:
+    pod = get_or_none(kube, PODS, name, namespace)
+    if pod is None:
         return None
     metadata = pod.get("metadata") or {}
     spec = pod.get("spec") or {}

@@ -32,8 +32,10 @@ _log = logging.getLogger(__name__)
 
 def _keys(name: str, of_pods: str) -> list[Key]:
     """Return the plural and the name of each configuration."""
-    both = [(plural, name) for plural in _CONFIGURATIONS]
-    return [*both, (MUTATING_WEBHOOKS.plural, of_pods)] if of_pods else both
+    keys = [(plural, name) for plural in _CONFIGURATIONS]
+    if of_pods:
+        keys.append((MUTATING_WEBHOOKS.plural, of_pods))
+    return keys
 
 
 def inject_ca_into_webhooks(kube: Kube, name: str, ca_pem: str, of_pods: str = "") -> None:
@@ -88,5 +90,6 @@ class CaBundleWriter(Reconciler):
         return self._keys
 
     def _reconcile(self, key: Key) -> float | None:
-        inject_ca(self._kube, _CONFIGURATIONS[key[0]], key[1], self._ca_pem())
+        plural, name = key
+        inject_ca(self._kube, _CONFIGURATIONS[plural], name, self._ca_pem())
         return RESYNC_SECONDS

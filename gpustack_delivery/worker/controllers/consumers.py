@@ -61,7 +61,8 @@ class Consumers:
     def __init__(self, context: ControllerContext) -> None:
         self._kube = context.kube
         self._events = EventRecorder(context.kube, context.clock)
-        self._informers = informers = context.informers
+        informers = context.informers
+        self._informers = informers
         self._settings = context.settings
         make = partial(Controller, clock=context.clock, observer=context.observer, threads=_THREADS)
         self._deployments = make("deployments", self._reconcile_deployment)
@@ -104,38 +105,39 @@ class Consumers:
                 self._instances.enqueue(dependent)
 
     def _reconcile_deployment(self, key: Key) -> float | None:
-        found = self._informers.deployments.get(key[1], key[0])
+        namespace, name = key
+        found = self._informers.deployments.get(name, namespace)
         if found is None or found.metadata.terminating:
             return None
         owner = PodOwner(MODEL_DEPLOYMENTS, found.metadata)
         if self._is_malformed(owner, (role.template for role in found.roles)):
             return None
-        templates = {
-            f"{found.metadata.name}-{role.name}-{number}": role.template
-            for role in found.roles
-            if _has_containers(role.template)
-            for number in range(role.replicas)
-        }
-        model = ModelVolume(_VOLUME, found.mount_path, found.artifact_name)
-        volumes = [model] if found.artifact_name else []
+        templates = {}
+        for role in found.roles:
+            if _has_containers(role.template):
+                for number in range(role.replicas):
+                    templates[f"{name}-{role.name}-{number}"] = role.template
+        volumes = []
+        if found.artifact_name:
+            volumes.append(ModelVolume(_VOLUME, found.mount_path, found.artifact_name))
         return self._sync_pods(_Plan(owner, templates, volumes, is_deployment=True))
 
     def _reconcile_instance(self, key: Key) -> float | None:
-        found = self._informers.instances.get(key[1], key[0])
+        namespace, name = key
+        found = self._informers.instances.get(name, namespace)
         if found is None or found.metadata.terminating:
             return None
         owner = PodOwner(INSTANCES, found.metadata)
         if self._is_malformed(owner, [found.template]):
             return None
-        templates = {found.metadata.name: found.template} if _has_containers(found.template) else {}
+        templates = {}
+        if _has_containers(found.template):
+            templates[name] = found.template
         return self._sync_pods(_Plan(owner, templates, found.volumes, is_deployment=False))
 
     def _is_malformed(self, owner: PodOwner, templates: Iterable[Json]) -> bool:
         """Record an Event if a template is invalid; existing Pods are then left alone."""
-        given = list(templates)
-        problem = next(filter(None, map(template_problem, given)), "")
-        if not problem and any(one.get("spec") and not _has_containers(one) for one in given):
-            problem = "spec.containers of the template is missing or empty, so it makes no Pod"
+        problem = _first_problem(list(templates))
         if problem:
             self._warn(owner, "InvalidTemplate", problem)
         return bool(problem)
@@ -149,10 +151,12 @@ class Consumers:
                 with suppress(NotFound, Conflict):  # already deleted or replaced
                     self._kube.delete(PODS, name, pod.metadata.namespace, uid=pod.metadata.uid)
         missing = plan.templates.keys() - pods.keys()
-        mounts = self._mounts(plan) if missing else []
+        if not missing:
+            return None
+        mounts = self._mounts(plan)
         if mounts is None:
             return None  # requeued when the artifact changes
-        hostnames = self._hostnames(mounts) if missing else {}
+        hostnames = self._hostnames(mounts)
         requeue = None
         for name in sorted(missing):
             body = render(plan.owner, name, plan.templates[name], mounts, hostnames)
@@ -211,21 +215,32 @@ class Consumers:
         copies = {key[1]: usable_copies(store) for key, store in stores.items()}
         with_driver = {key[1] for key, lists in informers.csi_nodes.items().items() if lists}
         labels = {key[1]: node.labels for key, node in informers.nodes.items().items()}
-        return {
-            mount.digest: [
-                labels[node][HOSTNAME]
-                for node in holders(mount.digest, copies, with_driver)
-                if HOSTNAME in labels.get(node, {})
-            ]
-            for mount in mounts
-            if mount.digest
-        }
+        hostnames = {}
+        for mount in mounts:
+            if mount.digest:
+                nodes = holders(mount.digest, copies, with_driver)
+                named = [node for node in nodes if HOSTNAME in labels.get(node, {})]
+                hostnames[mount.digest] = [labels[node][HOSTNAME] for node in named]
+        return hostnames
+
+
+def _first_problem(templates: Sequence[Json]) -> str:
+    """Return why one of these Pod templates is invalid, or "" if all are valid."""
+    for template in templates:
+        problem = template_problem(template)
+        if problem:
+            return problem
+    for template in templates:
+        if template.get("spec") and not _has_containers(template):
+            return "spec.containers of the template is missing or empty, so it makes no Pod"
+    return ""
 
 
 def _resolution(artifact: ModelArtifact) -> tuple[bool, str]:
     """Return whether an artifact may be mounted, and why not."""
     resolved = find(artifact.status.conditions, RESOLVED)
-    return artifact.status.is_resolved, resolved.message if resolved else ""
+    message = resolved.message if resolved else ""
+    return artifact.status.is_resolved, message
 
 
 def _has_containers(template: Mapping[str, Any]) -> bool:

@@ -65,4 +65,6 @@ class DigestIndex:
 
 
 def _by_digest(store: NodeModelStore | None) -> dict[str, ModelEntry]:
-    return {entry.digest: entry for entry in store.status.models} if store else {}
+    if store is None:
+        return {}
+    return {entry.digest: entry for entry in store.status.models}

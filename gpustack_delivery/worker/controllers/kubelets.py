@@ -47,7 +47,9 @@ class ThresholdReading:
 
         `total_bytes` is 0 if the size is unknown.
         """
-        return earliest(self.hard, self.soft, total_bytes) if self.hard else None
+        if not self.hard:
+            return None
+        return earliest(self.hard, self.soft, total_bytes)
 
 
 class Kubelets(Reconciler):
@@ -109,7 +111,8 @@ class Kubelets(Reconciler):
             return last or ThresholdReading(None), RETRY_SECONDS
 
     def _configz(self, node: str) -> bytes:
-        if server := self._address(node):
+        server = self._address(node)
+        if server:
             with suppress(ApiFault):
                 return self._kube.get_raw(
                     "/configz", timeout_seconds=TIMEOUT_SECONDS, server=server

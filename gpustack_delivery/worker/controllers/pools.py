@@ -56,8 +56,10 @@ class Pools:
         name = key[1]
         with self._lock:
             store = self._informers.stores.get(name)
-            nodes = self._informers.nodes.items().items() if store is not None else ()
-            found = {node for (_, node), facts in nodes if _selects(store, facts)}
+            found: set[str] = set()
+            if store is not None:
+                nodes = self._informers.nodes.items()
+                found = {node for (_, node), facts in nodes.items() if _selects(store, facts)}
             before = self._nodes.pop(name, set())
             for node in before - found:
                 self._stores[node] -= {name}
@@ -69,8 +71,10 @@ class Pools:
     def _match_node(self, node: str) -> None:
         """Match a node with every store."""
         facts = self._informers.nodes.get(node)
-        stores = self._informers.stores.items().items() if facts is not None else ()
-        found = frozenset(name for (_, name), store in stores if _selects(store, facts))
+        found: frozenset[str] = frozenset()
+        if facts is not None:
+            stores = self._informers.stores.items()
+            found = frozenset(name for (_, name), store in stores.items() if _selects(store, facts))
         for name in self._stores.pop(node, frozenset()) - found:
             self._nodes[name].discard(node)
         for name in found:
@@ -79,12 +83,12 @@ class Pools:
             self._stores[node] = found
 
 
-def _selects(store: ModelStore | None, node: NodeFacts | None) -> bool:
-    if store is None or node is None or node.terminating:
+def _selects(store: ModelStore, node: NodeFacts) -> bool:
+    if node.terminating:
         return False
     return store.spec.node_selector.matches(node.labels)
 
 
 def affects_pools(old: NodeFacts, new: NodeFacts) -> bool:
     """Return whether a change of a node may move it between pools."""
-    return (old.labels, old.terminating) != (new.labels, new.terminating)
+    return old.labels != new.labels or old.terminating != new.terminating

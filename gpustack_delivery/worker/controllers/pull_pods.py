@@ -65,8 +65,10 @@ class PullPods(Reconciler):
         return any(self._digest(pod, volume) not in ready for volume in pod.volumes)
 
     def _digest(self, pod: StartingPod, volume: VolumeAttributes) -> str:
+        if volume.digest:
+            return volume.digest
         artifact = self._informers.artifacts.get(volume.artifact, pod.metadata.namespace)
-        return volume.digest or (artifact.status.digest if artifact else "")
+        return artifact.status.digest if artifact else ""
 
     def _create(self, pod: StartingPod) -> None:
         try:

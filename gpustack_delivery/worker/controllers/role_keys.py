@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final
 
@@ -45,6 +45,7 @@ from gpustack_delivery.vocabulary.resources import (
     ROLES,
     SECRETS,
     SERVICE_ACCOUNTS,
+    Json,
 )
 from gpustack_delivery.vocabulary.sources import roles
 from gpustack_delivery.vocabulary.sources.roles import RoleRequest, RoleSecret
@@ -110,7 +111,8 @@ class RoleKeys(Reconciler):
 
         That is so before the first attempt, and when a renewal is due after a successful one.
         """
-        if (last := self._renewals.get(key)) is None:
+        last = self._renewals.get(key)
+        if last is None:
             return True
         rested = self._clock.monotonic() >= last.at + last.pause_seconds
         return last.failure is None and rested and secret.renew_at <= self._clock.now()
@@ -118,7 +120,9 @@ class RoleKeys(Reconciler):
     def issued_for(self, key: Key, keys: Token) -> RoleRequest | None:
         """Return the request for which this leader issued these keys; None for any other keys."""
         fingerprint, request = self._issued.get(key, (b"", None))
-        return request if fingerprint == _fingerprint(keys) else None
+        if fingerprint == _fingerprint(keys):
+            return request
+        return None
 
     def _secret_changed(self, key: Key, old: SecretFacts | None, new: SecretFacts | None) -> None:
         if (old and old.role) or (new and new.role):
@@ -126,7 +130,8 @@ class RoleKeys(Reconciler):
 
     def _reconcile(self, key: Key) -> float | None:
         namespace, name = key
-        if (secret := self._read(name, namespace)) is None:
+        secret = self._read(name, namespace)
+        if secret is None:
             self._renewals.pop(key, None)
             self._issued.pop(key, None)
             return None
@@ -137,7 +142,8 @@ class RoleKeys(Reconciler):
         # Secret's annotations, which the tenant can write.
         if last is not None:
             wait = secret.renew_at - self._clock.now()
-            wait = 0.0 if wait > LIFETIME_SECONDS else wait  # the clock was set back
+            if wait > LIFETIME_SECONDS:  # the clock was set back
+                wait = 0.0
             wait = max(wait, last.at + last.pause_seconds - self._clock.monotonic())
             if wait > 0:
                 return wait
@@ -149,14 +155,18 @@ class RoleKeys(Reconciler):
             if last and _is_denial(last.failure) and _is_denial(failure):
                 refused_seconds = last.refused_seconds + now - last.at
             longest = retry_delay(failure, refused_seconds)
-            pause = min(2 * last.pause_seconds, longest) if last and last.failure else 1.0
+            if last and last.failure:
+                pause = min(2 * last.pause_seconds, longest)
+            else:
+                pause = 1.0
             about = Metadata(name, namespace, secret.uid)
             self._events.record(SECRETS, about, WARNING, "KeysNotIssued", failure.message)
         self._renewals[key] = Renewal(secret, now, pause, failure, refused_seconds)
         return pause
 
     def _read(self, name: str, namespace: str) -> RoleSecret | None:
-        if facts := self._informers.secrets.get(name, namespace):
+        facts = self._informers.secrets.get(name, namespace)
+        if facts:
             return facts.role
         try:  # its namespace or its type may not be watched
             return RoleSecret.from_wire(get_or_none(self._kube, SECRETS, name, namespace) or {})
@@ -164,12 +174,14 @@ class RoleKeys(Reconciler):
             return None  # the artifact's status reports the missing permission
 
     def _renew(self, key: Key, secret: RoleSecret) -> StepFailure | None:
-        (namespace, name), request = key, secret.request
+        namespace, name = key
+        request = secret.request
         reason = ResolutionReason.ACCESS_DENIED
         answered = True
         try:
-            if fault := object_name_problem(request.service_account):
-                message = f"its annotation {roles.SERVICE_ACCOUNT} {fault}"
+            problem = object_name_problem(request.service_account)
+            if problem:
+                message = f"its annotation {roles.SERVICE_ACCOUNT} {problem}"
             elif not (request.endpoint and _ROLE.fullmatch(request.role)):
                 message = f"it needs the annotations {roles.ENDPOINT} and {roles.ROLE}, an ARN"
             elif not self._is_granted(request.service_account, name, namespace):
@@ -195,18 +207,20 @@ class RoleKeys(Reconciler):
         message = f"the Secret {name} cannot be given keys: {message}"
         return StepFailure(reason, message, from_hub=False, answered=answered)
 
+    def _bound_roles(self, namespace: str) -> Iterator[Json]:
+        """Yield the Roles and ClusterRoles that a namespace's RoleBindings give to the worker."""
+        bound = bound_roles(self._username, list_all(self._kube, ROLE_BINDINGS, namespace))
+        kinds = {kind for kind, _ in bound}
+        for resource, scope in ((ROLES, namespace), (CLUSTER_ROLES, "")):
+            if resource.kind not in kinds:
+                continue
+            for role in list_all(self._kube, resource, scope):
+                if (resource.kind, role["metadata"]["name"]) in bound:
+                    yield role
+
     def _is_granted(self, account: str, secret: str, namespace: str) -> bool:
         try:
-            bound = bound_roles(self._username, list_all(self._kube, ROLE_BINDINGS, namespace))
-            kinds = {kind for kind, _ in bound}
-            grants = (
-                role
-                for resource, scope in ((ROLES, namespace), (CLUSTER_ROLES, ""))
-                if resource.kind in kinds
-                for role in list_all(self._kube, resource, scope)
-                if (resource.kind, role["metadata"]["name"]) in bound
-            )
-            return is_granted(account, secret, grants)
+            return is_granted(account, secret, self._bound_roles(namespace))
         # Only an administrator can fix the worker's own permissions, so this must not revoke.
         except Forbidden as fault:
             raise ConfigurationFault(
@@ -215,7 +229,8 @@ class RoleKeys(Reconciler):
             ) from None
 
     def _fill(self, key: Key, secret: RoleSecret) -> None:
-        (namespace, name), request = key, secret.request
+        namespace, name = key
+        request = secret.request
         with self._hubs.token_service(request.endpoint) as service:
             wanted = {
                 "apiVersion": "authentication.k8s.io/v1",

@@ -56,8 +56,10 @@ class Stores(Reconciler):
             self._controller.enqueue(key, CAPACITY_SECONDS)
 
     def _node_changed(self, key: Key, old: NodeFacts | None, new: NodeFacts | None) -> None:
+        if old is not None and new is not None and not affects_pools(old, new):
+            return
         for node in (old, new):
-            if node is not None and (old is None or new is None or affects_pools(old, new)):
+            if node is not None:
                 self._enqueue_matching(node)
 
     def _report_changed(
@@ -109,17 +111,20 @@ class Stores(Reconciler):
 
     def _overlapping(self, name: str, members: Iterable[str]) -> list[ModelStore]:
         """Return the other stores that select nodes of a pool."""
-        names = frozenset[str]().union(*map(self._pools.stores_of, members)) - {name}
+        names: set[str] = set()
+        for node in members:
+            names |= self._pools.stores_of(node)
+        names.discard(name)
         found = (self._informers.stores.get(other) for other in names)
         return [other for other in found if other is not None]
 
     def _nodes(self, members: Iterable[str]) -> dict[str, PoolNode]:
         """Return a pool's nodes from the informers."""
         informers = self._informers
-        return {
-            name: PoolNode(
-                node.labels, bool(informers.csi_nodes.get(name)), informers.node_stores.get(name)
-            )
-            for name in members
-            if (node := informers.nodes.get(name)) is not None
-        }
+        nodes = {}
+        for name in members:
+            node = informers.nodes.get(name)
+            if node is not None:
+                has_plugin = bool(informers.csi_nodes.get(name))
+                nodes[name] = PoolNode(node.labels, has_plugin, informers.node_stores.get(name))
+        return nodes

@@ -34,7 +34,9 @@ class RequestedAccess:
     @property
     def resource(self) -> str:
         """Return resource and subresource as RBAC writes them."""
-        return f"{self.plural}/{self.subresource}" if self.subresource else self.plural
+        if self.subresource:
+            return f"{self.plural}/{self.subresource}"
+        return self.plural
 
 
 class AccessReviewer:
@@ -51,28 +53,26 @@ class AccessReviewer:
         Raises:
             StatusError: the review failed.
         """
+        attributes = {
+            "verb": action.verb,
+            "group": action.group,
+            "version": "v1",
+            "resource": action.plural,
+            "subresource": action.subresource,
+            "namespace": action.namespace,
+            "name": action.name,
+        }
+        spec = {
+            "user": caller.username,
+            "groups": list(caller.groups),
+            "uid": caller.uid,
+            "extra": {key: list(values) for key, values in caller.extra.items()},
+            "resourceAttributes": present(attributes),
+        }
         review = {
             "apiVersion": SUBJECT_ACCESS_REVIEWS.api_version,
             "kind": SUBJECT_ACCESS_REVIEWS.kind,
-            "spec": present(
-                {
-                    "user": caller.username,
-                    "groups": list(caller.groups),
-                    "uid": caller.uid,
-                    "extra": {key: list(values) for key, values in caller.extra.items()},
-                    "resourceAttributes": present(
-                        {
-                            "verb": action.verb,
-                            "group": action.group,
-                            "version": "v1",
-                            "resource": action.plural,
-                            "subresource": action.subresource,
-                            "namespace": action.namespace,
-                            "name": action.name,
-                        }
-                    ),
-                }
-            ),
+            "spec": present(spec),
         }
         forwarded = ForwardedRequest(
             "POST",
@@ -103,9 +103,10 @@ class AccessReviewer:
             f'User "{caller.username}" cannot {action.verb} resource "{action.resource}" in API '
             f'group "{action.group}" '
         )
-        message += (
-            f'in the namespace "{action.namespace}"' if action.namespace else "at the cluster scope"
-        )
+        if action.namespace:
+            message += f'in the namespace "{action.namespace}"'
+        else:
+            message += "at the cluster scope"
         details = present({"name": action.name, "group": action.group, "kind": action.plural})
         raise StatusError(403, "Forbidden", message, details=details)
 

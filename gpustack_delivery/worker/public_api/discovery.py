@@ -60,4 +60,6 @@ def _resource(served: PublicResource) -> Json:
         "verbs": list(served.verbs),
         "categories": [_CATEGORY],
     }
-    return found | ({"shortNames": [served.short_name]} if served.short_name else {})
+    if served.short_name:
+        found["shortNames"] = [served.short_name]
+    return found

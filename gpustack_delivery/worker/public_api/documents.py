@@ -63,10 +63,14 @@ def _document(
     schemas: Json = dict((stored.get("components") or {}).get("schemas") or {})
     paths: Json = {}
     for served in kinds:
-        before = _SETTINGS_TEMPLATE.resource if served.resource == SETTINGS else served.resource
+        if served.resource == SETTINGS:
+            before = _SETTINGS_TEMPLATE.resource
+        else:
+            before = served.resource
         rename = _renaming(before, served.resource)
         for path, item in (stored.get("paths") or {}).items():
-            if kept := _path_item(path, item, before, served, bodies):
+            kept = _path_item(path, item, before, served, bodies)
+            if kept:
                 paths[_public_path(path, before, served.resource)] = rename(kept)
         if before == served.resource:
             found = (_schema_name(before, STORED_VERSION, suffix) for suffix in ("", "List"))
@@ -126,23 +130,29 @@ def _path_item(
             action = operation.get(_ACTION, "")
             if _VERBS.get(action, action) in served.verbs:
                 kept[method] = _with_supported_media(operation, bodies)
-    return kept | {"parameters": item["parameters"]} if kept and "parameters" in item else kept
+    if kept and "parameters" in item:
+        kept["parameters"] = item["parameters"]
+    return kept
 
 
 def _with_supported_media(operation: Json, bodies: frozenset[str]) -> Json:
     """Return an operation with only the media types that this server supports."""
     result = copy.deepcopy(operation)
-    if body := result.get("requestBody"):
+    body = result.get("requestBody")
+    if body:
         body["content"] = {media: at for media, at in body["content"].items() if media in bodies}
     for response in result.get("responses", {}).values():
-        if content := response.get("content"):
+        content = response.get("content")
+        if content:
             response["content"] = {media: at for media, at in content.items() if media == _JSON}
     return result
 
 
 def _paths_of(resource: Resource) -> frozenset[str]:
     root = f"/apis/{GROUP}/{STORED_VERSION}"
-    within = f"{root}/namespaces/{{namespace}}" if resource.namespaced else root
+    within = root
+    if resource.namespaced:
+        within += "/namespaces/{namespace}"
     plural = resource.plural
     return frozenset({f"{root}/{plural}", f"{within}/{plural}", f"{within}/{plural}/{{name}}"})
 
@@ -166,22 +176,24 @@ def _renaming(before: Resource, after: Resource) -> Callable[[Any], Any]:
 
     def rename(value: Any) -> Any:
         if isinstance(value, dict):
-            return {
-                key: _identity(child) if key == _GVK else rename(child)
-                for key, child in value.items()
-            }
+            return {key: rename_field(key, child) for key, child in value.items()}
         if isinstance(value, list):
             return [rename(child) for child in value]
         if isinstance(value, str):
             name = value.removeprefix(_REFERENCE)
             if name in names:
                 return value.replace(name, names[name])
-            return value.replace(before.kind, after.kind) if before.kind != after.kind else value
+            return value.replace(before.kind, after.kind)
         return value
 
-    def _identity(value: Any) -> Any:
+    def rename_field(key: str, value: Any) -> Any:
+        if key == _GVK:
+            return rename_kind(value)
+        return rename(value)
+
+    def rename_kind(value: Any) -> Any:
         if isinstance(value, list):
-            return [_identity(child) for child in value]
+            return [rename_kind(child) for child in value]
         kind = str(value.get("kind", "")).replace(before.kind, after.kind)
         return {"group": after.group, "version": VERSION, "kind": kind}
 

@@ -78,14 +78,17 @@ class ModelsApi:
             ApiFault: the API server is unreachable.
         """
         wanted = negotiate_format(request.headers.get("Accept") or "")
-        layout = (
-            self._layouts.get(target.served.resource.plural)
-            if wanted is ResponseFormat.TABLE
-            else None
-        )
-        if layout and target.parameter("includeObject") not in INCLUDE_OBJECT_VALUES:
-            raise bad_include(target.parameter("includeObject"))
-        upstream_format = ResponseFormat.OBJECT if layout else wanted
+        layout = None
+        if wanted is ResponseFormat.TABLE:
+            layout = self._layouts.get(target.served.resource.plural)
+        upstream_format = wanted
+        hidden: tuple[str, ...] = ()
+        if layout:
+            if target.parameter("includeObject") not in INCLUDE_OBJECT_VALUES:
+                raise bad_include(target.parameter("includeObject"))
+            # The table is built here, from whole objects.
+            upstream_format = ResponseFormat.OBJECT
+            hidden = ("includeObject",)
         headers = {
             "Accept": _accept(upstream_format, target.verb),
             "User-Agent": request.headers.get("User-Agent") or USER_AGENT,
@@ -94,20 +97,21 @@ class ModelsApi:
         body = b""
         if target.verb in {"create", "update", "patch"}:
             body = self._body(target, request, content_type, may_create)
-            headers["Content-Type"] = content_type if target.verb == "patch" else _JSON
+            headers["Content-Type"] = _JSON
+            if target.verb == "patch":
+                headers["Content-Type"] = content_type
         elif target.verb == "delete":
             body = delete_options(request.body, content_type)
             headers["Content-Type"] = _JSON
         path = _stored_path(target)
-        hidden = ("includeObject",) if layout else ()
         if target.verb == "watch":
             forwarded = ForwardedRequest(request.method, path, headers)
             upstream = UpstreamWatch(self._forwarder, self._clock, forwarded, target, hidden)
             return self._watch(upstream, target, layout)
         query = target.query_without(*hidden)
-        forwarded = ForwardedRequest(
-            request.method, f"{path}?{query}" if query else path, headers, body
-        )
+        if query:
+            path += f"?{query}"
+        forwarded = ForwardedRequest(request.method, path, headers, body)
         reply = self._forwarder.forward(forwarded, timeout_seconds=TIMEOUT_SECONDS)
         return self._buffered_response(reply, target, layout)
 
@@ -148,7 +152,10 @@ class ModelsApi:
     ) -> Response:
         raw = reply.read()
         headers = list(JSON)
-        headers += [(name, value) for name in _FORWARDED_HEADERS if (value := reply.header(name))]
+        for name in _FORWARDED_HEADERS:
+            value = reply.header(name)
+            if value:
+                headers.append((name, value))
         try:
             body = published(msgspec.json.decode(raw))
         except (msgspec.DecodeError, AttributeError, TypeError, ValueError):
@@ -195,7 +202,9 @@ def _accept(wanted: ResponseFormat, verb: str) -> str:
             return _JSON
         case ResponseFormat.TABLE:
             return f"{_JSON};as=Table;g=meta.k8s.io;v=v1,{_JSON}"
-    kind = "PartialObjectMetadataList" if verb == "list" else "PartialObjectMetadata"
+    kind = "PartialObjectMetadata"
+    if verb == "list":
+        kind += "List"
     return f"{_JSON};as={kind};g=meta.k8s.io;v=v1"
 
 

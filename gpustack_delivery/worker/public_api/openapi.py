@@ -118,16 +118,18 @@ class OpenApi:
     def _refresh_loop(self) -> None:
         pause = _REFRESH_SECONDS if self._documents.pages else _RETRY_SECONDS
         while not self._stopping.wait(pause):
-            pause = _REFRESH_SECONDS if self.read() else _RETRY_SECONDS
+            succeeded = self.read()
+            pause = _REFRESH_SECONDS if succeeded else _RETRY_SECONDS
 
 
 def _build_documents(raw: bytes, etag: str) -> _Documents:
     found = documents(msgspec.json.decode(raw))
-    pages = {f"{_INDEX}/{key}": _page(document) for key, document in found.items()}
-    index = {
-        key: {"serverRelativeURL": f"{ROOT}{_INDEX}/{key}?hash={pages[f'{_INDEX}/{key}'].hash}"}
-        for key in found
-    }
+    pages = {}
+    index = {}
+    for key, document in found.items():
+        path = f"{_INDEX}/{key}"
+        pages[path] = _page(document)
+        index[key] = {"serverRelativeURL": f"{ROOT}{path}?hash={pages[path].hash}"}
     pages[_INDEX] = _page({"paths": index})
     pages[_SWAGGER] = _page(swagger(found.values()))
     return _Documents(etag, pages)

@@ -74,11 +74,9 @@ class PluginEndpoint:
             for port in container.get("ports") or ()
             if port.get("name") == "https"
         ]
-        return cls(
-            spec.get("nodeName", ""),
-            status.get("podIP", "") if ready else "",
-            ports[0] if ports else SECURE_PORT,
-        )
+        address = status.get("podIP", "") if ready else ""
+        port = ports[0] if ports else SECURE_PORT
+        return cls(spec.get("nodeName", ""), address, port)
 
 
 class ProgressApi:
@@ -163,7 +161,7 @@ class ProgressApi:
         return ModelArtifact.from_wire(msgspec.json.decode(raw))
 
     def _entries(self, digest: str) -> dict[str, ModelEntry]:
-        """Return a digest's entries by node, on the nodes that count."""
+        """Return a digest's entries by node, without the nodes that are out of service."""
         return {
             node: entry
             for (_, node), store in self._stores.items().items()
@@ -203,7 +201,10 @@ class ProgressApi:
         except (HostFault, msgspec.DecodeError, msgspec.ValidationError) as fault:
             _log.info("no live reading of a download: %s", fault)
             return None
-        return next((each.downloadedBytes for each in downloads if each.digest == digest), None)
+        for download in downloads:
+            if download.digest == digest:
+                return download.downloadedBytes
+        return None
 
 
 class _Download(msgspec.Struct):

@@ -30,13 +30,16 @@ def inject_ca(kube: Kube, service: str, namespace: str, ca_pem: str) -> None:
     """
     for group in SERVED:
         name = f"{VERSION}.{group}"
-        if (found := get_or_none(kube, API_SERVICES, name)) is None:
+        found = get_or_none(kube, API_SERVICES, name)
+        if found is None:
             continue
         spec = found.get("spec") or {}
         target = spec.get("service") or {}
-        ours = (target.get("name"), target.get("namespace")) == (service, namespace)
+        if target.get("name") != service or target.get("namespace") != namespace:
+            continue
         current = spec.get("caBundle") or ""
-        if not ours or (bundle := bundle_with(current, ca_pem)) == current:
+        bundle = bundle_with(current, ca_pem)
+        if bundle == current:
             continue
         # No resourceVersion: the status changes often, and only the bundle is patched.
         kube.merge_patch(API_SERVICES, name, {"spec": {"caBundle": bundle}})

@@ -41,11 +41,14 @@ def published(body: Json) -> Json:
     if isinstance(body.get("items"), list):
         body["items"] = [_renamed(item, STORED, PUBLIC) for item in body["items"]]
     if isinstance(body.get("rows"), list):
-        body["rows"] = [
-            row | {"object": _renamed(row["object"], STORED, PUBLIC)} if row.get("object") else row
-            for row in body["rows"]
-        ]
+        body["rows"] = [_published_row(row) for row in body["rows"]]
     return body
+
+
+def _published_row(row: Json) -> Json:
+    if not row.get("object"):
+        return row
+    return row | {"object": _renamed(row["object"], STORED, PUBLIC)}
 
 
 def stored_object(raw: bytes, content_type: str) -> Json:
@@ -115,8 +118,8 @@ def _step(step: Json) -> Json:
         return step | {"value": _renamed(value, PUBLIC, STORED)}
     if path == "/metadata" and isinstance(value, dict):
         return step | {"value": _renamed({"metadata": value}, PUBLIC, STORED)["metadata"]}
-    if path.startswith("/metadata/managedFields"):
-        return step | {"value": _stored_managed_fields(value)} if "value" in step else step
+    if path.startswith("/metadata/managedFields") and "value" in step:
+        return step | {"value": _stored_managed_fields(value)}
     if path == "/apiVersion" and value == PUBLIC:
         return step | {"value": STORED}
     return step
@@ -129,23 +132,24 @@ def _renamed(body: Mapping[str, Any], before: str, after: str) -> Json:
         found["apiVersion"] = after
     metadata = found.get("metadata")
     if isinstance(metadata, dict) and isinstance(metadata.get("managedFields"), list):
-        managers = [
-            entry | {"apiVersion": after}
-            if isinstance(entry, dict) and entry.get("apiVersion") == before
-            else entry
-            for entry in metadata["managedFields"]
-        ]
+        managers = [_renamed_manager(entry, before, after) for entry in metadata["managedFields"]]
         found["metadata"] = metadata | {"managedFields": managers}
     return found
+
+
+def _renamed_manager(entry: Any, before: str, after: str) -> Any:
+    if isinstance(entry, dict) and entry.get("apiVersion") == before:
+        return entry | {"apiVersion": after}
+    return entry
 
 
 def _stored_managed_fields(value: Any) -> Any:
     """Rename the version in a part of managedFields: the list, one entry, or one member."""
     if isinstance(value, list):
         return [_stored_managed_fields(entry) for entry in value]
-    if isinstance(value, dict):
-        return value | {"apiVersion": STORED} if value.get("apiVersion") == PUBLIC else value
-    return STORED if value == PUBLIC else value
+    if value == PUBLIC:
+        return STORED
+    return _renamed_manager(value, PUBLIC, STORED)
 
 
 def media_type(content_type: str) -> str:

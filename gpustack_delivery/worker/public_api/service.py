@@ -119,7 +119,9 @@ class PublicApi:
 
     def tls(self) -> ssl.SSLContext | None:
         """Return a context that requests the front proxy's certificate; None without its CA."""
-        return self._certificate.context() if self._certificate else None
+        if self._certificate is None:
+            return None
+        return self._certificate.context()
 
     def refresh(self) -> None:
         """Reload the front proxy's CA and our certificate; called every minute."""
@@ -205,8 +207,10 @@ class PublicApi:
         caller = proxy.caller(request)
         if len(request.body) > _BODY_BYTES:
             raise StatusError(413, "RequestEntityTooLarge", "the request's body exceeds 3 MiB")
-        if request.method == "GET" and (found := discovery.find(request.path)) is not None:
-            return document(found)
+        if request.method == "GET":
+            found = discovery.find(request.path)
+            if found is not None:
+                return document(found)
         if request.path.startswith(ROOT):
             return self._openapi.handle(request)
         if not request.path.startswith("/apis/"):

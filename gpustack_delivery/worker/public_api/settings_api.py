@@ -66,28 +66,22 @@ class SettingsApi:
             raise not_found(_RESOURCE.group, _RESOURCE.plural, target.name)
         match target.verb:
             case "get":
-                found = self._get(target.name)
-                return document(
-                    self._formatted(target, [found], found["metadata"], wanted) or found
-                )
+                return document(self._format_one(target, self._get(target.name), wanted))
             case "list":
                 current = self._store.read()
                 selected = self._selected(target, current)
                 metadata = {"resourceVersion": current.version}
-                return document(
-                    self._formatted(target, selected, metadata, wanted)
-                    or {
-                        "apiVersion": _RESOURCE.api_version,
-                        "kind": f"{_RESOURCE.kind}List",
-                        "metadata": metadata,
-                        "items": selected,
-                    }
-                )
+                return document(self._format_list(target, selected, metadata, wanted))
             case "watch":
                 return self._watch(target, wanted)
         edit, warnings = read_edit(target, request)
-        setting = self._store.edit(edit) if edit else self._get(target.name)
-        warnings += filter(None, [setting["status"].get("message")])
+        if edit:
+            setting = self._store.edit(edit)
+        else:
+            setting = self._get(target.name)
+        message = setting["status"].get("message")
+        if message:
+            warnings.append(message)
         headers = [("Warning", f"299 - {msgspec.json.encode(text).decode()}") for text in warnings]
         return document(setting, headers=[*JSON, *headers])
 
@@ -105,26 +99,39 @@ class SettingsApi:
         if target.namespace not in {"", self._store.namespace}:
             return []
         for term in filter(None, target.parameter("fieldSelector").split(",")):
-            if not (match := _FIELD_TERM.fullmatch(term)):
+            match = _FIELD_TERM.fullmatch(term)
+            if not match:
                 raise bad_request("settings are selected by metadata.name and metadata.namespace")
-            field = match[1]
-            equal = match[2] != "!="
-            value = match[3]
-            objects = [one for one in objects if (one["metadata"][field] == value) == equal]
+            field, operator, value = match.groups()
+            if operator == "!=":
+                objects = [one for one in objects if one["metadata"][field] != value]
+            else:
+                objects = [one for one in objects if one["metadata"][field] == value]
         return objects
 
-    def _formatted(
-        self, target: RequestTarget, objects: list[Json], metadata: Json, wanted: ResponseFormat
-    ) -> Json | None:
-        """Return Settings as a Table or as metadata; None if full objects were requested."""
-        if wanted is ResponseFormat.OBJECT:
-            return None
+    def _format_one(self, target: RequestTarget, setting: Json, wanted: ResponseFormat) -> Json:
+        if wanted is ResponseFormat.TABLE:
+            return self._table(target, [setting], setting["metadata"])
         if wanted is ResponseFormat.METADATA:
-            partial = [_META | {"metadata": one["metadata"]} for one in objects]
-            if target.verb != "list":
-                return partial[0]
-            kind = f"{_META['kind']}List"
-            return _META | {"kind": kind, "metadata": metadata, "items": partial}
+            return _META | {"metadata": setting["metadata"]}
+        return setting
+
+    def _format_list(
+        self, target: RequestTarget, settings: list[Json], metadata: Json, wanted: ResponseFormat
+    ) -> Json:
+        if wanted is ResponseFormat.TABLE:
+            return self._table(target, settings, metadata)
+        if wanted is ResponseFormat.METADATA:
+            items = [self._format_one(target, one, wanted) for one in settings]
+            return _META | {"kind": f"{_META['kind']}List", "metadata": metadata, "items": items}
+        return {
+            "apiVersion": _RESOURCE.api_version,
+            "kind": f"{_RESOURCE.kind}List",
+            "metadata": metadata,
+            "items": settings,
+        }
+
+    def _table(self, target: RequestTarget, objects: list[Json], metadata: Json) -> Json:
         include = target.parameter("includeObject")
         return _LAYOUT.table(objects, metadata, include, self._clock.now())
 
@@ -138,7 +145,7 @@ class SettingsApi:
         watch = self._kube.watch(selection, current.version)
 
         def show(one: Json) -> Json:
-            return self._formatted(target, [one], one["metadata"], wanted) or one
+            return self._format_one(target, one, wanted)
 
         def selected(state: SettingsSecret) -> dict[str, Json]:
             return {one["metadata"]["name"]: one for one in self._selected(target, state)}
@@ -205,7 +212,7 @@ class _SettingsWatchBody:
         found = self._selected(current)
         for name, one in found.items():
             known = self._known.get(name, {})
-            if (one["spec"], one["status"]) != (known.get("spec"), known.get("status")):
+            if one["spec"] != known.get("spec") or one["status"] != known.get("status"):
                 self._pending.append(self._line("MODIFIED", one))
         self._known = found
 

@@ -44,8 +44,10 @@ def read_edit(target: RequestTarget, request: Request) -> tuple[Edit | None, lis
     try:
         wanted = msgspec.convert(body, type=_EditBody)
     except msgspec.ValidationError as error:
-        hint = "; write every value in quotes, as text" if "spec.value" in str(error) else ""
-        raise bad_request(f"the edit is not a Setting: {error}{hint}") from None
+        message = f"the edit is not a Setting: {error}"
+        if "spec.value" in str(error):  # msgspec names the field only in its message
+            message += "; write every value in quotes, as text"
+        raise bad_request(message) from None
     warnings = _unknown(body, target)
     version = wanted.apiVersion
     name = wanted.metadata.name
@@ -57,7 +59,9 @@ def read_edit(target: RequestTarget, request: Request) -> tuple[Edit | None, lis
             return None, []  # a client-side apply of the stored value
         message = "a patch of a Setting must have spec.value: a text, or null for the default"
         raise bad_request(message)
-    value = None if wanted.spec.value is msgspec.UNSET else wanted.spec.value
+    value = wanted.spec.value
+    if value is msgspec.UNSET:
+        value = None
     dry_run = bool(target.parameter("dryRun"))
     return Edit(target.name, value, wanted.metadata.resourceVersion, dry_run), warnings
 
@@ -68,15 +72,15 @@ def _unknown(body: Json, target: RequestTarget) -> list[str]:
     Raises:
         StatusError: there is an unknown field, and the client asked for strict validation.
     """
-    unknown = [
-        *(name for name in body if name not in _FIELDS),
-        *(f"spec.{name}" for name in body.get("spec") or () if name != "value"),
-    ]
+    unknown = [name for name in body if name not in _FIELDS]
+    unknown += [f"spec.{name}" for name in body.get("spec") or () if name != "value"]
     found = [f'unknown field "{name}"' for name in unknown]
     mode = target.parameter("fieldValidation")
     if found and mode == "Strict":
         raise bad_request(f"strict decoding error: {', '.join(found)}")
-    return [] if mode == "Ignore" else found
+    if mode == "Ignore":
+        return []
+    return found
 
 
 class _Metadata(msgspec.Struct):

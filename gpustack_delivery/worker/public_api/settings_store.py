@@ -47,7 +47,6 @@ from gpustack_delivery.vocabulary.settings import (
     SIGNATURE_POLICY,
     read_unknown_seeds,
 )
-from gpustack_delivery.vocabulary.wire import present
 from gpustack_delivery.worker.public_api import targets
 from gpustack_delivery.worker.public_api.statuses import StatusError, not_found
 from gpustack_delivery.worker.settings import missing_namespaces, read_kept
@@ -71,7 +70,7 @@ class SettingsSecret:
 
     @property
     def wanted(self) -> dict[str, str]:
-        """Return the stored and the lost values, valid or not."""
+        """Return the Secret's values and those that vanished from it, without validating them."""
         return {**self.kept.lost_values, **self.stored.values}
 
 
@@ -116,14 +115,16 @@ class SettingsStore:
         return self.state(next(iter(page.items), None), page.resource_version)
 
     def state(self, secret: Json | None, version: str) -> SettingsSecret:
-        """Return the Secret's values together with the lost ones that stay in effect.
+        """Combine the Secret with the worker's saved copy, which keeps vanished values in effect.
 
         Raises:
             ApiFault: the API request failed.
         """
         stored = StoredSettings.from_wire(secret)
         kept = in_force(stored, read_kept(self._kube, self._configuration), self._environment).kept
-        own_version = secret["metadata"]["resourceVersion"] if secret else ""
+        own_version = ""
+        if secret:
+            own_version = secret["metadata"]["resourceVersion"]
         return SettingsSecret(stored, kept, version, own_version)
 
     def objects(self, current: SettingsSecret) -> dict[str, Json]:
@@ -137,30 +138,42 @@ class SettingsStore:
             if near and near.name not in stored
         }
         messages |= now.implausible
-        if warning := missing_namespaces(self._kube, values[SIGNATURE_POLICY.name]):
+        warning = missing_namespaces(self._kube, values[SIGNATURE_POLICY.name])
+        if warning:
             messages[SIGNATURE_POLICY.name] = warning
         messages |= {name: f"{loss_message([name])}; {LOSS_REMEDY}" for name in now.kept.lost}
-        if problem := self._ca_problem(values[CA_BUNDLE.name]):
+        problem = self._ca_problem(values[CA_BUNDLE.name])
+        if problem:
             messages[CA_BUNDLE.name] = f"{problem}; nothing is resolved, downloaded or collected"
-        messages |= {
-            one: text for name, text in now.invalid.items() for one in falls_back_with(name)
-        }
+        for name, message in now.invalid.items():
+            for affected in falls_back_with(name):
+                messages[affected] = message
         messages |= now.invalid
         if SIGNATURE_POLICY.name in now.invalid:
             del values[SIGNATURE_POLICY.name]
-        return {
-            setting.name: {
+        objects = {}
+        for setting in SETTINGS:
+            name = setting.name
+            metadata = {"name": name, "namespace": self.namespace}
+            if current.secret_version:
+                metadata["resourceVersion"] = current.secret_version
+            spec = {}
+            if name in stored:
+                spec["value"] = stored[name]
+            status = {}
+            if name in values:
+                status["value"] = values[name]
+            status["description"] = setting.description
+            if messages.get(name):
+                status["message"] = messages[name]
+            objects[name] = {
                 "apiVersion": _RESOURCE.api_version,
                 "kind": _RESOURCE.kind,
-                "metadata": {"name": setting.name, "namespace": self.namespace}
-                | present({"resourceVersion": current.secret_version}),
-                "spec": {"value": stored[setting.name]} if setting.name in stored else {},
-                "status": ({"value": values[setting.name]} if setting.name in values else {})
-                | {"description": setting.description}
-                | present({"message": messages.get(setting.name)}),
+                "metadata": metadata,
+                "spec": spec,
+                "status": status,
             }
-            for setting in SETTINGS
-        }
+        return objects
 
     def edit(self, edit: Edit) -> Json:
         """Validate an edit, store it unless it is a dry run, and return the Setting as it is then.
@@ -226,19 +239,22 @@ class SettingsStore:
         return get_or_none(self._kube, CSI_DRIVERS, DRIVER_NAME) is None
 
     def _write(self, name: str, value: str | None, current: SettingsSecret) -> Json:
-        encoded = None if value is None else base64.b64encode(value.encode()).decode()
-        ends = value is None and name in current.wanted
-        noted = ends and (name in KEPT_WITHOUT_A_KEY or name in current.kept.lost)
-        notes = {"annotations": reset_notes([name], noted=True)} if noted else {}
+        data = {}
+        notes = {}
+        if value is not None:
+            data[name] = base64.b64encode(value.encode()).decode()
+        elif name in current.wanted and (name in KEPT_WITHOUT_A_KEY or name in current.kept.lost):
+            # Without this annotation, the leader would take the reset for an accidental loss.
+            notes["annotations"] = reset_notes([name], noted=True)
         if current.secret_version:
             metadata = {"resourceVersion": current.secret_version, **notes}
-            patch = {"metadata": metadata, "data": {name: encoded}}
+            patch = {"metadata": metadata, "data": {name: data.get(name)}}
             return self._kube.merge_patch(SECRETS, SECRET_NAME, patch, self.namespace)
         secret = {
             "apiVersion": SECRETS.api_version,
             "kind": SECRETS.kind,
             "metadata": {"name": SECRET_NAME, "namespace": self.namespace, **notes},
-            "data": {} if encoded is None else {name: encoded},
+            "data": data,
         }
         return self._kube.create(SECRETS, secret, self.namespace)
 

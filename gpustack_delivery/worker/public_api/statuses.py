@@ -53,7 +53,9 @@ class StatusError(Exception):
             "reason": self.reason,
             "code": self.code,
         }
-        return status | {"details": self.details} if self.details else status
+        if self.details:
+            status["details"] = self.details
+        return status
 
 
 def status_response(error: StatusError) -> Response:

@@ -78,7 +78,8 @@ def _operation(operation: Mapping[str, Any]) -> Json:
     converted = {key: value for key, value in operation.items() if key != "requestBody"}
     converted["produces"] = [_JSON]
     parameters = [_parameter(one) for one in operation.get("parameters", [])]
-    if body := operation.get("requestBody"):
+    body = operation.get("requestBody")
+    if body:
         content = body["content"]
         converted["consumes"] = sorted(content)
         schemas = [_schema(media.get("schema")) for media in content.values()]
@@ -100,4 +101,6 @@ def _parameter(parameter: Mapping[str, Any]) -> Json:
 def _response(response: Mapping[str, Any]) -> Json:
     converted = {"description": response.get("description", "")}
     content = response.get("content") or {}
-    return converted | ({"schema": _schema(content[_JSON]["schema"])} if _JSON in content else {})
+    if _JSON in content:
+        converted["schema"] = _schema(content[_JSON]["schema"])
+    return converted

@@ -50,15 +50,16 @@ class TableColumn:
     type: str
     description: str
     wide: bool = False
+    format: str = ""
 
     def to_wire(self) -> Json:
         """Write the column's definition."""
         return {
             "name": self.name,
             "type": self.type,
-            "format": "name" if self.name == "Name" else "",
+            "format": self.format,
             "description": self.description,
-            "priority": 1 if self.wide else 0,
+            "priority": int(self.wide),
         }
 
 
@@ -109,11 +110,16 @@ def bad_include(include: str) -> StatusError:
 def age(seconds: float) -> str:
     """Format a duration as kubectl does, with at most two units."""
     whole = max(int(seconds), 0)
-    for limit, (big, letter), small in _STEPS:
-        if whole < limit:
-            text = f"{whole // big}{letter}"
-            rest = whole % big // small[0] if small else 0
-            return f"{text}{rest}{small[1]}" if small and rest else text
+    for limit, (unit, suffix), minor in _STEPS:
+        if whole >= limit:
+            continue
+        count, rest = divmod(whole, unit)
+        text = f"{count}{suffix}"
+        if minor:
+            minor_unit, minor_suffix = minor
+            if rest >= minor_unit:
+                text += f"{rest // minor_unit}{minor_suffix}"
+        return text
     return f"{whole // _YEAR}y"
 
 
@@ -122,7 +128,9 @@ def _age(body: Mapping[str, Any], now: float) -> str:
         created = optional_time((body.get("metadata") or {}).get("creationTimestamp"))
     except ValueError:
         created = None
-    return _UNKNOWN if created is None else age(now - created)
+    if created is None:
+        return _UNKNOWN
+    return age(now - created)
 
 
 def _artifact(body: Mapping[str, Any]) -> list[Any]:
@@ -133,12 +141,14 @@ def _artifact(body: Mapping[str, Any]) -> list[Any]:
     status = body.get("status") or {}
     resolved = status.get("resolved") or {}
     nodes = status.get("nodes") or {}
-    size = resolved.get("sizeBytes")
+    size = ""
+    if resolved.get("sizeBytes") is not None:
+        size = format_size(resolved["sizeBytes"])
     return [
         _object_name(body),
         _source((body.get("spec") or {}).get("source") or {}) + _signed_by(status),
         str(resolved.get("revision", "")).removeprefix("sha256:")[:_REVISION_LENGTH],
-        "" if size is None else format_size(size),
+        size,
         nodes.get("ready", 0),
         nodes.get("downloading", 0),
         _condition(status, "Resolved"),
@@ -153,10 +163,12 @@ def _signed_by(status: Mapping[str, Any]) -> str:
 
 def _source(source: Mapping[str, Any]) -> str:
     for kind in HubKind:
-        if isinstance(fields := source.get(kind.value), dict):
+        fields = source.get(kind.value)
+        if isinstance(fields, dict):
             return f"{kind}:{HubSource.from_wire(kind, fields).repository}"
     for member, key in (("persistentVolumeClaim", "claimName"), ("image", "reference")):
-        if isinstance(fields := source.get(member), dict):
+        fields = source.get(member)
+        if isinstance(fields, dict):
             return f"{member}:{fields.get(key, '')}"
     return _UNKNOWN
 
@@ -169,7 +181,8 @@ def _node_store(
     Rule: VW-RES-02.
     """
     status = body.get("status") or {}
-    used = (status.get("capacity") or {}).get("usedPercent")
+    percent = (status.get("capacity") or {}).get("usedPercent")
+    used = _UNKNOWN if percent is None else f"{percent}%"
     states = [entry.get("state") for entry in status.get("models") or ()]
     ready = _condition(status, "Ready")
     if ready == "True" and not node_counts(_object_name(body)):
@@ -177,7 +190,7 @@ def _node_store(
     return [
         _object_name(body),
         ready,
-        _UNKNOWN if used is None else f"{used}%",
+        used,
         states.count("Ready"),
         states.count("Downloading"),
     ]
@@ -198,7 +211,7 @@ def _condition(status: Mapping[str, Any], kind: str) -> str:
 
 
 _AGE: Final = TableColumn("Age", "string", "How long ago the object was created.", wide=True)
-_NAME: Final = TableColumn("Name", "string", "The object's name.")
+_NAME: Final = TableColumn("Name", "string", "The object's name.", format="name")
 LAYOUTS: Final[Mapping[str, TableLayout]] = {
     "modelartifacts": TableLayout(
         (
@@ -234,7 +247,7 @@ LAYOUTS: Final[Mapping[str, TableLayout]] = {
 
 
 def layouts(node_counts: Callable[[str], bool]) -> Mapping[str, TableLayout]:
-    """Return the layouts by plural, with a Ready column that asks whether a node counts.
+    """Return the layouts by plural, where Ready is Unknown for a node that is out of service.
 
     A NodeModelStore keeps its last report when its node or its plugin is gone.
     """

@@ -90,7 +90,9 @@ class RequestTarget:
         Rule: VW-AUT-01.
         """
         resource = self.served.resource
-        name = self.name or (self._selected_name if self.verb in {"list", "watch"} else "")
+        name = self.name
+        if not name and self.verb in {"list", "watch"}:
+            name = self._selected_name
         return RequestedAccess(
             self.verb, resource.group, resource.plural, self.subresource, self.namespace, name
         )
@@ -99,23 +101,28 @@ class RequestTarget:
     def _selected_name(self) -> str:
         """Return the name in a `metadata.name` field selector, as RBAC sees it."""
         key, _, name = self.parameter("fieldSelector").partition("=")
-        plain = key == "metadata.name" and not object_name_problem(name)
-        return name if plain else ""
+        if key != "metadata.name" or object_name_problem(name):
+            return ""
+        return name
 
     @property
     def timeout_seconds(self) -> int:
         """Return the `timeoutSeconds` parameter; 0 if it is missing or malformed."""
         text = self.parameter("timeoutSeconds")
-        return int(text) if re.fullmatch(r"[0-9]{1,9}", text) else 0
+        if re.fullmatch(r"[0-9]{1,9}", text):
+            return int(text)
+        return 0
 
     def parameter(self, name: str) -> str:
         """Return a query parameter, empty when absent."""
-        return next((value for key, value in self.query if key == name), "")
+        return _first_value(self.query, name, default="")
 
     def query_without(self, *names: str) -> str:
         """Return the query to forward, without these parameters."""
         kept = [(key, value) for key, value in self.query if key not in names]
-        return urlencode([*kept, ("watch", "true")] if self.verb == "watch" else kept)
+        if self.verb == "watch":
+            kept.append(("watch", "true"))
+        return urlencode(kept)
 
 
 def parse(request: Request) -> RequestTarget:
@@ -138,8 +145,8 @@ def parse(request: Request) -> RequestTarget:
     if rest[0] == "namespaces" and len(rest) >= 3:
         namespace = _name(rest[1])
         rest = rest[2:]
-    served = next((one for one in SERVED.get(group, ()) if one.resource.plural == rest[0]), None)
-    if served is None or len(rest) > 3 or (namespace and not served.resource.namespaced):
+    served = _served(group, rest[0])
+    if len(rest) > 3 or (namespace and not served.resource.namespaced):
         raise no_such_path()
     name = _name(rest[1]) if len(rest) > 1 else ""
     subresource = rest[2] if len(rest) > 2 else ""
@@ -164,7 +171,10 @@ def negotiate_format(accept: str) -> ResponseFormat:
     """
     for clause in (accept or "*/*").split(","):
         media, *parameters = (part.strip() for part in clause.split(";"))
-        named = dict(part.partition("=")[::2] for part in parameters)
+        named = {}
+        for parameter in parameters:
+            key, _, value = parameter.partition("=")
+            named[key] = value
         if media not in {"application/json", "application/*", "*/*"}:
             continue
         wanted = named.get("as", "")
@@ -180,6 +190,20 @@ def negotiate_format(accept: str) -> ResponseFormat:
     )
 
 
+def _served(group: str, plural: str) -> PublicResource:
+    for served in SERVED.get(group, ()):
+        if served.resource.plural == plural:
+            return served
+    raise no_such_path()
+
+
+def _first_value(query: Sequence[tuple[str, str]], name: str, *, default: str) -> str:
+    for key, value in query:
+        if key == name:
+            return value
+    return default
+
+
 def _name(text: str) -> str:
     if object_name_problem(text):
         raise no_such_path()
@@ -187,10 +211,14 @@ def _name(text: str) -> str:
 
 
 def _verb(method: str, query: Sequence[tuple[str, str]], *, named: bool) -> str:
-    verb = (_ON_OBJECTS if named else _ON_COLLECTIONS).get(method, "")
-    watch = next((value for key, value in query if key == "watch"), "false")
+    if named:
+        return _ON_OBJECTS.get(method, "")
+    verb = _ON_COLLECTIONS.get(method, "")
+    watch = _first_value(query, "watch", default="false")
     # The API server treats every other value as true.
-    return "watch" if verb == "list" and watch.lower() not in {"false", "0"} else verb
+    if verb == "list" and watch.lower() not in {"false", "0"}:
+        return "watch"
+    return verb
 
 
 def _methods(verbs: Sequence[str], *, named: bool) -> list[str]:

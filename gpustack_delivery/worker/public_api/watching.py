@@ -66,9 +66,12 @@ class UpstreamWatch:
         left = self._until - self._clock.monotonic()
         if left <= 0:
             return None
-        hidden = (*self._hidden, "timeoutSeconds", *(_START_PARAMETERS if version else ()))
-        query = f"{self._target.query_without(*hidden)}&timeoutSeconds={math.ceil(left)}"
-        reply = self._request(f"{query}&resourceVersion={version}" if version else query)
+        hidden = [*self._hidden, "timeoutSeconds"]
+        added = f"timeoutSeconds={math.ceil(left)}"
+        if version:
+            hidden += _START_PARAMETERS
+            added += f"&resourceVersion={version}"
+        reply = self._request(f"{self._target.query_without(*hidden)}&{added}")
         if reply.status >= 300:
             reply.close()
             raise Unreachable(f"the API server answers {reply.status}", code=reply.status)
@@ -142,7 +145,8 @@ class PublicWatchBody:
                 reply = self._upstream.reopen(self._version)
             if reply is None:
                 raise StopIteration
-            self._reply, self._lines = reply, reply.lines()
+            self._lines = reply.lines()
+            self._reply = reply
             if self._closed:  # `close` ran meanwhile and closed only the previous reply
                 reply.close()
 
@@ -158,4 +162,6 @@ def encode_event(kind: str, body: Json) -> bytes:
 
 
 def _number(version: str) -> int:
-    return int(version) if version.isascii() and version.isdigit() else 0
+    if version.isascii() and version.isdigit():
+        return int(version)
+    return 0
