@@ -128,7 +128,7 @@ class Cluster:
         self.kubectl("patch", "settings.gpustack.ai", setting, *where, "-p", patch)
 
     def metrics(self, node: str) -> str:
-        """Scrape a node's plugin."""
+        """Return the metrics of a node's plugin."""
         found = self.get("pods", namespace=NAMESPACE)["items"]
         (plugin,) = (
             one["metadata"]["name"]

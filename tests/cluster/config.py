@@ -62,7 +62,7 @@ class Config:
 
     @property
     def folder(self) -> Path:
-        """This cluster's data directory."""
+        """The folder with this cluster's data."""
         return self.downloads / "clusters" / self.name
 
     @property
@@ -93,7 +93,7 @@ class Config:
         return Path("/run/netns", f"{self.name}-{machine}")
 
     def disk(self, node: int) -> Path:
-        """Return a node's persistent directory."""
+        """Return the folder that a node keeps across restarts."""
         return self.folder / "nodes" / str(node)
 
     def environment(self) -> dict[str, str]:

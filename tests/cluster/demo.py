@@ -78,7 +78,7 @@ class ClusterDemo:
             self._screen.say(line)
 
     def _deliver(self, wanted: dict[str, Any], digest: str) -> None:
-        """Run a Pod that hashes the weights it sees, and compare."""
+        """Run a Pod that hashes its mounted weights, and compare the result with the original."""
         began = time.monotonic()
         name, namespace = wanted["metadata"]["name"], wanted["metadata"]["namespace"]
         self._cluster.kubectl("delete", "pod", name, "-n", namespace, "--ignore-not-found")

@@ -42,7 +42,7 @@ def main(folder: Path) -> None:
 
 
 def _check_host(config: Config) -> None:
-    """Make sure that the guest is the kind of host that it stands for."""
+    """Check that the virtual machine has the host features that this test is about."""
     sys.stdout.write(f"Linux {platform.release()}\n")
     for program in ("systemctl", "containerd"):
         sys.stdout.write(config.run(program, "--version").splitlines()[0] + "\n")

@@ -32,7 +32,7 @@ _WORKERS: Final = 3
 
 
 def node_image(environment: Mapping[str, str]) -> str:
-    """Return the node image that the user has chosen, "" for that of their kind."""
+    """Return the node image that the user has chosen, or "" for kind's default."""
     version = environment.get("CLUSTER_KUBERNETES", "").removeprefix("v")
     if image := environment.get("KIND_IMAGE", ""):
         return image
@@ -152,7 +152,7 @@ class KindCluster:
             self._show("Restoring the installation", *self._suite("--restore"))
 
     def run_specification(self, pytest_args: Sequence[str]) -> NoReturn:
-        """Become the suite, so that a signal reaches it and it has the time to clean up."""
+        """Replace this process with the suite, so that the suite gets signals and can clean up."""
         command = self._suite("--privileged", *pytest_args)
         if not any(arg.startswith("--hub-address") for arg in pytest_args):
             command.append(f"--hub-address={self._gateway()}")

@@ -29,7 +29,7 @@ def pod(
 def named_pod(
     name: str, namespace: str, artifact: str, node: str = "", command: str = "true"
 ) -> dict[str, Any]:
-    """Return the same Pod with only the name of an artifact, which need not exist."""
+    """Return a Pod whose volume only names an artifact, which need not exist yet."""
     return _with_volume(plain_pod(name, namespace, node, command), {"artifactName": artifact})
 
 

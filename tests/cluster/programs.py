@@ -112,7 +112,7 @@ def _complete(config: Config) -> bool:
 
 
 def _cni_plugins() -> str:
-    """Return the directory of the CNI plugins, or ""."""
+    """Return the folder of the CNI plugins, or ""."""
     found = shutil.which("bridge", path=os.pathsep.join(_CNI_FOLDERS)) or ""
     return found and str(Path(found).parent)
 

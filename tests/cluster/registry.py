@@ -70,7 +70,7 @@ class Registry:
         )
 
     def curl(self, *args: str) -> list[str]:
-        """Return a curl command that runs beside the registry, where its link is no limit."""
+        """Return a curl command that reaches the registry without passing the slow link."""
         return self.config.inside(_MACHINE, "curl", "-sSf", "--noproxy", "*", *args)
 
 

@@ -31,7 +31,7 @@ KEY = Key("release")
 
 
 def enter_control_plane(cluster: Cluster) -> None:
-    """Move this thread alone into that network."""
+    """Move the calling thread into the control plane's network namespace."""
     with cluster.config.network(CONTROL_PLANE).open() as network:
         assert ctypes.CDLL(None).setns(network.fileno(), 0) == 0
 
@@ -56,7 +56,7 @@ def bucket(cluster: Cluster, tmp_path: Path) -> Iterator[dict[str, str]]:
 
 @pytest.fixture
 def namespace(cluster: Cluster) -> Iterator[str]:
-    """Give a namespace that takes only what `KEY` has signed."""
+    """Provide a namespace that accepts only models signed with `KEY`."""
     name = cluster.namespace("bucket")
     cluster.set_setting(SIGNATURE_POLICY.name, policy(KEY.signer, namespaces=[name]))
     yield name
@@ -66,7 +66,6 @@ def namespace(cluster: Cluster) -> Iterator[str]:
 def test_the_bucket_sends_a_signed_model_once(
     cluster: Cluster, bucket: dict[str, str], namespace: str
 ) -> None:
-    """Pods that start together on two nodes read the right weights, with kubelet's Secret."""
     metadata = {"name": "ranker", "namespace": namespace}
     secret = {"apiVersion": "v1", "kind": "Secret", "stringData": servers.KEYS}
     spec = {"source": {"s3": {**bucket, "secretRef": {"name": "ranker"}}}}
@@ -96,7 +95,7 @@ def test_the_bucket_sends_a_signed_model_once(
 
 
 def test_a_service_account_needs_no_stored_key(cluster: Cluster, tmp_path: Path) -> None:
-    """With the manual's objects. Another account gets no model, and without its Role no token."""
+    """The manual's objects work, but not for another account and not without their Role."""
     own, other, ungranted = (cluster.namespace(name) for name in ("own", "other", "ungranted"))
     jwks = cluster.kubectl("get", "--raw", "/openid/v1/jwks")
     page = (ROOT / "docs/short-lived-logins.md").read_text()

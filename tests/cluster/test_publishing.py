@@ -42,7 +42,7 @@ mkdir -p dist && echo '{{"bomFormat": "CycloneDX"}}' >dist/gpustack-delivery-{VE
 
 @dataclass(frozen=True)
 class Owner:
-    """The shell of somebody who has a tagged checkout, a key and a login."""
+    """Runs commands as a publisher would, with a tagged checkout, a key and a registry login."""
 
     checkout: Path
     registry: str
@@ -112,7 +112,7 @@ def test_the_image_has_both_architectures(owner: Owner, digest: str) -> None:
 
 
 def test_a_published_version_is_not_replaced(owner: Owner, digest: str) -> None:
-    """Clusters have pinned its image, which a registry may collect once it has lost its tag."""
+    """Clusters pin the image by digest, and a registry may delete an image that loses its tag."""
     for major in ("3", "4"):
         assert "already published" in owner.run(f"make publish HELM={helm(major)}", status=2)
     image = f"{owner.registry}/gpustack-delivery:{VERSION}"

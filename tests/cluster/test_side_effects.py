@@ -64,8 +64,7 @@ def restart_controllers(cluster: Cluster) -> None:
 
 
 @pytest.mark.every_version
-def test_with_a_healthy_worker(cluster: Cluster) -> None:
-    """Namespace deletion, garbage collection, quotas and kubectl work."""
+def test_cluster_features_work_with_a_healthy_worker(cluster: Cluster) -> None:
     side_effects.check_all(cluster, namespaces=True)
     assert "FIELDS:" in cluster.kubectl("explain", "modelartifacts.spec")
     restart_controllers(cluster)
@@ -74,7 +73,7 @@ def test_with_a_healthy_worker(cluster: Cluster) -> None:
 
 @pytest.mark.every_version
 @pytest.mark.parametrize("state", [gone, hanging, restarting])
-def test_with_an_unavailable_worker(cluster: Cluster, state: _State) -> None:
+def test_cluster_features_work_with_an_unavailable_worker(cluster: Cluster, state: _State) -> None:
     """Garbage collection, quotas and kubectl work; namespace deletion completes on recovery."""
     with state(cluster):
         namespace = cluster.namespace(state.__name__)

@@ -1,4 +1,4 @@
-"""The target `cluster` of the specification still works; all of it takes too long for every run."""
+"""A smoke test of the specification's `cluster` target, whose full run takes too long."""
 
 import subprocess
 import sys
@@ -8,7 +8,7 @@ from tests.cluster.conftest import ROOT
 
 
 def test_the_cluster_target_gives_verdicts(cluster, tmp_path):
-    """One rule that needs real Pods passes, and one that needs fake nodes."""
+    """The sample has one rule that needs real Pods, and one that needs fake nodes."""
     command = [sys.executable, "-m", "pytest", "spec_tests", f"--spec-report={tmp_path}"]
     command += ["--target=cluster", "--manifest", "conformance/gpustack-delivery.toml"]
     done = subprocess.run(  # noqa: S603 - our own suite

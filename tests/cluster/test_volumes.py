@@ -11,8 +11,7 @@ from tests.cluster.waiting import eventually
 
 
 @pytest.mark.every_version
-def test_a_pod_comes_before_its_artifact(cluster: Cluster) -> None:
-    """Its pull Pod passes the restricted policy and goes; the Pod starts with the artifact."""
+def test_a_pod_created_before_its_artifact_starts_once_that_exists(cluster: Cluster) -> None:
     namespace = cluster.namespace("early")
     cluster.kubectl("label", "ns", namespace, "pod-security.kubernetes.io/enforce=restricted")
     body = named_pod("reader", namespace, "late", "node-1", "sha256sum /model/config.json")

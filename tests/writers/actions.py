@@ -121,7 +121,8 @@ class RandomActions:
             self._client.update_status(pod | {"status": pod["status"] | {"phase": phase}})
 
     def _drop_pod(self) -> None:
-        if pods := self._client.list("v1", "Pod", namespace=TEAM):
+        pods = self._client.list("v1", "Pod", namespace=TEAM)
+        if pods:
             name = self._rng.choice(pods)["metadata"]["name"]
             self._client.delete("v1", "Pod", name, namespace=TEAM)
 
@@ -144,7 +145,8 @@ class RandomActions:
         if existing and self._rng.random() < 0.3:
             self._client.delete(*kind, DRIVER)
         else:
-            metadata, spec = {"name": DRIVER}, {"attachRequired": False}
+            metadata = {"name": DRIVER}
+            spec = {"attachRequired": False}
             body = {"apiVersion": kind[0], "kind": kind[1], "metadata": metadata, "spec": spec}
             self._client.apply(body)
 
@@ -167,7 +169,8 @@ class RandomActions:
     def _break_requests(self) -> None:
         """Make the worker's next writes fail or lose their response, and trigger some."""
         effects: list[Effect] = [Conflict(), Refuse(500), Hangup(), Hangup(done=True)]
-        chosen, times = self._rng.choice(effects), self._rng.randint(1, 4)
+        chosen = self._rng.choice(effects)
+        times = self._rng.randint(1, 4)
         self._cluster.faults.add(
             chosen, verb="write", resource=self._rng.choice(_WRITTEN), times=times
         )

@@ -112,7 +112,8 @@ def _pods(snapshot: ClusterSnapshot) -> Iterator[str]:
     by_uid = {prefetch["metadata"]["uid"]: prefetch for prefetch in snapshot.prefetches.values()}
     live: Counter[tuple[str, str]] = Counter()
     for pod in snapshot.pods:
-        name, node = pod["metadata"]["name"], node_of(pod)
+        name = pod["metadata"]["name"]
+        node = node_of(pod)
         owner = by_uid.get(pod["metadata"]["ownerReferences"][0]["uid"])
         (csi,) = (volume["csi"] for volume in pod["spec"]["volumes"] if "csi" in volume)
         digest = csi["volumeAttributes"]["manifestDigest"]

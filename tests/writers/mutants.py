@@ -30,10 +30,8 @@ def trusts_its_last_list(patch: Patch) -> None:
     read = Informer._list
 
     def list_silently(informer: Any) -> None:
-        listeners, informer._listeners = (
-            informer._listeners,
-            [] if informer.synced else informer._listeners,
-        )
+        listeners = informer._listeners
+        informer._listeners = [] if informer.synced else informer._listeners
         read(informer)
         informer._listeners = listeners
 

@@ -65,7 +65,7 @@ def _is_unpinned(cluster: Cluster, digest: str) -> bool:
 
 
 def test_a_model_is_imported_repaired_and_removed(isolated: Cluster, tmp_path: Path) -> None:
-    """No Pod on the importing node waits, and the other node gets the model from there."""
+    """An imported model mounts at once, and the other node fetches it from the importing node."""
     cluster, digest = isolated, _pull(isolated, tmp_path)
     namespace = cluster.namespace("gap")
     where = ("-n", NAMESPACE, "--field-selector=spec.nodeName=node-1", "-o", "name")

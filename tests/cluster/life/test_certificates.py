@@ -57,8 +57,9 @@ def _create_error(cluster: Cluster, namespace: str) -> str:
     return ""
 
 
-def test_an_expired_certificate(cluster: Cluster) -> None:
-    """Artifact writes fail until the certificate is renewed; other workloads are unaffected."""
+def test_an_expired_certificate_blocks_only_artifact_writes_until_it_is_renewed(
+    cluster: Cluster,
+) -> None:
     namespace = cluster.namespace("written")
     _store(cluster, valid_days=1)
     install(cluster, ROOT, images(cluster.config), [f"worker.certificateSecret={_SECRET}"])

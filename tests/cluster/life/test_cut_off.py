@@ -41,8 +41,10 @@ def plugin(cluster: Cluster) -> dict[str, Any]:
     return next(one for one in on_node if "model-manager" in one["metadata"]["name"])
 
 
-def test_a_plugin_is_cut_off(cluster: Cluster, tmp_path: Path) -> None:
-    """Doctor names both faults, known models still mount, and the same process recovers."""
+def test_a_plugin_behind_a_firewall_is_diagnosed_and_recovers(
+    cluster: Cluster, tmp_path: Path
+) -> None:
+    """Cached models still mount meanwhile, and the plugin needs no restart."""
     operator, namespace = Operator(cluster, tmp_path), cluster.namespace("cut-off")
     # No other test selects these files, so node-2 has to ask its peer.
     known = resolved(cluster, namespace, "known", "demo/model", ignorePatterns=["*.safetensors"])

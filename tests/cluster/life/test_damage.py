@@ -12,8 +12,8 @@ from tests.cluster.waiting import eventually
 _READ = "sha256sum /model/config.json"
 
 
-def test_damage_heals(cluster: Cluster) -> None:
-    """After `verify`, a new Pod gets good bytes, for which one file is fetched; the old is told."""
+def test_verify_repairs_a_damaged_model_for_new_pods(cluster: Cluster) -> None:
+    """Only the damaged file is fetched again, and the Pod with the damaged copy is notified."""
     namespace = cluster.namespace("damage")
     artifact = resolved(cluster, namespace, "model", "demo/model")
     cluster.apply(pod("old", artifact, "node-1", _READ))

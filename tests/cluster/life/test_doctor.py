@@ -22,7 +22,7 @@ PROGRAMS = Path(sys.executable).parent
 
 
 class Operator:
-    """Someone with a checkout, their values and a terminal of 100 columns."""
+    """Runs doctor and its advice as an operator would, in a terminal of 100 columns."""
 
     def __init__(self, cluster: Cluster, folder: Path) -> None:
         self.cluster, self.folder = cluster, folder
@@ -54,7 +54,7 @@ class Operator:
         return re.findall(r"(?m)^(?:PROBLEM|WARNING) .*\n(?: .*\n)*", text)
 
     def told(self, *patterns: str) -> list[str]:
-        """Wait until one run has a complaint for each pattern, and return them."""
+        """Wait until one run of doctor has a finding for each pattern, and return those."""
 
         def poll() -> list[str] | None:
             said = {" ".join(one.split()): one for one in self.complaints()}
@@ -64,7 +64,7 @@ class Operator:
         return eventually(poll, f"doctor says {patterns}", lambda: "".join(self.complaints()))
 
     def follow(self, complaint: str) -> None:
-        """Paste its commands into a shell."""
+        """Run the commands that a finding recommends, in a shell."""
         commands = "".join(re.findall(r"(?m)^ {10}.*\n", complaint))
         assert commands, complaint
         self.run(commands)
@@ -97,8 +97,9 @@ def with_volume(name: str, team: str, source: dict) -> dict:
     return pod
 
 
-def test_pods_that_lack_their_model(cluster: Cluster, operator: Operator, team: str) -> None:
-    """Each has a line, also if no plugin hears of it, if it does not exist, or for others' sake."""
+def test_doctor_explains_each_pod_that_lacks_its_model(
+    cluster: Cluster, operator: Operator, team: str
+) -> None:
     size = {"storage": "1Gi"}
     common = {"accessModes": ["ReadOnlyMany"], "storageClassName": ""}
     source = {"driver": DRIVER_NAME, "volumeAttributes": {"artifactName": "model"}}
@@ -149,8 +150,9 @@ def test_pods_that_lack_their_model(cluster: Cluster, operator: Operator, team: 
     cluster.kubectl("delete", "persistentvolume", team, "--wait=false")
 
 
-def test_a_pod_that_reads_damage(cluster: Cluster, operator: Operator, team: str) -> None:
-    """Both doctors name it, and not the Pod that came after the repair."""
+def test_doctor_names_only_the_pod_that_mounts_the_damaged_copy(
+    cluster: Cluster, operator: Operator, team: str
+) -> None:
     cluster.apply(named_pod("old", team, "model", "node-2", READ))
     hashes(cluster, "old", team)
     plugins = "-l app.kubernetes.io/component=model-manager --field-selector spec.nodeName=node-2"
@@ -174,8 +176,7 @@ def test_a_pod_that_reads_damage(cluster: Cluster, operator: Operator, team: str
     operator.until_healthy()
 
 
-def test_objects_that_are_absent_changed_or_held(operator: Operator) -> None:
-    """No list in doctor names these objects."""
+def test_doctor_reports_missing_changed_and_terminating_objects(operator: Operator) -> None:
     assert not [one for one in operator.complaints() if " objects: " in one]
     held = """-p '{"metadata":{"finalizers":["example.com/backup"]}}'"""
     operator.run(f"""
@@ -196,8 +197,7 @@ def test_objects_that_are_absent_changed_or_held(operator: Operator) -> None:
     assert not [one for one in operator.complaints() if " objects: " in one]
 
 
-def test_a_worker_that_is_scaled_away(operator: Operator) -> None:
-    """The emergency command for the public API is undone by the next advice."""
+def test_doctor_guides_the_recovery_of_a_worker_scaled_to_zero(operator: Operator) -> None:
     operator.run(f"kubectl scale deployment -n {NAMESPACE} {RELEASE}-worker --replicas=0")
     scaled, blocked = operator.told("worker: it has no replicas", "blocks namespace deletion")
     operator.follow(blocked)
@@ -206,10 +206,9 @@ def test_a_worker_that_is_scaled_away(operator: Operator) -> None:
     operator.until_healthy()
 
 
-def test_a_policy_that_refuses_the_workers_writes(
+def test_doctor_reports_a_policy_that_refuses_the_workers_writes(
     cluster: Cluster, operator: Operator, team: str
 ) -> None:
-    """Only the alert for a failing controller knew of it."""
     kind = {"apiVersion": "admissionregistration.k8s.io/v1", "metadata": {"name": team}}
     rule = {"apiGroups": [GROUP], "apiVersions": ["*"], "operations": ["UPDATE"]}
     policy = {
@@ -230,8 +229,9 @@ def test_a_policy_that_refuses_the_workers_writes(
     cluster.kubectl("delete", "validatingadmissionpolicy,validatingadmissionpolicybinding", team)
 
 
-def test_a_crd_that_is_being_deleted(cluster: Cluster, operator: Operator, team: str) -> None:
-    """The administrator is not told to become one, and a waiting Pod starts afterwards."""
+def test_doctor_guides_the_recovery_of_a_crd_that_is_being_deleted(
+    cluster: Cluster, operator: Operator, team: str
+) -> None:
     name = f"modelartifacts.v1alpha1.{GROUP}"
     held = """'{"metadata":{"finalizers":["example.com/backup"]}}'"""
     operator.run(f"""
@@ -247,8 +247,9 @@ def test_a_crd_that_is_being_deleted(cluster: Cluster, operator: Operator, team:
     assert hashes(cluster, "waiting", team)
 
 
-def test_the_releases_namespace_is_deleted(cluster: Cluster, operator: Operator) -> None:
-    """One line has the whole way back, and another brings the Settings back."""
+def test_doctor_guides_the_recovery_of_the_deleted_release_namespace(
+    cluster: Cluster, operator: Operator
+) -> None:
     cluster.kubectl("delete", "namespace", NAMESPACE, "--wait=false")
     (complaint,) = operator.told(f"namespace: {NAMESPACE} is being deleted")
     assert "".join(operator.complaints()).count("helm ") == 1

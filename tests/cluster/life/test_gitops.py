@@ -34,7 +34,7 @@ _ASK = (
 
 
 def manifests(namespace: str, revision: str, patterns: list[str]) -> list[Json]:
-    """Return the page's objects, with a model and an engine that the cluster has."""
+    """Return the objects of docs/gitops.md, with a model and an engine that the cluster has."""
     blocks = re.findall(r"```yaml\n(.*?)```", _PAGE.read_text("utf-8"), re.DOTALL)
     (text,) = (block for block in blocks if "kind: Deployment" in block)
     text = text.replace("team-a", namespace).replace("qwen-r1", f"qwen-{revision}")
@@ -57,7 +57,7 @@ def apply(cluster: Cluster, objects: Sequence[Json]) -> None:
 
 
 def sync(cluster: Cluster, objects: Sequence[Json]) -> None:
-    """Apply wave after wave, each once the one before is healthy."""
+    """Apply the objects by sync wave, and wait for each wave to be healthy before the next."""
 
     def wave(body: Json) -> int:
         return int(body["metadata"].get("annotations", {}).get("argocd.argoproj.io/sync-wave", 0))
@@ -71,7 +71,7 @@ def sync(cluster: Cluster, objects: Sequence[Json]) -> None:
 
 
 def test_revisions_are_switched_without_a_failed_request(cluster: Cluster) -> None:
-    """The first model, a new revision, the pruning of the old one, and the revert of all that."""
+    """The test deploys a model, switches revisions, prunes the old one, and reverts it all."""
     namespace = cluster.namespace("gitops")
     first, second = manifests(namespace, "r1", ["*.json"]), manifests(namespace, "r2", ["*"])
     with pytest.raises(ProgramFailed, match=r"docs/gitops\.md"):
@@ -99,8 +99,7 @@ def test_revisions_are_switched_without_a_failed_request(cluster: Cluster) -> No
         cluster.kubectl("delete", "modelstore", "gpu", "--ignore-not-found")
 
 
-def test_a_pod_survives_a_new_uid_and_a_reboot(cluster: Cluster) -> None:
-    """Its artifact was pruned and came back while it ran."""
+def test_a_pod_survives_a_recreated_artifact_and_a_reboot(cluster: Cluster) -> None:
     namespace = cluster.namespace("recreated")
     read = "while sha256sum /model/config.json; do sleep 1; done"
     cluster.apply(named_pod("reader", namespace, "model", "node-2", read))

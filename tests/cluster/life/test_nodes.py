@@ -32,8 +32,9 @@ def kill_plugin(cluster: Cluster, node: int) -> None:
         os.kill(process, signal.SIGKILL)
 
 
-def test_a_node_reboots(cluster: Cluster, artifact: dict[str, Any]) -> None:
-    """After a hard reboot the Pod restarts with the cached model, and the worker answers."""
+def test_a_pod_restarts_with_its_cached_model_after_a_hard_reboot(
+    cluster: Cluster, artifact: dict[str, Any]
+) -> None:
     namespace = artifact["metadata"]["namespace"]
     cluster.apply(pod("reader", artifact, "node-2", _READ))
     hashes(cluster, "reader", namespace)
@@ -66,7 +67,6 @@ def test_a_mount_survives_killing_kubelet_and_plugin(
 
 
 def test_a_download_survives_killing_the_plugin(cluster: Cluster) -> None:
-    """The download resumes, and the Pod gets its model."""
     namespace = cluster.namespace("interrupted")
     artifact = resolved(cluster, namespace, "large", "demo/large")
     size = artifact["status"]["resolved"]["sizeBytes"]
@@ -96,8 +96,8 @@ def test_a_mount_survives_a_plugin_rollout(cluster: Cluster, artifact: dict[str,
     cluster.kubectl("delete", "pod", "reader", "-n", namespace, "--timeout=10m")
 
 
-def test_a_pod_arrives_before_the_plugin(cluster: Cluster) -> None:
-    """No call returns mere progress, which would cost the Pod another of kubelet's pauses."""
+def test_a_pod_that_arrives_before_the_plugin_gets_its_model(cluster: Cluster) -> None:
+    """No mount call may end with only a progress report, because kubelet would back off again."""
     namespace = cluster.namespace("early")
     artifact = resolved(cluster, namespace, "model", "demo/model", allowPatterns=["config.json"])
 
@@ -123,8 +123,9 @@ def test_a_pod_arrives_before_the_plugin(cluster: Cluster) -> None:
     cluster.kubectl("rollout", "status", _PLUGINS, "-n", NAMESPACE, "--timeout=10m")
 
 
-def test_a_node_is_drained(cluster: Cluster, artifact: dict[str, Any]) -> None:
-    """A drain evicts the Pod, while the plugin and a worker stay available."""
+def test_a_drain_evicts_the_pod_and_leaves_plugin_and_worker_available(
+    cluster: Cluster, artifact: dict[str, Any]
+) -> None:
     namespace = artifact["metadata"]["namespace"]
     cluster.apply(pod("reader", artifact, "node-1", _READ))
     hashes(cluster, "reader", namespace)
@@ -138,8 +139,9 @@ def test_a_node_is_drained(cluster: Cluster, artifact: dict[str, Any]) -> None:
         cluster.kubectl("uncordon", "node-1")
 
 
-def test_a_pod_is_deleted_by_force(cluster: Cluster, artifact: dict[str, Any]) -> None:
-    """The Pod's volume is unmounted."""
+def test_the_volume_of_a_force_deleted_pod_is_unmounted(
+    cluster: Cluster, artifact: dict[str, Any]
+) -> None:
     namespace = artifact["metadata"]["namespace"]
     cluster.apply(pod("reader", artifact, "node-1", _READ))
     hashes(cluster, "reader", namespace)

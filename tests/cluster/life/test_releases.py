@@ -20,8 +20,9 @@ _BLOCK = re.compile(r"^## Removing\n.*?^```sh\n(kubectl delete.*?)^```", re.MULT
 
 
 @pytest.mark.parametrize("commit", [RELEASES[0], RELEASES[-1]], ids=["first", "latest"])
-def test_upgrade_and_rollback(empty_cluster: Cluster, tmp_path: Path, commit: str) -> None:
-    """Objects and caches survive an upgrade from a release and a rollback."""
+def test_objects_and_caches_survive_an_upgrade_and_a_rollback(
+    empty_cluster: Cluster, tmp_path: Path, commit: str
+) -> None:
     cluster = empty_cluster
     old = released(ROOT, tmp_path, commit)
     old_images = build(cluster.config, old)
@@ -49,8 +50,8 @@ def test_upgrade_and_rollback(empty_cluster: Cluster, tmp_path: Path, commit: st
     assert cluster.received("node-1").total() == 0
 
 
-def test_removal(cluster: Cluster) -> None:
-    """Reinstalling frees Pods stuck after an uninstall; the documented steps leave nothing."""
+def test_the_documented_removal_leaves_nothing_behind(cluster: Cluster) -> None:
+    """Pods that are stuck after an uninstall are freed by installing again."""
     namespace = cluster.namespace("removal")
     artifact = resolved(cluster, namespace, "model", "demo/model")
     cluster.apply(pod("reader", artifact, "node-1", _READ))

@@ -1,4 +1,4 @@
-"""A Secret, a cache's files or a cache's disk go away, and nothing fails by itself."""
+"""Losses that cause no error by themselves: of a Secret, a cache's files or a cache's disk."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def own(kind, name, namespace, spec):
 
 
 def test_a_policy_outlives_its_secret(cluster: Cluster) -> None:
-    """Policy and mirror hold for a new worker too, until they are reset or stored again."""
+    """Lost Settings stay in force, even for a new worker, until they are reset or stored again."""
     namespace = cluster.namespace("signed")
     policy = json.dumps({"namespaces": [namespace], "signers": []})
     cluster.set_setting(SIGNATURE_POLICY.name, policy)
@@ -97,8 +97,9 @@ def test_a_policy_outlives_its_secret(cluster: Cluster) -> None:
     assert SIGNATURE_POLICY.name in said
 
 
-def test_an_emptied_cache(cluster: Cluster) -> None:
-    """Unprompted, the Pod is told and the pinned model comes back; a removed root is replaced."""
+def test_an_emptied_cache_is_reported_and_its_pinned_model_is_downloaded_again(
+    cluster: Cluster,
+) -> None:
     namespace = cluster.namespace("emptied")
     artifact = resolved(cluster, namespace, "model", "demo/model")
     cluster.apply(pod("reader", artifact, "node-1", _READ))
@@ -163,8 +164,8 @@ def require(cluster, mount):
     cluster.kubectl("rollout", "status", "-n", NAMESPACE, plugins, "--timeout=5m")
 
 
-def test_a_missing_disk(cluster: Cluster, disks: str) -> None:
-    """The move to the root disk is named; with a required mount the plugin waits instead."""
+def test_a_missing_cache_disk_is_reported(cluster: Cluster, disks: str) -> None:
+    """The cache falls back to the root disk, unless a mount is required: then the plugin waits."""
     namespace = cluster.namespace("disk")
     artifact = resolved(cluster, namespace, "model", "demo/model")
     cluster.apply(pod("first", artifact, "node-2", _READ))  # An empty cache may move unreported.

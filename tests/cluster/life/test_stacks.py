@@ -84,14 +84,14 @@ def injected(cluster):
 
 
 def dry_run(cluster, pod):
-    """Return the Pod as it would be stored, or the refusal."""
+    """Return a Pod as the API server would store it, or the error with which it is refused."""
     try:
         return cluster.kubectl("create", "--dry-run=server", "-ojson", "-f-", stdin=json.dumps(pod))
     except ProgramFailed as refusal:
         return str(refusal)
 
 
-def test_a_claim_that_another_webhook_adds(cluster, injected):
+def test_a_claim_name_that_another_webhook_adds_is_replaced(cluster, injected):
     """The Pod is refused until the artifact exists, and then reads the model."""
     pod = plain_pod("engine", injected, command="sha256sum /mnt/models/config.json")
     eventually(lambda: "there is no ModelArtifact model" in dry_run(cluster, pod), "the refusal")
@@ -106,7 +106,7 @@ def test_a_claim_that_another_webhook_adds(cluster, injected):
 
 
 def test_pods_fill_the_warm_node_first(cluster):
-    """Eight replicas fit there and go there, the ninth goes elsewhere; a hung worker stops none."""
+    """The ninth replica does not fit there and goes elsewhere. A hung worker blocks no Pod."""
     namespace = cluster.namespace("warm")
     for node in ("node-1", "node-2"):
         patch = json.dumps({"status": {"capacity": {SLOT: "8"}, "allocatable": {SLOT: "8"}}})

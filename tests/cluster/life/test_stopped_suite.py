@@ -25,7 +25,7 @@ def state(cluster):
 
 @pytest.fixture
 def start(cluster, tmp_path):
-    """Give what starts the suite, and compare the cluster afterwards."""
+    """Yield a function that starts the suite, then check that the cluster is unchanged."""
 
     def start(*options):
         command = [sys.executable, "-m", "spec_tests.targets.cluster.run", f"--report={tmp_path}"]
@@ -40,8 +40,7 @@ def start(cluster, tmp_path):
     assert "conformance" not in cluster.kubectl("get", "pods,secrets", "-n", NAMESPACE)
 
 
-def test_a_stopped_run_brings_the_programs_back(cluster, start):
-    """SIGTERM comes while both are set aside and a test has a plugin of its own."""
+def test_a_run_stopped_by_sigterm_restores_the_worker_and_the_plugin(cluster, start):
     with start("--part=plugin", "--rule=NS-RES-19", "--workers=1") as suite:
         eventually(
             lambda: "conformance-plugin-" in cluster.kubectl("get", "pods", "-n", NAMESPACE),
@@ -52,7 +51,7 @@ def test_a_stopped_run_brings_the_programs_back(cluster, start):
 
 
 def test_a_killed_run_is_undone_by_the_next(cluster, start):
-    """It dies while the Settings name its hub and a test's finalizer holds an artifact."""
+    """The run is killed while the Settings name its hub and a finalizer holds an artifact."""
     with start("--part=worker", "-k", "unchanged_spec_skips_validation") as suite:
         eventually(
             lambda: SUITE_FINALIZER in cluster.kubectl("get", "modelartifacts", "-A", "-o=json"),

@@ -90,8 +90,9 @@ def reset(cluster, name):
     [f"{_FOLDER}/csi.sock", _FOLDER, f"/var/lib/kubelet/plugins_registry/{DRIVER_NAME}-reg.sock"],
     ids=["socket", "folder", "registration"],
 )
-def test_a_deleted_socket(cluster: Cluster, team: str, lost: str) -> None:
-    """Pods start and end on the node again, and nobody has restarted anything."""
+def test_the_plugin_recovers_from_a_deleted_socket_without_a_restart(
+    cluster: Cluster, team: str, lost: str
+) -> None:
     artifact = resolved(cluster, team, "model", "demo/model")
     cluster.apply(pod("before", artifact, "node-1", _READ))
     good = hashes(cluster, "before", team)
@@ -101,8 +102,7 @@ def test_a_deleted_socket(cluster: Cluster, team: str, lost: str) -> None:
     cluster.kubectl("delete", "pod", "before", "after", "-n", team, "--timeout=5m")
 
 
-def test_a_policy_for_a_misspelled_namespace(cluster: Cluster) -> None:
-    """The Setting, an Event and doctor name it."""
+def test_a_policy_for_a_misspelled_namespace_is_reported(cluster: Cluster) -> None:
     name = SIGNATURE_POLICY.name
     cluster.set_setting(name, "namespaces: [prodution]\nsigners: []")
     try:
@@ -117,8 +117,9 @@ def test_a_policy_for_a_misspelled_namespace(cluster: Cluster) -> None:
         reset(cluster, name)
 
 
-def test_a_policy_refuses_the_warm_up_pods(cluster: Cluster, team: str) -> None:
-    """The prefetch quotes the policy and downloads nowhere, until the policy is deleted."""
+def test_a_prefetch_reports_the_policy_that_refuses_its_warm_up_pods(
+    cluster: Cluster, team: str
+) -> None:
     kind = {"apiVersion": "admissionregistration.k8s.io/v1", "metadata": {"name": team}}
     rule = {"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"]}
     policy = {
@@ -153,8 +154,9 @@ def test_a_policy_refuses_the_warm_up_pods(cluster: Cluster, team: str) -> None:
     until_reason(cluster, team, "warm", "Available", "MinReadyReached")
 
 
-def test_a_node_without_its_plugin(cluster: Cluster, team: str) -> None:
-    """A rollout changes nothing. After a mistyped nodeSelector the node stops counting."""
+def test_a_node_stops_counting_when_it_loses_its_plugin_but_not_in_a_rollout(
+    cluster: Cluster, team: str
+) -> None:
     assert prefetch(cluster, team, "warm")
     before = until_reason(cluster, team, "warm", "Available", "MinReadyReached")
     cluster.kubectl("rollout", "restart", _PLUGINS, "-n", NAMESPACE)
@@ -176,8 +178,9 @@ def test_a_node_without_its_plugin(cluster: Cluster, team: str) -> None:
     until_reason(cluster, team, "warm", "Available", "MinReadyReached")
 
 
-def test_a_node_that_is_powered_off(cluster: Cluster, team: str) -> None:
-    """Its copy makes neither an old nor a new prefetch available, until it is back."""
+def test_the_copy_on_a_powered_off_node_makes_no_prefetch_available(
+    cluster: Cluster, team: str
+) -> None:
     assert prefetch(cluster, team, "old")
     until_reason(cluster, team, "old", "Available", "MinReadyReached")
     nodes.stop(cluster.config, 2)
@@ -195,8 +198,9 @@ def test_a_node_that_is_powered_off(cluster: Cluster, team: str) -> None:
 
 
 @pytest.mark.usefixtures("disks")
-def test_other_data_fills_the_disk(cluster: Cluster, team: str) -> None:
-    """The Pod's event and the node's condition say how much it is."""
+def test_a_full_disk_is_reported_with_the_size_of_the_other_data(
+    cluster: Cluster, team: str
+) -> None:
     on_node(cluster, 2, "fallocate -l 900M /run/disk/other")
     try:
         cluster.apply(pod("reader", resolved(cluster, team, "model", "demo/model"), "node-2"))
@@ -211,8 +215,7 @@ def test_other_data_fills_the_disk(cluster: Cluster, team: str) -> None:
         cluster.kubectl("delete", "pod", "reader", "-n", team, "--ignore-not-found")
 
 
-def test_mistyped_settings_are_undone(cluster: Cluster, team: str) -> None:
-    """Removing an invalid policy suffices. For an endpoint, doctor's command ends it."""
+def test_mistyped_settings_can_be_undone(cluster: Cluster, team: str) -> None:
 
     def artifact(kind):
         return condition(cluster.get(f"modelartifacts.{GROUP}", "model", team), kind)

@@ -59,7 +59,7 @@ def demo(*arguments: str, environment: dict[str, str] | None = None) -> tuple[in
 
 @pytest.mark.needs("huggingface.co")
 def test_the_default_model_arrives_from_hugging_face() -> None:
-    """The only test that leaves this machine: the public hub sends the real model once."""
+    """This is the only test that leaves this machine: it downloads from the public hub."""
     status, output, stderr = demo("--json")
     assert (status, stderr) == (0, "")
     outcome = json.loads(output.splitlines()[-1])
@@ -94,8 +94,7 @@ def test_a_private_repository_arrives_through_a_proxy(tmp_path: Path) -> None:
     assert outcome["hubBytes"] == outcome["peerBytes"] == sent_bytes == (5 << 20) + 2
 
 
-def test_the_default_gives_way_to_a_generated_model_without_a_hub(hub: HuggingFaceHub) -> None:
-    """One line says so, the outcome too, and the summary fits a screen."""
+def test_without_a_hub_a_generated_model_replaces_the_default(hub: HuggingFaceHub) -> None:
     hub.stop()
     status, output, stderr = demo("--json", environment={"COLUMNS": "80"})
     assert (status, stderr) == (0, "")
@@ -119,20 +118,18 @@ def test_the_default_gives_way_to_a_generated_model_without_a_hub(hub: HuggingFa
     ],
 )
 @pytest.mark.usefixtures("hub")
-def test_what_the_hub_does_not_give_ends_in_one_line(
+def test_a_hubs_refusal_ends_the_demo_with_one_error_line(
     arguments: tuple[str, ...], status: int, message: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """A hub that answers is no reason to deliver another model."""
     assert main(["demo", *arguments]) == status
     out, err = capsys.readouterr()
     assert (out, err.count("\n")) == ("", 1)
     assert message in err
 
 
-def test_a_named_repository_is_never_replaced(
+def test_a_named_repository_is_never_replaced_by_a_generated_model(
     hub: HuggingFaceHub, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Without a hub the demo fails, and names the flag that needs none."""
     hub.stop()
     assert main(["demo", "org/open"]) == 1
     out, err = capsys.readouterr()
@@ -149,8 +146,7 @@ def test_a_failed_download_ends_in_one_line(hub: HuggingFaceHub) -> None:
     assert "the download on node-a failed: " in stderr
 
 
-def test_odd_names_are_delivered_like_any_other(tmp_path: Path) -> None:
-    """Names that URLs must escape are delivered, on an ASCII terminal too."""
+def test_file_names_that_urls_must_escape_are_delivered(tmp_path: Path) -> None:
     for name in ("we ird#1.txt", "100%.txt", "sub dir/😀+é?.bin", "model.safetensors"):
         file = tmp_path / name
         file.parent.mkdir(exist_ok=True)
@@ -173,7 +169,6 @@ def test_odd_names_are_delivered_like_any_other(tmp_path: Path) -> None:
 
 
 def test_sigterm_leaves_nothing_behind() -> None:
-    """The demo removes its temporary folders when it is stopped halfway, and says so."""
     with (
         TemporaryDirectory(prefix="demo-") as temporary,  # a socket's path must stay short
         subprocess.Popen(  # noqa: S603 - the project's own command
@@ -247,7 +242,6 @@ def test_invalid_file_names_are_rejected_first(
 
 
 def test_socket_paths_that_are_too_long_are_refused(tmp_path: Path) -> None:
-    """A temporary folder deeper than a socket's path may be gets one line, and nothing is left."""
     model = tmp_path / "model"
     model.mkdir()
     (model / "config.json").write_text("{}")

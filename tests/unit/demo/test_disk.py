@@ -24,17 +24,15 @@ def _temporary_files_in_memory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setenv("TMPDIR", str(tmp_path))
 
 
-def test_only_a_small_model_goes_into_memory(tmp_path: Path) -> None:
-    """A larger one is refused, with what to do."""
+def test_only_a_small_model_may_be_kept_on_a_tmpfs(tmp_path: Path) -> None:
     assert disk.choose_folder(1024) == tmp_path
     with pytest.raises(HostFault, match="is in memory: set TMPDIR"):
         disk.choose_folder(1025)
 
 
-def test_a_large_model_goes_to_the_second_folder(
+def test_a_large_model_goes_to_the_fallback_folder_if_none_was_chosen(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """That is for a user who has not chosen a folder."""
     (second := tmp_path / "var").mkdir()
     monkeypatch.setattr(disk, "_LARGE_TEMPORARY", second)
     monkeypatch.setattr(disk, "_is_in_memory", lambda folder: folder != second)
@@ -43,7 +41,6 @@ def test_a_large_model_goes_to_the_second_folder(
 
 
 def test_too_little_disk_is_refused(tmp_path: Path) -> None:
-    """The line says what is needed and what is free."""
     (tmp_path / "mountinfo").write_text("")
     with pytest.raises(HostFault, match=r"need 1048576\.0 TiB of disk, but .* has .* free"):
         disk.choose_folder(1 << 60)

@@ -1,4 +1,4 @@
-"""What the demo reads through a mount."""
+"""The demo's checks of the files that it reads through a mount."""
 
 from __future__ import annotations
 
@@ -10,7 +10,6 @@ from gpustack_delivery.vocabulary.patterns import Patterns
 
 
 def test_a_changed_byte_is_noticed(tmp_path: Path) -> None:
-    """That holds for both kinds of hash that Hugging Face lists."""
     for name in ("config.json", WEIGHTS):
         (tmp_path / name).write_bytes(b"right")
     entries = list(read_folder(tmp_path, Patterns()))
@@ -22,7 +21,6 @@ def test_a_changed_byte_is_noticed(tmp_path: Path) -> None:
 
 
 def test_tensors_are_counted_from_the_header(tmp_path: Path) -> None:
-    """A file that is not safetensors has none."""
     generate_model(tmp_path)
     assert tensor_sizes(tmp_path / WEIGHTS) == [2048 * 2048] * 16
     assert tensor_sizes(tmp_path / "config.json") == []

@@ -88,7 +88,7 @@ class Api:
 
 @pytest.fixture
 def api() -> Iterator[Api]:
-    """Yield a serving API."""
+    """Yield a running fake API server."""
     made = Api()
     with made.server:
         yield made
@@ -154,13 +154,11 @@ def test_a_failed_kubeconfig_reload_keeps_the_old_configuration(api: Api, tmp_pa
 
 
 def test_connecting_needs_a_service_account_or_a_kubeconfig(tmp_path: Path) -> None:
-    """The message names the remedy."""
     with pytest.raises(ConfigurationFault, match="name a kubeconfig"):
         connect(account=tmp_path, environment={})
 
 
 def test_each_call_has_its_method_path_query_and_body(api: Api, kube: KubeClient) -> None:
-    """The wire form of every verb."""
     kube.create(CONFIG_MAPS, OBJECT)
     kube.update(CONFIG_MAPS, OBJECT, subresource="status")
     kube.apply(NODE_MODEL_STORES, {"metadata": {"name": "n"}}, field_manager="me")
@@ -185,13 +183,16 @@ def test_each_call_has_its_method_path_query_and_body(api: Api, kube: KubeClient
     assert json.loads(delete.body)["preconditions"] == {"uid": "u"}
 
 
-def test_a_page_names_its_items_and_the_next_page(api: Api, kube: KubeClient) -> None:
+def test_a_page_has_the_kind_of_its_items_and_the_continue_token(
+    api: Api, kube: KubeClient
+) -> None:
     """Items of built-in lists lack their kind on the wire."""
     api.respond = lambda _request: json_response(
         {"metadata": {"resourceVersion": "7", "continue": "x"}, "items": [OBJECT]}
     )
     page = kube.list_page(ListSelection(CONFIG_MAPS, "ns", field_selector="metadata.name=a"), "t")
-    assert (page.resource_version, page.continue_token) == ("7", "x")
+    assert page.resource_version == "7"
+    assert page.continue_token == "x"
     assert page.items[0]["kind"] == "ConfigMap"
     assert dict(parse_qsl(api.requests[0].query)) == {
         "limit": "500",
@@ -215,7 +216,7 @@ def test_a_page_names_its_items_and_the_next_page(api: Api, kube: KubeClient) ->
         (302, "", Invalid),
     ],
 )
-def test_a_status_becomes_its_fault(
+def test_each_error_status_maps_to_its_fault_class(
     api: Api, kube: KubeClient, code: int, reason: str, kind: type[ApiFault]
 ) -> None:
     """The server's message may name tenants, so it goes only into the detail."""
@@ -241,7 +242,8 @@ def test_retry_after_is_parsed_and_capped(api: Api, kube: KubeClient) -> None:
         )
         with pytest.raises(ApiFault) as caught:
             kube.get(CONFIG_MAPS, "a", "ns")
-        assert (caught.value.retry_after_seconds, caught.value.detail) == (expected, "not a Status")
+        assert caught.value.retry_after_seconds == expected
+        assert caught.value.detail == "not a Status"
     assert len(api.requests) == 4  # the client does not retry
 
 
@@ -300,7 +302,6 @@ def test_a_watch_yields_changes_until_the_server_ends_it(api: Api, kube: KubeCli
 
 
 def test_an_expired_resource_version_is_gone(api: Api, kube: KubeClient) -> None:
-    """The 410 may be an ERROR event or the response's status."""
     watching(api, event("ERROR", {"kind": "Status", "code": 410, "reason": "Expired"}))
     with pytest.raises(Gone):
         list(kube.watch(ListSelection(CONFIG_MAPS, "ns"), "5"))
@@ -310,14 +311,12 @@ def test_an_expired_resource_version_is_gone(api: Api, kube: KubeClient) -> None
 
 
 def test_a_malformed_event_ends_the_watch(api: Api, kube: KubeClient) -> None:
-    """It raises instead of being skipped."""
     watching(api, b"garbage\n")
     with pytest.raises(Unreachable, match="not an event"):
         list(kube.watch(ListSelection(CONFIG_MAPS, "ns"), "5"))
 
 
 def test_close_ends_a_watch_that_is_waiting(api: Api, kube: KubeClient) -> None:
-    """`close` from another thread wakes a blocked reader."""
     hold = threading.Event()
     watching(api, event("ADDED", OBJECT), hold=hold)
     watch = kube.watch(ListSelection(CONFIG_MAPS, "ns"), "5")

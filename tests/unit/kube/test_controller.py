@@ -42,7 +42,6 @@ def running(reconcile: Reconcile, clock: ManualClock, threads: int = 2) -> Itera
 
 
 def test_every_key_is_reconciled_and_observed() -> None:
-    """Each enqueued key is reconciled and reported to the observer."""
     seen: list[Key] = []
     observer = RecordingObserver()
     controller = Controller("test", seen.append, ManualClock(), observer, threads=2)
@@ -66,7 +65,8 @@ def test_namespaces_take_turns() -> None:
 
 def test_a_key_is_never_reconciled_concurrently() -> None:
     """A key enqueued during its reconcile is reconciled exactly once more."""
-    entered, release = threading.Event(), threading.Event()
+    entered = threading.Event()
+    release = threading.Event()
     lock = threading.Lock()
     active = [0, 0]  # now, most
     reconciles: list[Key] = []
@@ -94,8 +94,7 @@ def test_a_key_is_never_reconciled_concurrently() -> None:
     assert active[1] == 2  # A and B, never A and A
 
 
-def test_the_earliest_delay_wins() -> None:
-    """Of several delays for one key, the shortest wins."""
+def test_the_shortest_of_several_delays_for_a_key_wins() -> None:
     seen: list[Key] = []
     clock = ManualClock()
     with running(seen.append, clock) as controller:
@@ -138,7 +137,6 @@ def test_failures_back_off_exponentially() -> None:
 
 
 def test_retry_after_is_respected() -> None:
-    """The retry waits for the server's Retry-After."""
     times: list[float] = []
     clock = SteppedClock()
 
@@ -160,11 +158,13 @@ def test_a_stale_cache_is_a_failure_only_when_repeated(
     fault: DeliveryError, caplog: pytest.LogCaptureFixture
 ) -> None:
     """NotFound and Conflict count as failures from the second in a row."""
-    clock, observer = SteppedClock(), RecordingObserver()
+    clock = SteppedClock()
+    observer = RecordingObserver()
     faults: list[DeliveryError | None] = [fault, None, fault, fault, None]
 
     def reconcile(_key: Key) -> None:
-        if (raised := faults.pop(0)) is not None:
+        raised = faults.pop(0)
+        if raised is not None:
             raise raised
 
     controller = Controller("test", reconcile, clock, observer, threads=1)
@@ -184,7 +184,8 @@ def test_a_stale_cache_is_a_failure_only_when_repeated(
 
 def test_stop_waits_for_running_reconciles() -> None:
     """The running reconcile finishes, and the queued one never starts."""
-    entered, release = threading.Event(), threading.Event()
+    entered = threading.Event()
+    release = threading.Event()
     ended: list[Key] = []
 
     def reconcile(key: Key) -> None:
@@ -206,6 +207,5 @@ def test_stop_waits_for_running_reconciles() -> None:
     assert len(ended) == 1
 
 
-def test_stop_before_start() -> None:
-    """A controller that never ran stops at once."""
+def test_stop_is_safe_before_start() -> None:
     Controller("test", lambda _key: None, ManualClock(), RecordingObserver()).stop()

@@ -14,14 +14,16 @@ ARTIFACT = Metadata("model", "team", "uid-1")
 
 def test_a_repeated_event_is_counted() -> None:
     """The same Event twice is one object with a count; another message is another object."""
-    kube, clock = EmulatedKube(), ManualClock()
+    kube = EmulatedKube()
+    clock = ManualClock()
     events = EventRecorder(kube, clock)
     events.record(MODEL_ARTIFACTS, ARTIFACT, WARNING, "AccessDenied", "HTTP 403")
     clock.advance(60)
     events.record(MODEL_ARTIFACTS, ARTIFACT, WARNING, "AccessDenied", "HTTP 403")
     events.record(MODEL_ARTIFACTS, ARTIFACT, NORMAL, "Resolved", "x" * 5000)
     denied, resolved = sorted(kube.all(EVENTS), key=lambda event: event["reason"])
-    assert (denied["count"], denied["type"]) == (2, "Warning")
+    assert denied["count"] == 2
+    assert denied["type"] == "Warning"
     assert denied["firstTimestamp"] < denied["lastTimestamp"]
     assert denied["metadata"]["namespace"] == "team"
     assert denied["involvedObject"] == {
@@ -35,7 +37,6 @@ def test_a_repeated_event_is_counted() -> None:
 
 
 def test_cluster_scoped_objects_have_their_events_in_default() -> None:
-    """This follows Kubernetes' convention."""
     kube = EmulatedKube()
     EventRecorder(kube, ManualClock()).record(
         NODE_MODEL_STORES, Metadata("n"), WARNING, "Bad", "why"
@@ -64,8 +65,7 @@ def test_a_failed_write_is_ignored() -> None:
     assert len(kube.all(EVENTS)) == 1
 
 
-def test_memory_is_bounded() -> None:
-    """However many different Events there are, only the latest are remembered."""
+def test_only_the_latest_events_are_remembered() -> None:
     kube = EmulatedKube()
     events = EventRecorder(kube, ManualClock())
     for number in range(600):

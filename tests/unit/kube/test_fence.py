@@ -25,7 +25,6 @@ WRITES: dict[str, Callable[[FencedKube], object]] = {
 
 @pytest.mark.parametrize("write", WRITES.values(), ids=WRITES)
 def test_only_the_leader_writes(write: Callable[[FencedKube], object]) -> None:
-    """Every write method is fenced."""
     kube = EmulatedKube()
     kube.put(NODES, BODY)
     before = kube.all(NODES)
@@ -36,7 +35,6 @@ def test_only_the_leader_writes(write: Callable[[FencedKube], object]) -> None:
 
 
 def test_reads_are_not_fenced() -> None:
-    """Every read method works without leadership."""
     kube = EmulatedKube()
     kube.put(NODES, BODY)
     kube.raw["/version"] = {"major": "1"}

@@ -95,7 +95,6 @@ def test_a_watch_resumes_from_the_last_version(harness: InformerHarness) -> None
 
 @pytest.mark.parametrize("as_event", [True, False])
 def test_410_gone_causes_a_relist(harness: InformerHarness, *, as_event: bool) -> None:
-    """As an event or as a response; objects missing from the new list are deleted."""
     harness.kube.put(CONFIG_MAPS, config_map("old", "1"))
     harness.start()
     harness.kube.break_watches()
@@ -113,7 +112,6 @@ def test_410_gone_causes_a_relist(harness: InformerHarness, *, as_event: bool) -
 
 
 def test_failures_back_off_and_keep_the_cache(harness: InformerHarness) -> None:
-    """The cache keeps serving during an outage."""
     harness.kube.put(CONFIG_MAPS, config_map("a", "1"))
     harness.start()
     harness.kube.next_errors = [Unreachable("away", code=503)]
@@ -134,7 +132,8 @@ def test_an_outage_is_logged_when_it_begins_and_ends(
 ) -> None:
     """Each type of error is logged once, and so is the recovery."""
     caplog.set_level(logging.INFO)
-    down, forbidden = Unreachable("away"), Forbidden("may not", code=403)
+    down = Unreachable("away")
+    forbidden = Forbidden("may not", code=403)
     harness.kube.next_errors = [down, down, down, forbidden, forbidden]
     harness.informer.start()
 
@@ -171,15 +170,15 @@ def test_an_undecodable_object_is_skipped(harness: InformerHarness) -> None:
     eventually(lambda: harness.values() == {"last": "1"}, "the readable object")
 
 
-def test_wait_synced_times_out(harness: InformerHarness) -> None:
-    """It returns False while the API server is unreachable."""
+def test_wait_synced_times_out_while_the_api_server_is_unreachable(
+    harness: InformerHarness,
+) -> None:
     assert not harness.informer.wait_synced(0)
     harness.start()
     assert harness.informer.wait_synced(60)
 
 
 def test_stop_is_idempotent_and_safe_before_start() -> None:
-    """Stopping is always allowed."""
     harness = InformerHarness()
     harness.informer.stop()
     assert not harness.informer.wait_synced(60)

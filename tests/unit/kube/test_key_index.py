@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from gpustack_delivery.kube.key_index import KeyIndex
 
-ONE, TWO = ("team", "one"), ("team", "two")
+ONE = ("team", "one")
+TWO = ("team", "two")
 
 
 def test_the_index_follows_changes() -> None:
@@ -15,7 +16,9 @@ def test_the_index_follows_changes() -> None:
     assert index.keys("a") == {ONE, TWO}
     assert index.changed(ONE, "ab", "ab") == set()
     assert index.changed(ONE, "ab", "bc") == {"a", "c"}
-    assert (index.keys("a"), index.keys("b"), index.keys("c")) == ({TWO}, {ONE}, {ONE})
+    assert index.keys("a") == {TWO}
+    assert index.keys("b") == {ONE}
+    assert index.keys("c") == {ONE}
     index.changed(ONE, "bc", None)
     index.changed(TWO, "a", "")
     assert index.keys("a") == index.keys("b") == index.keys("c") == set()

@@ -83,7 +83,6 @@ def refusal(path: str) -> str:
 def test_an_unreadable_file_is_named(
     make: Callable[[Path], object], message: str, tmp_path: Path
 ) -> None:
-    """The message has the path and the cause."""
     path = tmp_path / "\N{GREEK SMALL LETTER KAPPA}ube config"
     make(path)
     found = refusal(str(path))
@@ -113,7 +112,6 @@ def test_an_unreadable_file_is_named(
 def test_a_wrong_entry_is_named(
     changes: dict[str, object], message: str, good: dict[str, Any], tmp_path: Path
 ) -> None:
-    """The message names the field."""
     path = tmp_path / "config"
     path.write_text(yaml.safe_dump(good | changes))
     assert message in refusal(str(path))
@@ -147,7 +145,8 @@ def test_any_wrong_value_anywhere_is_used_or_refused(good: dict[str, Any], tmp_p
 
 def test_several_files_are_one_kubeconfig(good: dict[str, Any], tmp_path: Path) -> None:
     """An error names its own file, and a missing file is skipped."""
-    first, second = tmp_path / "first", tmp_path / "second"
+    first = tmp_path / "first"
+    second = tmp_path / "second"
     first.write_text(yaml.safe_dump({"users": good["users"], "clusters": {}}))
     second.write_text(yaml.safe_dump({key: good[key] for key in good if key != "users"}))
     named = os.pathsep.join([str(tmp_path / "none"), str(first), str(second)])
@@ -191,7 +190,8 @@ def test_an_invalid_token_is_rejected_and_not_quoted(
     odd: str, good: dict[str, Any], tmp_path: Path
 ) -> None:
     """On a reload, the previous token stays in use."""
-    path, token = tmp_path / "config", tmp_path / "tok"
+    path = tmp_path / "config"
+    token = tmp_path / "tok"
     token.write_text(f"a{odd}{TOKEN}")
     assert "not a valid header" in refusal(with_user(good, path, {"tokenFile": "tok"}))
     token.write_text(TOKEN)
@@ -238,8 +238,7 @@ def test_a_context_can_be_chosen(good: dict[str, Any], tmp_path: Path) -> None:
         connect(str(path), context="missing")
 
 
-def test_anonymous_access(good: dict[str, Any], tmp_path: Path) -> None:
-    """A context may have no user, or a user without credentials."""
+def test_a_context_may_have_no_user_or_no_credentials(good: dict[str, Any], tmp_path: Path) -> None:
     context = {"name": "c", "context": {"cluster": "c"}}
     (tmp_path / "none").write_text(yaml.safe_dump(good | {"users": [], "contexts": [context]}))
     assert not Kubeconfig(str(tmp_path / "none")).authorization()
@@ -247,7 +246,6 @@ def test_anonymous_access(good: dict[str, Any], tmp_path: Path) -> None:
 
 
 def test_the_first_current_context_wins(good: dict[str, Any], tmp_path: Path) -> None:
-    """As in kubectl; empty files and empty values do not count."""
     other = {
         "current-context": "other",
         "contexts": [{"name": "other", "context": {"cluster": "other"}}],
@@ -268,10 +266,9 @@ def test_the_first_current_context_wins(good: dict[str, Any], tmp_path: Path) ->
         lambda content: json.dumps(content, indent="\t").encode(),
     ],
 )
-def test_files_that_kubectl_reads(
+def test_null_fields_and_token_files_are_read_as_kubectl_reads_them(
     save: Callable[[object], bytes], good: dict[str, Any], tmp_path: Path
 ) -> None:
-    """Null fields count as absent, and a token file overrides a token."""
     (tmp_path / "tok").write_text(TOKEN)
     user = {"token": "stale", "tokenFile": "tok", "client-key-data": None}
     users = [{"name": "u", "user": user}, {"name": "unused", "user": None}]
@@ -319,7 +316,7 @@ def with_files(good: dict[str, Any], folder: Path, files: dict[str, bytes]) -> s
 def test_an_unusable_certificate_is_named(
     good: dict[str, Any], tmp_path: Path, name: str, content: bytes, cause: str
 ) -> None:
-    """Before any connection, where OpenSSL would prompt or blame the server."""
+    """The check precedes any connection, where OpenSSL would prompt or blame the server."""
     assert f"{tmp_path / name} {cause}" in refusal(with_files(good, tmp_path, {name: content}))
 
 

@@ -56,14 +56,17 @@ def holder(kube: EmulatedKube) -> str:
 
 def test_the_first_replica_leads_and_releases_the_lease() -> None:
     """After a graceful stop, the other replica leads without waiting for the expiry."""
-    kube, clock = EmulatedKube(), SteppedClock()
-    first, second = Candidate(kube, clock, "first"), Candidate(kube, clock, "second")
+    kube = EmulatedKube()
+    clock = SteppedClock()
+    first = Candidate(kube, clock, "first")
+    second = Candidate(kube, clock, "second")
     first.elector.start()
     eventually(lambda: first.transitions == ["won"])
     assert first.elector.leading
     second.elector.start()
     clock.settle(4)
-    assert (holder(kube), second.transitions) == ("first", [])
+    assert holder(kube) == "first"
+    assert second.transitions == []
     first.elector.stop()
     assert first.transitions == ["won", "lost"]
     assert not first.elector.leading
@@ -77,8 +80,10 @@ def test_the_first_replica_leads_and_releases_the_lease() -> None:
 
 def test_a_dead_leader_is_replaced_after_its_duration() -> None:
     """The old leader stops by itself first; only after its Lease ran out does another begin."""
-    kube, clock = EmulatedKube(), SteppedClock()
-    first, second = Candidate(kube, clock, "first"), Candidate(kube, clock, "second")
+    kube = EmulatedKube()
+    clock = SteppedClock()
+    first = Candidate(kube, clock, "first")
+    second = Candidate(kube, clock, "second")
     first.elector.start()
     eventually(lambda: first.transitions == ["won"])
     second.elector.start()
@@ -102,7 +107,8 @@ def test_a_dead_leader_is_replaced_after_its_duration() -> None:
 
 def test_a_leader_survives_a_short_outage() -> None:
     """An outage shorter than the renew deadline does not end leadership."""
-    kube, clock = EmulatedKube(), SteppedClock()
+    kube = EmulatedKube()
+    clock = SteppedClock()
     only = Candidate(kube, clock, "only")
     only.elector.start()
     eventually(lambda: only.transitions == ["won"])
@@ -121,7 +127,8 @@ def test_a_leader_survives_a_short_outage() -> None:
 
 def test_clock_skew_does_not_expire_a_lease() -> None:
     """A Lease with old timestamps is valid as long as they keep changing."""
-    kube, clock = EmulatedKube(), SteppedClock()
+    kube = EmulatedKube()
+    clock = SteppedClock()
     only = Candidate(kube, clock, "only")
     for second in range(40):
         spec = {
@@ -142,22 +149,24 @@ def test_clock_skew_does_not_expire_a_lease() -> None:
 
 def test_lease_duration_is_capped_at_an_hour() -> None:
     """A Lease written for decades and never renewed is taken over."""
-    kube, clock = EmulatedKube(), SteppedClock()
+    kube = EmulatedKube()
+    clock = SteppedClock()
     spec = {"holderIdentity": "stranger", "leaseDurationSeconds": 2**31 - 1, "renewTime": "2099"}
     kube.put(LEASES, {"metadata": {"name": "worker", "namespace": NAMESPACE}, "spec": spec})
     only = Candidate(kube, clock, "only")
     only.elector.start()
     clock.settle(2)
-    assert (holder(kube), only.transitions) == ("stranger", [])
+    assert holder(kube) == "stranger"
+    assert only.transitions == []
     clock.advance(MAX_LEASE_SECONDS)
     eventually(lambda: only.transitions == ["won"])
     assert holder(kube) == "only"
     only.elector.stop()
 
 
-def test_stop_before_the_first_response() -> None:
-    """An elector that never led writes no Lease."""
-    kube, clock = EmulatedKube(), SteppedClock()
+def test_an_elector_that_never_led_writes_no_lease_when_it_stops() -> None:
+    kube = EmulatedKube()
+    clock = SteppedClock()
     only = Candidate(kube, clock, "only")
     only.kube.cut.set()
     only.elector.start()

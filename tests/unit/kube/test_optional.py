@@ -29,8 +29,8 @@ def running_informer(kube: EmulatedKube, clock: SteppedClock) -> Iterator[Inform
 
 
 def test_a_missing_kind_is_an_empty_cache() -> None:
-    """It syncs at once and relists periodically."""
-    kube, clock = EmulatedKube(), SteppedClock()
+    kube = EmulatedKube()
+    clock = SteppedClock()
     kube.missing = {"instancetypes"}
     with running_informer(kube, clock) as informer:
         assert informer.items() == {}
@@ -43,8 +43,8 @@ def test_a_missing_kind_is_an_empty_cache() -> None:
 
 
 def test_a_removed_kind_empties_the_cache() -> None:
-    """The relist after the CRD's removal finds no objects."""
-    kube, clock = EmulatedKube(), SteppedClock()
+    kube = EmulatedKube()
+    clock = SteppedClock()
     kube.put(INSTANCE_TYPES, {"metadata": {"name": "a100"}, "spec": {}})
     source = OptionalKinds(kube, clock)
     kube.next_errors = [NotFound("no such resource", code=404)]

@@ -51,7 +51,8 @@ def test_a_forwarded_response_distinguishes_a_read_timeout() -> None:
         assert next(lines) == EVENT.strip()
         with pytest.raises(Unreachable) as raised:
             next(lines)
-        assert (type(raised.value), response.closed) == (fault, True)
+        assert type(raised.value) is fault
+        assert response.closed is True
 
 
 def test_a_watch_whose_connection_breaks_is_a_fault() -> None:

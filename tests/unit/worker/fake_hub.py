@@ -34,7 +34,7 @@ class FakeHub(Hub):
 
     @contextmanager
     def open(self, kind: HubKind, access: HubAccess, ca_pem: str) -> Iterator[Hub]:
-        """Open it, as `hubs.OpenHub`."""
+        """Open this hub; implements `hubs.OpenHub`."""
         self.opened.append((kind, access, ca_pem))
         yield self
 
@@ -80,11 +80,11 @@ class FakeHub(Hub):
     def read_file(
         self, repository: str, commit: str, entry: ManifestEntry, token: Token | None
     ) -> bytes:
-        """Refuse likewise."""
+        """Fail, because this hub serves no file contents."""
         raise NotImplementedError
 
     def signer(self, repository: str, token: Token | None) -> None:
-        """Refuse likewise."""
+        """Fail, because this hub signs no requests."""
         raise NotImplementedError
 
     def _called(self, call: str, token: Token | None) -> None:

@@ -41,7 +41,8 @@ class RunningCluster:
     def __init__(self, installation: Installation, other_threads: set[threading.Thread]) -> None:
         self._other_threads = other_threads
         self._installation = installation
-        self.cluster, self.hub = installation.cluster, installation.hub
+        self.cluster = installation.cluster
+        self.hub = installation.hub
         self._value = 3
 
     def advance(self, seconds: float) -> None:
@@ -101,8 +102,11 @@ def env() -> Iterator[RunningCluster]:
 def test_restarts_lose_no_change_and_leak_nothing(env: RunningCluster) -> None:
     """Each change during an outage is applied exactly once."""
     faults = env.cluster.faults
-    open_before, threads_before, sockets_before = faults.open_watches(), env.threads(), sockets()
-    requests, generation = len(env.hub.requests.entries()), env.store()["metadata"]["generation"]
+    open_before = faults.open_watches()
+    threads_before = env.threads()
+    sockets_before = sockets()
+    requests = len(env.hub.requests.entries())
+    generation = env.store()["metadata"]["generation"]
     for number in range(RESTARTS):
         faults.stop_api_server()
         arrived = env.configure() if number % EVERY == 0 else None
@@ -121,7 +125,8 @@ def test_restarts_lose_no_change_and_leak_nothing(env: RunningCluster) -> None:
 def test_compacted_versions_cause_a_relist(env: RunningCluster, effect: Effect) -> None:
     """After a 410, as an event or a response, the missed change is applied."""
     faults = env.cluster.faults
-    open_before, threads_before = faults.open_watches(), env.threads()
+    open_before = faults.open_watches()
+    threads_before = env.threads()
     faults.stop_api_server()
     arrived = env.configure()
     faults.forget_history()
@@ -161,7 +166,8 @@ def test_idle_watches_are_restarted(
 def test_dead_watches_are_replaced(env: RunningCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     """An open connection that delivers nothing times out, and no change is missed."""
     faults = env.cluster.faults
-    open_before, threads_before = faults.open_watches(), env.threads()
+    open_before = faults.open_watches()
+    threads_before = env.threads()
     with monkeypatch.context() as patch:
         patch.setattr(adapter, "WATCH_SILENCE_SECONDS", 5.0)
         faults.drop_watches()  # the next ones have the short timeout
@@ -201,11 +207,14 @@ def test_leadership_survives_token_rotation_and_is_handed_over(idle_cluster: Clu
             idle_cluster.faults.expire_token(one.kubeconfig)
             idle_cluster.faults.rotate_token(one.kubeconfig)
             add_node(idle_cluster, "node-a")
-            assert (one.worker.leading, two.worker.leading) == (True, False)
+            assert one.worker.leading is True
+            assert two.worker.leading is False
             one.worker.stop()
             add_node(idle_cluster, "node-b")
-            assert (one.worker.leading, two.worker.leading) == (False, True)
+            assert one.worker.leading is False
+            assert two.worker.leading is True
     stores = idle_cluster.client.list(API, "NodeModelStore")
     assert [store["metadata"]["generation"] for store in stores] == [1, 1]
     lease = idle_cluster.client.get("coordination.k8s.io/v1", "Lease", ACCOUNT, namespace=NAMESPACE)
-    assert (lease["spec"]["holderIdentity"], lease["spec"]["leaseTransitions"]) == ("", 1)
+    assert lease["spec"]["holderIdentity"] == ""
+    assert lease["spec"]["leaseTransitions"] == 1

@@ -60,8 +60,7 @@ def write(directory: Path, identity: ServingIdentity, *, with_ca: bool = True) -
         (directory / "ca.crt").write_text(identity.ca_pem)
 
 
-def test_two_replicas_at_once() -> None:
-    """The replica that loses the race to create the Secret serves the winner's certificate."""
+def test_the_replica_that_loses_the_race_for_the_secret_serves_the_winners_certificate() -> None:
     kube = EmulatedKube()
     winner = shared(kube).read()
     kube.next_errors = [NotFound("not created yet", code=404)]
@@ -90,7 +89,6 @@ def test_broken_secret_says_what_to_do(data: dict[str, str] | None) -> None:
 
 
 def test_a_certificate_without_a_host_is_reissued() -> None:
-    """It keeps the old hosts, and the previous CA stays trusted."""
     kube = EmulatedKube()
     before = shared(kube).read()
     reissued = shared(kube, "public-api.svc").read()
@@ -107,7 +105,8 @@ def test_a_certificate_without_a_host_is_reissued() -> None:
 def test_replicas_that_serve_different_hosts_agree_after_one_round() -> None:
     """Each host is added once, and further reads write nothing."""
     kube = EmulatedKube()
-    one, other = shared(kube, "one.svc"), shared(kube, "other.svc")
+    one = shared(kube, "one.svc")
+    other = shared(kube, "other.svc")
     one.read()
     agreed = other.read()
     writes = [call for call in kube.calls if call.startswith(("create", "update"))]
@@ -135,7 +134,6 @@ def test_concurrent_reissues_converge() -> None:
 def test_a_foreign_certificate_is_not_reissued(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    """Its missing hosts are logged."""
     kube = EmulatedKube()
     shared(kube).read()
     authority = Authority("cert-manager")
@@ -158,8 +156,7 @@ def test_a_secret_that_cannot_be_updated_is_served_as_it_is(refusal: ApiFault) -
     assert shared(kube, "public-api.svc").read() != existing
 
 
-def test_directory(tmp_path: Path) -> None:
-    """Without a ca.crt, the certificate is its own CA."""
+def test_a_mounted_certificate_without_a_ca_file_is_its_own_ca(tmp_path: Path) -> None:
     identity = generate_identity(HOSTS)
     with pytest.raises(ConfigurationFault, match=r"tls\.crt"):
         CertificateDirectory(tmp_path).read()
@@ -170,7 +167,6 @@ def test_directory(tmp_path: Path) -> None:
 
 
 def test_mismatched_pair_is_refused(tmp_path: Path) -> None:
-    """A key of another certificate is noticed at the start."""
     write(tmp_path, generate_identity(HOSTS))
     (tmp_path / "tls.key").write_text(generate_identity(HOSTS).pair.key_pem)
     with pytest.raises(ConfigurationFault, match="cannot be used together"):
@@ -178,16 +174,14 @@ def test_mismatched_pair_is_refused(tmp_path: Path) -> None:
 
 
 def test_a_chain_is_put_in_order(tmp_path: Path) -> None:
-    """One file with the CA first, the key and then the certificate serves under both names."""
+    """One file with CA, key and certificate, in that order, works as tls.crt and as tls.key."""
     identity = generate_identity(HOSTS)
     pair = identity.pair
     for name in ("tls.crt", "tls.key"):
         (tmp_path / name).write_text(identity.ca_pem + pair.key_pem + pair.certificate_pem)
     found = CertificateDirectory(tmp_path).read().pair
-    assert (found.certificate_pem, found.key_pem) == (
-        pair.certificate_pem + identity.ca_pem,
-        pair.key_pem,
-    )
+    assert found.certificate_pem == pair.certificate_pem + identity.ca_pem
+    assert found.key_pem == pair.key_pem
 
 
 OTHER = generate_identity(HOSTS)
@@ -258,8 +252,9 @@ class RotatingSource:
         return self._identity
 
 
-def test_replaced_without_a_restart(tmp_path: Path) -> None:
-    """New connections see the new certificate; a bad replacement changes nothing."""
+def test_a_certificate_is_replaced_without_a_restart_unless_the_new_one_is_bad(
+    tmp_path: Path,
+) -> None:
     write(tmp_path, generate_identity(HOSTS))
     certificate = ServingCertificate(CertificateDirectory(tmp_path), ManualClock())
     with Server(lambda _: Response(), name="test", tls=certificate.context) as server:
@@ -293,10 +288,10 @@ def expiring(clock: ManualClock, leaf_days: int, ca_days: int = 3650) -> Serving
 @pytest.mark.parametrize(
     ("leaf_days", "ca_days", "quiet_days"), [(365, 3650, 351), (8, 3650, 6), (365, 100, 86)]
 )
-def test_an_expiry_is_announced(
+def test_the_coming_expiry_of_a_certificate_or_its_ca_is_reported(
     tmp_path: Path, leaf_days: int, ca_days: int, quiet_days: int
 ) -> None:
-    """So is the CA's, but a short-lived certificate is not announced all its life."""
+    """A short-lived certificate must not count as expiring for its whole life."""
     clock = ManualClock()
     write(tmp_path, expiring(clock, leaf_days, ca_days))
     certificate = ServingCertificate(CertificateDirectory(tmp_path), clock)
@@ -321,7 +316,6 @@ def test_a_short_lived_certificate_does_not_hide_its_cas_expiry(tmp_path: Path) 
 
 @pytest.mark.slow
 def test_a_worker_replaces_an_expired_certificate_within_seconds(tmp_path: Path) -> None:
-    """Its metric for the alert follows."""
     clock = ManualClock()
     write(tmp_path, expiring(clock, 1))
     clock.advance(2 * DAY)
@@ -367,7 +361,8 @@ def test_no_handshake_fails_during_rotation() -> None:
     bundle = "".join(each.ca_pem for each in identities)
     source = RotatingSource(identities)
     certificate = ServingCertificate(source, ManualClock())
-    over, seen = threading.Event(), set()
+    over = threading.Event()
+    seen = set()
 
     def replace() -> None:
         while not over.is_set():

@@ -69,7 +69,7 @@ def call(worker: Worker, path: str, body: bytes | None = None) -> tuple[int, byt
 def test_a_leader_without_controllers_fails_liveness(
     part: type[Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It would otherwise hold the Lease forever and do nothing."""
+    """Such a leader would otherwise hold the Lease forever and do nothing."""
 
     def start(_self: object) -> None:
         raise RuntimeError("can't start new thread")
@@ -81,7 +81,8 @@ def test_a_leader_without_controllers_fails_liveness(
 
 def test_losing_the_lease_ends_the_term() -> None:
     """A leader that cannot renew stops working before its Lease runs out, and works again later."""
-    kube, clock = cluster(), SteppedClock()
+    kube = cluster()
+    clock = SteppedClock()
     with running(kube, clock) as worker:
         eventually(lambda: worker.leading)
         kube.failing["get leases"] = Unreachable("down")
@@ -96,9 +97,9 @@ def test_losing_the_lease_ends_the_term() -> None:
         eventually(lambda: kube.find(NODE_MODEL_STORES, "node-a"))
 
 
-def test_stop_before_the_informers_have_synced() -> None:
-    """An unreachable API server does not block the shutdown."""
-    kube, clock = cluster(), SteppedClock()
+def test_an_unreachable_api_server_does_not_block_the_shutdown() -> None:
+    kube = cluster()
+    clock = SteppedClock()
     kube.failing["list"] = Unreachable("down")
     with running(kube, clock) as worker:
         eventually(lambda: worker.leading)
@@ -107,7 +108,8 @@ def test_stop_before_the_informers_have_synced() -> None:
 
 def test_waits_for_the_api_and_then_gives_up() -> None:
     """Startup retries an unreachable API server 30 times."""
-    kube, clock = cluster(), SteppedClock()
+    kube = cluster()
+    clock = SteppedClock()
     kube.reviews["selfsubjectreviews"] = Unreachable("away")
     worker = Worker(OPTIONS, clock, kube)
     with ThreadPoolExecutor() as pool:
@@ -124,7 +126,6 @@ def test_waits_for_the_api_and_then_gives_up() -> None:
 
 
 def test_a_port_in_use_is_reported() -> None:
-    """The error has the address."""
     kube = cluster()
     with running(kube, SteppedClock()) as worker:
         port = int(worker.url.rpartition(":")[2])
@@ -134,8 +135,7 @@ def test_a_port_in_use_is_reported() -> None:
         other.stop()
 
 
-def test_mounted_certificate(tmp_path: Path) -> None:
-    """A directory without a certificate stops the start with what is missing."""
+def test_a_certificate_folder_without_a_certificate_stops_the_start(tmp_path: Path) -> None:
     worker = Worker(replace(OPTIONS, certificate_directory=tmp_path), SteppedClock(), cluster())
     with pytest.raises(ConfigurationFault, match=r"tls\.crt"):
         worker.start()

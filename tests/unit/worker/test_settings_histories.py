@@ -22,7 +22,8 @@ from tests.unit.fakes import secret_data
 from tests.unit.worker.controllers.node_store_harness import cluster, spec
 from tests.unit.worker.harness import NAMESPACE, ControllerHarness, add_node
 
-HIGH, LOW = settings.HIGH_WATERMARK.name, settings.LOW_WATERMARK.name
+HIGH = settings.HIGH_WATERMARK.name
+LOW = settings.LOW_WATERMARK.name
 BAD = "http://me:canary@example"
 VALUES = {
     HIGH: ["60", "80", "95"],
@@ -46,7 +47,8 @@ class History:
 
     def __init__(self, seed: int) -> None:
         self.random = random.Random(seed)  # noqa: S311 - repeatable on purpose
-        self.kube, self.nodes = cluster(), 0
+        self.kube = cluster()
+        self.nodes = 0
         self.seeds: dict[str, str] = {}
         self.before: dict[str, str] = {}
         labels = dict([LABEL]) | {"app.kubernetes.io/instance": RELEASE}
@@ -62,7 +64,8 @@ class History:
 
     def new_worker(self) -> ControllerHarness:
         if self.random.random() < 0.4:
-            self.seeds, self.before = self.random.choice(SEEDS), {}
+            self.seeds = self.random.choice(SEEDS)
+            self.before = {}
         run = ControllerHarness(self.kube, seeds=self.seeds, copy_in=RELEASE)
         run.controllers.append(NodeStores(run.context))
         return run
@@ -101,15 +104,18 @@ class History:
         return settings_of(given)
 
     def judge(self, run: ControllerHarness) -> None:
-        values, stored = self.values_of_a_new_node(run), settings.read_secret(self.secret)
+        values = self.values_of_a_new_node(run)
+        stored = settings.read_secret(self.secret)
         shown = self.api.objects(self.api.read())
         assert values == {name: shown[name]["status"]["value"] for name in values}
-        findings, events = self.doctor(), " ".join(one["message"] for one in self.kube.all(EVENTS))
+        findings = self.doctor()
+        events = " ".join(one["message"] for one in self.kube.all(EVENTS))
         assert "canary" not in f"{findings} {events} {self.kube.all(VALIDATING_WEBHOOKS)}"
         assert "copy lacks" not in str(findings)
         described = {}
         for finding in findings:
-            if claims := dict(re.findall(r'([\w-]+)="(.*?)"', finding)):
+            claims = dict(re.findall(r'([\w-]+)="(.*?)"', finding))
+            if claims:
                 assert finding in events
                 described |= claims
         assert described.items() <= values.items()
@@ -123,7 +129,7 @@ class History:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
-def test_a_new_node_gets_the_configuration_that_everyone_describes(seed: int) -> None:
+def test_a_new_node_gets_the_settings_that_events_api_and_doctor_report(seed: int) -> None:
     """Each stored value applies, or else the previous one does and is reported as such."""
     history = History(seed)
     for _ in range(4):

@@ -39,8 +39,7 @@ def spec(path: str = HOME, kind: str = "containers", **fields: Any) -> Json:
         spec(mounts=[{"name": "scratch", "mountPath": f"{HOME}/hub"}]),
     ],
 )
-def test_a_model_at_the_home_is_suspected(pod: Json) -> None:
-    """The advice fits into an admission warning."""
+def test_a_model_at_the_clients_home_gets_advice_that_fits_a_warning(pod: Json) -> None:
     ((name, advice),) = suspects(pod)
     assert name == "engine"
     assert len(advice) <= 256
@@ -69,8 +68,7 @@ def test_a_model_at_the_home_is_suspected(pod: Json) -> None:
         {},
     ],
 )
-def test_a_container_that_may_work_is_not(pod: Json) -> None:
-    """Neither is one of an invalid Pod, which is the API server's to refuse."""
+def test_a_container_that_may_work_or_is_invalid_is_not_suspected(pod: Json) -> None:
     assert list(suspects(pod, replaced=())) == []
 
 
@@ -87,7 +85,9 @@ def test_a_container_that_may_work_is_not(pod: Json) -> None:
         ({"state": {"terminated": {"exitCode": 1}}, "name": "sidecar"}, False),
     ],
 )
-def test_the_advice_waits_for_an_error_of_that_container(status: Json, *, told: bool) -> None:
+def test_advice_is_given_only_after_the_suspected_container_fails(
+    status: Json, *, told: bool
+) -> None:
     """A container that runs, has finished or was killed says nothing about its mount."""
     statuses = {"containerStatuses": [{"name": "engine"} | status]}
     pod = SuspectPod.from_wire({"metadata": {"name": "p"}, "spec": spec(), "status": statuses})

@@ -65,12 +65,10 @@ def patched(body: Json, found: ModelArtifact | None = None) -> Any:
     ],
 )
 def test_other_volumes_are_left_alone(body: Json) -> None:
-    """Complete volumes, other drivers' volumes and those without an artifact are skipped."""
     assert incomplete_volumes(body) == ()
 
 
 def test_a_volume_that_names_its_artifact_is_completed() -> None:
-    """UID and digest are the artifact's; the path counts the volumes of every kind."""
     base = "/spec/volumes/1/csi"
     assert patched(pod(NAME_ONLY)) == [
         {"op": "add", "path": f"{base}/volumeAttributes/artifactUID", "value": "u-1"},
@@ -84,22 +82,20 @@ def test_a_volume_that_names_its_artifact_is_completed() -> None:
 
 @pytest.mark.parametrize("missing", ["artifactUID", "manifestDigest"])
 def test_only_the_missing_attribute_is_added(missing: str) -> None:
-    """A correct existing attribute is kept."""
     half = {key: value for key, value in COMPLETE.items() if key != missing}
     (step,) = patched(pod(half))
-    assert (step["path"].rpartition("/")[2], step["value"]) == (missing, COMPLETE[missing])
+    assert step["path"].rpartition("/")[2] == missing
+    assert step["value"] == COMPLETE[missing]
 
 
 @pytest.mark.parametrize("given", ["artifactUID", "manifestDigest"])
 def test_a_wrong_attribute_is_denied(given: str) -> None:
-    """The denial names its field."""
     denial = patched(pod(NAME_ONLY | {given: "another"}))
     assert isinstance(denial, Denial)
     assert denial.field == f"spec.volumes[1].csi.volumeAttributes.{given}"
 
 
-def test_a_private_artifact_brings_its_secret_unless_one_is_named() -> None:
-    """The Secret that the artifact names is what a node needs to download it."""
+def test_the_artifacts_secret_is_added_unless_the_volume_names_one() -> None:
     secret = {
         "op": "add",
         "path": "/spec/volumes/1/csi/nodePublishSecretRef",
@@ -122,7 +118,6 @@ def test_a_private_artifact_brings_its_secret_unless_one_is_named() -> None:
 def test_an_artifact_that_cannot_be_mounted_is_refused_in_one_line(
     found: ModelArtifact, expected: str
 ) -> None:
-    """The line names the artifact, what it is, and what to do."""
     denial = patched(pod(NAME_ONLY), found)
     assert isinstance(denial, Denial)
     assert expected in denial.message
@@ -140,7 +135,6 @@ def test_a_missing_artifact_is_refused_with_the_namespace_it_was_looked_for_in()
 
 @pytest.mark.parametrize("name", ["", "team-a/tiny", "../secrets/hub", "Tiny", "tiny\n"])
 def test_an_invalid_name_is_never_looked_up(name: str) -> None:
-    """A path or an empty text in place of a name has a denial of its own."""
     (volume,) = incomplete_volumes(pod({"artifact": name}))
     denial = name_denial(volume)
     assert denial is not None

@@ -1,4 +1,4 @@
-"""Pods of consumers: volumes of every source, and the preference beside the template's own."""
+"""The volumes and the node preference of the Pods of ModelDeployments and Instances."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ TEMPLATE: dict[str, Any] = {
 
 
 def use(source: dict[str, Any], name: str = "model") -> MountedArtifact:
-    """Return the use of a resolved artifact of a source."""
+    """Return a `MountedArtifact` for a resolved artifact with this source."""
     resolved = {"manifestDigest": DIGEST, "resolvedTime": "2026-01-01T00:00:00Z"}
     body = {
         "metadata": {"name": "tiny", "namespace": "team-a", "uid": "u-1"},
@@ -81,7 +81,6 @@ def test_every_source_has_its_own_volume() -> None:
 
 
 def test_one_affinity_term_per_digest_except_under_kueue() -> None:
-    """Two volumes of one digest are one term; Kueue's topology leaves no room for it."""
     hosts = {DIGEST: ["a", "b"]}
     twice = [HUB, MountedArtifact("again", "/again", HUB.artifact)]
     _, term = preferred(render(OWNER, "p", TEMPLATE, twice, hosts))
@@ -92,8 +91,8 @@ def test_one_affinity_term_per_digest_except_under_kueue() -> None:
 
 
 @pytest.mark.parametrize(("weights", "ours"), [((), 50), ((100,), 50), ((80, 7, 20), 7)])
-def test_karpenter_reads_every_other_term_first(weights: tuple[int, ...], ours: int) -> None:
-    """It takes the heaviest term for a requirement, and of equal ones the first."""
+def test_our_affinity_term_ranks_below_all_others(weights: tuple[int, ...], ours: int) -> None:
+    """Karpenter treats the heaviest term as a requirement, and the first one among equals."""
     zone = {"matchExpressions": [{"key": "zone", "operator": "Exists"}]}
     own = [{"weight": weight, "preference": zone} for weight in weights]
     template = {"spec": TEMPLATE["spec"] | {"affinity": {"nodeAffinity": {PREFERRED: own}}}}
@@ -105,15 +104,15 @@ def test_karpenter_reads_every_other_term_first(weights: tuple[int, ...], ours: 
 WRONG: tuple[Any, ...] = (None, "x", 5, True, [], {}, [5], ["x"], {"a": 5}, [None], [[]])
 
 
-def test_a_template_has_a_fault_or_becomes_a_pod() -> None:
-    """A wrong value in any field is either reported by path or rendered."""
+def test_any_template_is_either_reported_as_invalid_or_rendered() -> None:
     full = copy.deepcopy(TEMPLATE)
     full["metadata"]["annotations"] = {"a": "b"}
     preferred_terms = {"preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 1}]}
     full["spec"]["affinity"] = {"nodeAffinity": preferred_terms}
     problems = 0
     for path, template in variants(full, WRONG):
-        if problem := template_problem(template):
+        problem = template_problem(template)
+        if problem:
             problems += 1
             assert problem.startswith(f"template.{path[0]}")
         else:

@@ -1,4 +1,4 @@
-"""Which Pods could not be applied again with our term, in the shapes that the API server sends."""
+"""Detection of Pods whose second `kubectl apply` would fail if we added an affinity term."""
 
 from __future__ import annotations
 
@@ -28,8 +28,9 @@ CLIENT_SIDE = {"annotations": {LAST_APPLIED: json.dumps({"spec": OWN_TERMS})}}
 @pytest.mark.parametrize("spec", [OWN_TERMS, EMPTY_LIST])
 @pytest.mark.parametrize("applied", [CLIENT_SIDE, SERVER_SIDE])
 @pytest.mark.parametrize("identity", [BARE, OWNED, BARE | GENERATED])
-def test_an_applied_list_of_terms_is_left_alone(identity, applied, spec):
-    """This holds whoever owns the Pod, and even if the list is empty."""
+def test_a_term_breaks_the_second_apply_of_a_pod_with_its_own_list_of_terms(
+    identity, applied, spec
+):
     assert breaks_second_apply({"metadata": identity | applied, "spec": spec})
 
 

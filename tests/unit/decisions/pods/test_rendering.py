@@ -27,13 +27,13 @@ def rendered(name: str = "warm", node: str = "node-a", attempt: int = 1, **how: 
 
 
 def read(body: Any, **status: Any) -> WarmUpPod:
-    """Return how a Pod reads back, with a status."""
+    """Parse a Pod with this status as a `WarmUpPod`."""
     return WarmUpPod.from_wire({**body, "status": status})
 
 
 def test_the_volume_is_read_only_and_names_the_artifact() -> None:
-    """Three attributes, and the Secret only when there is one."""
-    plain, secret = volume(artifact()), volume(artifact(secret="hub-token"), "weights")
+    plain = volume(artifact())
+    secret = volume(artifact(secret="hub-token"), "weights")
     assert plain == {
         "name": "model",
         "csi": {
@@ -61,12 +61,13 @@ def test_the_pod_has_two_labels_and_an_owner() -> None:
         "worker.gpustack.ai/model-prefetch-digest": DIGEST.removeprefix("sha256:")[:32],
     }
     (owner,) = metadata["ownerReferences"]
-    assert (owner["kind"], owner["uid"], owner["controller"]) == ("ModelPrefetch", "uid-warm", True)
+    assert owner["kind"] == "ModelPrefetch"
+    assert owner["uid"] == "uid-warm"
+    assert owner["controller"] is True
     assert metadata["namespace"] == "team-a"
 
 
 def test_names_are_bounded_and_tell_attempts_apart() -> None:
-    """Long names differ still, and labels stay within their length."""
     long = "p" * 250
     pods = [rendered(long, node, attempt) for node in ("a" * 240, "a" * 241) for attempt in (1, 2)]
     names = [pod["metadata"]["name"] for pod in pods]
@@ -110,25 +111,25 @@ def test_only_permanent_taints_are_tolerated() -> None:
 
 @pytest.mark.parametrize("priority", [0, 1_000_000])
 def test_a_warm_up_pod_does_not_keep_karpenter_from_removing_its_node(priority: int) -> None:
-    """By Karpenter's measure it costs nothing to evict, and does not cancel out another Pod."""
+    """For Karpenter, the Pod must cost nothing to evict, yet not offset another Pod's cost."""
     cost = int(rendered()["metadata"]["annotations"]["controller.kubernetes.io/pod-deletion-cost"])
     assert -1 < 1 + cost / 2**27 + priority / 2**25 <= 0
 
 
 def test_a_warm_up_pod_does_not_keep_the_cluster_autoscaler_from_removing_its_node() -> None:
-    """It fits only that node, so the autoscaler must not look for another place for it."""
+    """The Pod fits only its own node, so the autoscaler must not try to move it."""
     annotations = rendered()["metadata"]["annotations"]
     assert annotations["cluster-autoscaler.kubernetes.io/safe-to-evict"] == "true"
     assert annotations["cluster-autoscaler.kubernetes.io/daemonset-pod"] == "true"
 
 
 def test_configured_additions_are_applied() -> None:
-    """Labels, annotations and pull Secrets, which replace nothing that the worker needs."""
     asked = PodAdditions(
         {"team": "ml", LABEL_PREFETCH: "x"}, {"owner": "me", ATTEMPT: "9"}, ("registry",)
     )
     body = warm_up(prefetch(), "node-a", 1, WarmUpTemplate(artifact(), "image", (), asked))
-    metadata, usual = body["metadata"], rendered()["metadata"]
+    metadata = body["metadata"]
+    usual = rendered()["metadata"]
     assert metadata["labels"] == usual["labels"] | {"team": "ml"}
     assert metadata["annotations"].keys() == usual["annotations"].keys() | {"owner"}
     assert metadata["annotations"][ATTEMPT] == "1"
@@ -136,7 +137,6 @@ def test_configured_additions_are_applied() -> None:
 
 
 def test_the_fingerprint_changes_with_the_template() -> None:
-    """Image, artifact and tolerated taints; a cordon changes nothing."""
     base = rendering()
     others = {
         rendering("other").fingerprint,
@@ -150,12 +150,14 @@ def test_the_fingerprint_changes_with_the_template() -> None:
     assert WarmUpTemplate(artifact(digest=""), "image").digest == ""
 
 
-def test_a_rendered_pod_reads_back() -> None:
-    """Node, digest, attempt and fingerprint, before and after it is bound."""
+def test_a_rendered_pod_is_parsed_back_before_and_after_scheduling() -> None:
     body = rendered(attempt=3)
     pod = read(body)
-    assert (pod.node, pod.digest, pod.attempt) == ("node-a", DIGEST, 3)
-    assert (pod.phase, pod.finished_at) == ("Pending", None)
+    assert pod.node == "node-a"
+    assert pod.digest == DIGEST
+    assert pod.attempt == 3
+    assert pod.phase == "Pending"
+    assert pod.finished_at is None
     assert pod.fingerprint == rendering().fingerprint
     assert pod.is_live
     body["spec"]["nodeName"] = "node-b"
@@ -171,13 +173,14 @@ def test_an_injected_volume_hides_no_digest() -> None:
 
 
 def test_a_foreign_pod_with_our_label_has_no_target() -> None:
-    """A Pod that names no node, no digest and no attempt is none of ours."""
     body: Any = {
         "metadata": {"name": "x", "namespace": "team-a"},
         "spec": {"volumes": [{"name": "tmp", "emptyDir": {}}]},
     }
     pod = read(body)
-    assert (pod.node, pod.digest, pod.attempt) == ("", "", 1)
+    assert pod.node == ""
+    assert pod.digest == ""
+    assert pod.attempt == 1
     assert not pod.belongs_to(prefetch())
     terms = [{"matchFields": [{"key": "metadata.name", "operator": "In", "values": ["a", "b"]}]}]
     required = {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": terms}}
@@ -185,8 +188,7 @@ def test_a_foreign_pod_with_our_label_has_no_target() -> None:
     assert read(body).node == ""
 
 
-def test_only_its_controller_owns_it() -> None:
-    """Ownership is by UID, so a recreated prefetch does not own it."""
+def test_a_pod_belongs_only_to_the_prefetch_with_its_owners_uid() -> None:
     pod = read(rendered())
     assert pod.belongs_to(prefetch())
     assert not pod.belongs_to(prefetch("other"))
@@ -204,7 +206,9 @@ def test_an_injected_sidecar_does_not_keep_a_pod_live(code: int, phase: str) -> 
     ended = {"exitCode": code, "finishedAt": "1970-01-01T00:01:00Z"}
     containers = [proxy, {"name": "warmup", "state": {"terminated": ended}}]
     pod = read(body, phase="Running", containerStatuses=containers)
-    assert (pod.phase, pod.finished_at, pod.is_live) == (phase, 60.0, False)
+    assert pod.phase == phase
+    assert pod.finished_at == 60.0
+    assert pod.is_live is False
     started = [proxy, {"name": "warmup", "state": {"running": {}}}]
     assert read(body, phase="Running", containerStatuses=started).is_live
 
@@ -224,8 +228,9 @@ def test_an_injected_sidecar_does_not_keep_a_pod_live(code: int, phase: str) -> 
         ({"containerStatuses": [{}], "conditions": [{"lastTransitionTime": None}]}, 30.0),
     ],
 )
-def test_finish_time(status: dict[str, Any], finished: float) -> None:
-    """It comes from the container, a condition or, failing both, the creation time."""
+def test_the_finish_time_comes_from_container_condition_or_creation(
+    status: dict[str, Any], finished: float
+) -> None:
     body = rendered()
     body["metadata"]["creationTimestamp"] = "1970-01-01T00:00:30Z"
     pod = read(body, phase="Failed", **status)
@@ -234,7 +239,6 @@ def test_finish_time(status: dict[str, Any], finished: float) -> None:
 
 
 def test_the_digest_label_follows_the_digest() -> None:
-    """Another digest makes another name and another label."""
     other = warm_up(prefetch(), "node-a", 1, WarmUpTemplate(artifact(digest=OTHER), "image"))
     assert other["metadata"]["name"] != rendered()["metadata"]["name"]
     assert other["metadata"]["labels"] != rendered()["metadata"]["labels"]

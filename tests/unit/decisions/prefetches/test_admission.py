@@ -29,7 +29,7 @@ GPU = StoreSpec(Selector.from_wire({"matchLabels": {"pool": "gpu"}}))
 
 
 def fields(denials: tuple[Denial, ...]) -> list[str]:
-    """Return the fields that verdicts name."""
+    """Return the field of each denial."""
     return [denial.field for denial in denials]
 
 
@@ -46,7 +46,6 @@ def fields(denials: tuple[Denial, ...]) -> list[str]:
     ],
 )
 def test_a_binding_needs_stores_and_a_quota(change: dict[str, Any], wrong: list[str]) -> None:
-    """It names at least one store, and its quota is positive."""
     assert fields(validate_binding({**BINDING, **change})) == wrong
 
 
@@ -60,14 +59,14 @@ def test_a_binding_needs_stores_and_a_quota(change: dict[str, Any], wrong: list[
         ({}, {"quota": {"bytes": 0}}, "must be more than 0"),
     ],
 )
-def test_a_binding_never_shrinks(old: dict[str, Any], new: dict[str, Any], beginning: str) -> None:
-    """Stores stay in their order, the budget does not fall, pinning is not taken back."""
+def test_a_binding_cannot_change_stores_lower_its_quota_or_turn_off_pinning(
+    old: dict[str, Any], new: dict[str, Any], beginning: str
+) -> None:
     (denial,) = validate_binding_update({**BINDING, **old}, {**BINDING, **new})
     assert denial.message.startswith(beginning)
 
 
-def test_an_invalid_prefetch_spec() -> None:
-    """Both kinds of placement, and a time to live that is too long to count."""
+def test_two_placements_or_an_overlong_ttl_are_denied() -> None:
     wire: dict[str, Any] = {"artifactRef": {"name": "model"}, "bindingRef": {"name": "grant"}}
     assert read_prefetch(wire) == SPEC
     both = wire | {"placement": {"instanceTypes": ["a"], "nodeSelector": {}}}
@@ -78,8 +77,7 @@ def test_an_invalid_prefetch_spec() -> None:
     assert denial.field == "spec.retention.ttlAfterLastUse"
 
 
-def test_references_in_order() -> None:
-    """The artifact is checked first, then the binding, then the permission to pin."""
+def test_references_are_checked_in_the_order_artifact_binding_pinning() -> None:
     pinned = PrefetchSpec("model", "grant", retention=Retention(pinned=True))
     refusing = BindingSpec(("a",), 100)
     nothing = validate_references(pinned, artifact_exists=False, binding=None)
@@ -93,7 +91,6 @@ def test_references_in_order() -> None:
 
 
 def test_targets_must_be_in_the_bindings_stores() -> None:
-    """One node outside is enough; of many, a few are named."""
     assert validate_targets(SPEC, ["n0", "n1"], NODES, [GPU]) == ()
     (denial,) = validate_targets(SPEC, ["n0", "cpu"], NODES, [GPU])
     assert denial.message.startswith("the target set leaves the grant")
@@ -103,21 +100,19 @@ def test_targets_must_be_in_the_bindings_stores() -> None:
 
 
 def test_min_ready_is_at_most_the_target_count() -> None:
-    """Zero of zero targets is valid too."""
     assert validate_targets(PrefetchSpec("m", "g", min_ready=2), ["n0", "n1"], NODES, [GPU]) == ()
     (denial,) = validate_targets(PrefetchSpec("m", "g", min_ready=3), ["n0", "n1"], NODES, [GPU])
     assert denial.message.startswith("asks for more ready nodes than")
     assert validate_targets(SPEC, [], NODES, []) == ()
 
 
-def test_an_empty_pool_is_told_what_works() -> None:
+def test_the_denial_for_an_empty_pool_says_how_to_warm_future_nodes() -> None:
     """An autoscaler's pool has no node yet, although the placement is right."""
     (denial,) = validate_targets(PrefetchSpec("m", "g", min_ready=1), [], NODES, [GPU])
     assert "zero nodes, leave minReady out" in denial.message
 
 
-def test_the_budget_holds_to_the_byte() -> None:
-    """What the namespace would reach may be the quota and not more."""
+def test_projected_usage_may_equal_the_quota_but_not_exceed_it() -> None:
     others = [PrefetchDemand(DIGEST, 10, 3), PrefetchDemand("", 0, 9)]
     assert validate_budget(PrefetchDemand(OTHER, 35, 2), others, "grant", ALLOWED) == ()
     (denial,) = validate_budget(PrefetchDemand(OTHER, 36, 2), others, "grant", ALLOWED)

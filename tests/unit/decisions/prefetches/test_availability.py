@@ -14,12 +14,10 @@ from gpustack_delivery.vocabulary.node_store import ModelState
 from gpustack_delivery.vocabulary.prefetch import ModelPrefetch, PrefetchStatus
 from tests.unit.decisions.builders import NOW, artifact, claimed, entry, prefetch
 
-READY, WAITING, FAILED, LAPSED = (
-    TargetState.READY,
-    TargetState.WAITING,
-    TargetState.FAILED,
-    TargetState.LAPSED,
-)
+READY = TargetState.READY
+WAITING = TargetState.WAITING
+FAILED = TargetState.FAILED
+LAPSED = TargetState.LAPSED
 TTL = {"ttlAfterLastUse": "48h"}
 FAILURE = entry(ModelState.FAILED, reason="DigestMismatch", message="a file differs")
 
@@ -72,8 +70,9 @@ def condition(status: PrefetchStatus, kind: str) -> tuple[str, str, str]:
         ),
     ],
 )
-def test_progressing(found: TargetSummary, progressing: tuple[str, str, str]) -> None:
-    """Under way, delivered, or why there is nothing to deliver."""
+def test_progressing_says_whether_delivery_is_under_way_and_why_not(
+    found: TargetSummary, progressing: tuple[str, str, str]
+) -> None:
     assert condition(describe(prefetch(), found, NOW), "Progressing") == progressing
 
 
@@ -88,8 +87,10 @@ def test_progressing(found: TargetSummary, progressing: tuple[str, str, str]) ->
         (0, (), False),
     ],
 )
-def test_available(min_ready: int, states: tuple[TargetState, ...], *, reached: bool) -> None:
-    """A minReady of 0 or above the target count means all; without targets it is unavailable."""
+def test_available_needs_min_ready_nodes(
+    min_ready: int, states: tuple[TargetState, ...], *, reached: bool
+) -> None:
+    """A minReady of 0 or above the target count means all targets, and there must be one."""
     status, reason, _ = condition(
         describe(prefetch(minReady=min_ready), summary(*states), NOW), "Available"
     )
@@ -102,7 +103,8 @@ def test_a_missing_artifact_shows_in_three_conditions() -> None:
     """No node counts as downloading."""
     missing = TargetSummary(None, {"n0": WAITING}, {})
     status = describe(prefetch(), missing, NOW)
-    assert (status.desired_nodes, status.downloading_nodes) == (1, 0)
+    assert status.desired_nodes == 1
+    assert status.downloading_nodes == 0
     assert condition(status, "Progressing")[:2] == ("False", "ArtifactMissing")
     assert condition(status, "Available")[:2] == ("False", "ArtifactMissing")
     assert condition(status, "Degraded")[:2] == ("True", "ArtifactMissing")
@@ -137,17 +139,15 @@ def test_degraded_names_nodes_and_reasons() -> None:
         ),
     ],
 )
-def test_lapsed(
+def test_lapsed_is_true_only_if_lapsed_copies_explain_the_shortfall(
     spec: dict[str, Any], states: tuple[TargetState, ...], status: str, reason: str, words: str
 ) -> None:
-    """True only when the lapsed copies alone would close the gap."""
     found = condition(describe(prefetch(retention=TTL, **spec), summary(*states), NOW), "Lapsed")
     assert found[:2] == (status, reason)
     assert words in found[2]
 
 
 def test_a_lapse_mentions_released_pins() -> None:
-    """Only a pinned prefetch has any."""
 
     def message(*, pinned: bool) -> str:
         subject = prefetch(retention={**TTL, "pinned": pinned})
@@ -157,11 +157,13 @@ def test_a_lapse_mentions_released_pins() -> None:
     assert "pins" not in message(pinned=False)
 
 
-def test_counts_and_observed_generation() -> None:
-    """Each target state has its own field in the status."""
+def test_the_status_has_node_counts_and_the_observed_generation() -> None:
     status = describe(prefetch(), summary(READY, WAITING, WAITING, FAILED, LAPSED), NOW)
-    assert (status.desired_nodes, status.ready_nodes, status.downloading_nodes) == (5, 1, 2)
-    assert (status.lapsed_nodes, status.observed_generation) == (("n4",), 1)
+    assert status.desired_nodes == 5
+    assert status.ready_nodes == 1
+    assert status.downloading_nodes == 2
+    assert status.lapsed_nodes == ("n4",)
+    assert status.observed_generation == 1
     assert ModelPrefetch.from_wire({"status": status.to_wire()}).status == status
 
 

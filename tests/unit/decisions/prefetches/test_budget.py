@@ -28,7 +28,6 @@ def held(digest: str) -> Sequence[ModelEntry]:
 
 @pytest.mark.parametrize("missing", [None, artifact(digest="")])
 def test_an_unresolved_artifact_makes_usage_unknown(missing: object) -> None:
-    """Missing or unresolved, nothing is measured, and the reason names it."""
     found = measure({"a": artifact(), "b": missing}, held)  # type: ignore[dict-item]  # both kinds
     assert found.used_bytes is None
     assert "b has not resolved" in found.unmeasured
@@ -56,14 +55,13 @@ def test_an_expected_digest_takes_its_size_from_the_nodes() -> None:
         (("x",), Footprint(3000), "OverQuota", ("False", "StoreMissing"), ("True", "PastBudget")),
     ],
 )
-def test_a_bindings_status(
+def test_a_bindings_phase_and_conditions_follow_its_usage_and_stores(
     missing: tuple[str, ...],
     footprint: Footprint,
     phase: str,
     ready: tuple[str, str],
     over: tuple[str, str],
 ) -> None:
-    """Phase, usage and both conditions, in every combination."""
     status = account(BINDING, missing, footprint, NOW)
     assert status.phase == phase
     assert status.used_bytes == footprint.used_bytes

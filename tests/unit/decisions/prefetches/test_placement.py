@@ -41,13 +41,13 @@ ACCELERATED = InstanceType(
         (InstanceType(Metadata("x"), general_group="generic"), {}, False),
     ],
 )
-def test_flavors(kind: InstanceType, labels: dict[str, str], *, covered: bool) -> None:
-    """An InstanceType matches by its group, operating system and architecture."""
+def test_an_instance_type_matches_by_group_os_and_architecture(
+    kind: InstanceType, labels: dict[str, str], *, covered: bool
+) -> None:
     assert covers(kind, labels) is covered
 
 
-def test_every_form_expands_to_names_in_order() -> None:
-    """By type, unknown names adding nothing; by selector; by what deployments say."""
+def test_every_kind_of_placement_expands_to_sorted_node_names() -> None:
     kinds = {"a100": ACCELERATED}
 
     def targets(placement: Placement, *derived: str) -> tuple[str, ...]:
@@ -68,6 +68,5 @@ def test_every_form_expands_to_names_in_order() -> None:
     ],
 )
 def test_an_invalid_placement_matches_no_node(placement: Placement, words: str) -> None:
-    """Both kinds at once, and an invalid selector."""
     assert words in fault_of(placement)
     assert expand(matcher(placement, {}, ()), NODES) == ()

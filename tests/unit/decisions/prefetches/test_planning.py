@@ -26,7 +26,8 @@ from tests.unit.decisions.builders import DIGEST, HOUR, NOW, OTHER, artifact, en
 
 NODES = ("node-a", "node-b")
 PINNED = {"pinned": True}
-DOWNLOADING, FAILED = ModelState.DOWNLOADING, ModelState.FAILED
+DOWNLOADING = ModelState.DOWNLOADING
+FAILED = ModelState.FAILED
 
 
 def facts(
@@ -85,7 +86,8 @@ def test_a_node_has_at_most_one_live_pod() -> None:
     """Of two live Pods, the later is deleted."""
     assert plan(facts(pods=[pod("node-a", "Pending")]), NOW).create == ()
     planned = plan(facts(pods=[pod("node-a", attempt=2), pod("node-a")]), NOW)
-    assert (created(planned), deleted(planned)) == ([], ["pod-node-a-2"])
+    assert created(planned) == []
+    assert deleted(planned) == ["pod-node-a-2"]
 
 
 def test_pods_of_other_nodes_or_digests_are_deleted() -> None:
@@ -107,7 +109,8 @@ def test_pods_of_other_nodes_or_digests_are_deleted() -> None:
 def test_a_terminating_attempt_does_not_hold_up_the_next() -> None:
     """The next Pod gets the following attempt number."""
     planned = plan(facts(pods=[pod("node-a", attempt=4, terminating=True)]), NOW)
-    assert (created(planned), deleted(planned)) == ([("node-a", 5)], [])
+    assert created(planned) == [("node-a", 5)]
+    assert deleted(planned) == []
 
 
 @pytest.mark.parametrize("phase", ["Failed", "Succeeded"])
@@ -115,10 +118,12 @@ def test_a_finished_pod_is_replaced_after_its_backoff(phase: str) -> None:
     """This includes a succeeded Pod whose node does not report Ready."""
     ended = pod("node-a", phase, attempt=2, finished_at=NOW - 15.0)
     planned = plan(facts(pods=[ended]), NOW)
-    assert (planned.create, planned.delete) == ((), ())
+    assert planned.create == ()
+    assert planned.delete == ()
     assert planned.requeue_seconds == 5.0
     later = plan(facts(pods=[ended]), NOW + 5.0)
-    assert (created(later), deleted(later)) == ([("node-a", 3)], ["pod-node-a-2"])
+    assert created(later) == [("node-a", 3)]
+    assert deleted(later) == ["pod-node-a-2"]
 
 
 def test_backoff_doubles_up_to_half_an_hour() -> None:
@@ -129,7 +134,6 @@ def test_backoff_doubles_up_to_half_an_hour() -> None:
 
 
 def test_backoff_starts_now_without_a_finish_time() -> None:
-    """An unknown finish time defaults to now."""
     planned = plan(facts(pods=[pod("node-a", "Failed")]), NOW)
     assert planned.requeue_seconds == INITIAL_BACKOFF_SECONDS
 
@@ -138,7 +142,8 @@ def test_a_failed_nodes_retry_time_is_respected() -> None:
     """No Pod comes before the node would try again; then one does."""
     entries = {"node-a": entry(FAILED, retry_time=NOW + 60.0)}
     planned = plan(facts(entries), NOW)
-    assert (planned.create, planned.requeue_seconds) == ((), 60.0)
+    assert planned.create == ()
+    assert planned.requeue_seconds == 60.0
     assert created(plan(facts(entries), NOW + 60.0)) == [("node-a", 1)]
     assert created(plan(facts({"node-a": entry(FAILED)}), NOW)) == [("node-a", 1)]
     of_a_wrong_clock = entry(FAILED, retry_time=NOW + 365 * 86400.0)
@@ -164,7 +169,8 @@ def test_an_outdated_pod_is_replaced_only_while_pending() -> None:
     """A running Pod is left to finish."""
     pending = pod("node-a", "Pending", fingerprint="before")
     planned = plan(facts(pods=[pending]), NOW)
-    assert (created(planned), deleted(planned)) == ([("node-a", 2)], ["pod-node-a-1"])
+    assert created(planned) == [("node-a", 2)]
+    assert deleted(planned) == ["pod-node-a-1"]
     assert plan(facts(pods=[pod("node-a", fingerprint="before")]), NOW).create == ()
 
 
@@ -197,7 +203,8 @@ def test_only_a_stalled_pod_is_replaced() -> None:
     )
     assert plan(still, later - 1).requeue_seconds == 1.0
     given_up = plan(still, later)
-    assert (created(given_up), deleted(given_up)) == ([("node-a", 2)], ["pod-node-a-1"])
+    assert created(given_up) == [("node-a", 2)]
+    assert deleted(given_up) == ["pod-node-a-1"]
 
 
 def test_a_stalled_pod_on_a_ready_node_is_deleted() -> None:
@@ -209,8 +216,7 @@ def test_a_stalled_pod_on_a_ready_node_is_deleted() -> None:
     assert deleted(plan(held, NOW + STALL_SECONDS)) == ["pod-node-a-1"]
 
 
-def test_pins_come_before_the_copy() -> None:
-    """Every target is pinned from the start, whatever its entry says."""
+def test_targets_are_pinned_before_their_copy_arrives() -> None:
     entries = {"node-b": entry(FAILED)}
     subject = prefetch(retention=PINNED)
     planned = plan(facts(entries, targets=NODES, prefetch=subject), NOW)
@@ -228,7 +234,6 @@ def test_pins_come_before_the_copy() -> None:
     ],
 )
 def test_a_pin_needs_retention_permission_and_digest(change: dict[str, Any]) -> None:
-    """All three are needed."""
     usual: dict[str, Any] = {"prefetch": prefetch(retention=PINNED)}
     assert pins(facts(**{**usual, **change}), NOW) == frozenset()
 
@@ -249,7 +254,7 @@ def test_a_revoked_artifact_keeps_its_pins() -> None:
         (None, {}, False),
     ],
 )
-def test_a_copy_lapses_an_hour_after_its_time(
+def test_a_copy_lapses_an_hour_after_its_ttl(
     used: float | None, more: dict[str, Any], *, lapsed: bool
 ) -> None:
     """The extra hour makes up for truncated times; mounted and never used copies stay."""
@@ -262,8 +267,7 @@ def test_a_copy_lapses_an_hour_after_its_time(
     assert planned.create == ()
 
 
-def test_the_next_lapse_is_waited_for() -> None:
-    """The earliest of all copies counts."""
+def test_the_plan_requeues_for_the_earliest_lapse() -> None:
     subject = prefetch(retention={"ttlAfterLastUse": "1h"})
     entries = {
         "node-a": entry(last_used_time=NOW),
@@ -279,10 +283,10 @@ def with_lapsed_node(generation: int = 1, **retention: Any) -> Any:
 
 
 def test_a_lapsed_copy_that_was_collected_stays_lapsed() -> None:
-    """It is not warmed again until somebody uses the content there."""
     subject = with_lapsed_node(ttlAfterLastUse="48h")
     gone = plan(facts(prefetch=subject), NOW)
-    assert (gone.create, gone.status.lapsed_nodes) == ((), ("node-a",))
+    assert gone.create == ()
+    assert gone.status.lapsed_nodes == ("node-a",)
     back = plan(facts({"node-a": entry(DOWNLOADING)}, prefetch=subject), NOW)
     assert back.status.lapsed_nodes == ()
 

@@ -48,11 +48,12 @@ def message(status: StoreStatus, kind: str) -> str:
     return found.message
 
 
-def test_node_count_and_capacity() -> None:
-    """Only matching nodes count, and only those that reported have a capacity."""
+def test_only_matching_nodes_count_and_only_reporting_ones_add_capacity() -> None:
     nodes = {"a": node("p", total=10), "b": node("p"), "c": PoolNode({}, has_plugin=True)}
     status = describe(store("p", GPU), [store("q", {"pool": "cpu"})], nodes, NOW)
-    assert (status.nodes, status.total_bytes, status.stored_bytes) == (2, 10, 5)
+    assert status.nodes == 2
+    assert status.total_bytes == 10
+    assert status.stored_bytes == 5
     assert reasons(status) == {
         "Ready": ("True", "Applied"),
         "SelectorOverlap": ("False", "Exclusive"),
@@ -60,9 +61,9 @@ def test_node_count_and_capacity() -> None:
 
 
 def test_a_pool_without_nodes_is_ready_and_has_no_capacity() -> None:
-    """The reason is NoNodes."""
     status = describe(store("p", GPU), [], {"c": PoolNode({}, has_plugin=True)}, NOW)
-    assert (status.nodes, status.total_bytes) == (0, None)
+    assert status.nodes == 0
+    assert status.total_bytes is None
     assert reasons(status)["Ready"] == ("True", "NoNodes")
 
 
@@ -88,7 +89,8 @@ def test_overrides_are_applied_when_every_node_follows_them() -> None:
 def test_both_stores_report_an_overlap_and_the_first_name_wins() -> None:
     """The winner keeps Applied; the message names a few of many."""
     nodes = {"a": node("a"), "b": node("b", labels={"x": "y"})}
-    first, second = store("a", GPU), store("b")
+    first = store("a", GPU)
+    second = store("b")
     winner = describe(first, [second], nodes, NOW)
     loser = describe(second, [first], nodes, NOW)
     assert reasons(winner) == {
@@ -104,7 +106,6 @@ def test_both_stores_report_an_overlap_and_the_first_name_wins() -> None:
 
 
 def test_an_invalid_selector_is_reported() -> None:
-    """It selects no node."""
     body = {
         "metadata": {"name": "p"},
         "spec": {"nodeSelector": {"matchExpressions": [{"key": "a", "operator": "Near"}]}},

@@ -36,12 +36,12 @@ class SlowKube(EmulatedKube):
         self.reading = 0
 
     def get(self, resource: Resource, name: str, namespace: str = "") -> Json:
-        """Return an object, later."""
+        """Return an object after the delay."""
         self._delay()
         return super().get(resource, name, namespace)
 
     def list_page(self, selection: ListSelection, continue_token: str = "") -> ListPage:
-        """Return a page, later."""
+        """Return a page after the delay."""
         self._delay()
         return super().list_page(selection, continue_token)
 
@@ -110,7 +110,8 @@ def test_the_response_comes_before_the_webhook_timeout(
     assert not response.done()
     clock.advance(0.5)
     verdict = response.result(20)
-    assert (verdict["allowed"], verdict["status"]["code"]) == (False, 500)
+    assert verdict["allowed"] is False
+    assert verdict["status"]["code"] == 500
     assert (
         "cannot validate this now: the Kubernetes API did not answer"
         in verdict["status"]["message"]
@@ -129,7 +130,8 @@ def test_concurrent_lookups_are_limited(pool: ThreadPoolExecutor, clock: Stepped
 
     first = pool.submit(get_node, 20)
     eventually(lambda: kube.reading == 1, "the first lookup")
-    second, short = pool.submit(get_node, 20), pool.submit(get_node, 2)
+    second = pool.submit(get_node, 20)
+    short = pool.submit(get_node, 2)
     clock.settle(4)
     clock.advance(2)
     with pytest.raises(Unreachable, match="too many concurrent"):

@@ -47,7 +47,7 @@ def kube() -> EmulatedKube:
 
 
 def review(spec: Json, *, old: Json | None = None, name: str = "warm", **facts: Any) -> Review:
-    """Return a review of an object's spec, of one to be created without an old one."""
+    """Return the review of an update, or of a creation if there is no old spec."""
     wire = {"namespace": "team-a", "name": name, "object": {"spec": spec}, **facts}
     wire |= {"oldObject": {"spec": old}} if old else {}
     return Review.from_wire({"apiVersion": REVIEW_VERSION, "request": wire})
@@ -65,12 +65,11 @@ def denied_field(kube: EmulatedKube, spec: Json, *, old: Json | None = None) -> 
 
 
 def field(denials: tuple[Denial, ...]) -> str:
-    """Return the first field."""
+    """Return the field of the first denial."""
     return denials[0].field if denials else ""
 
 
-def test_the_namespaces_other_prefetches_count(kube: EmulatedKube) -> None:
-    """They count with their placement or their status, unless they are terminating."""
+def test_other_prefetches_count_against_the_budget_unless_terminating(kube: EmulatedKube) -> None:
     add_artifact(kube, "other", digest=OTHER)
     add_prefetch(kube, "second", artifactRef={"name": "other"})
     add_prefetch(kube, "warm", artifactRef={"name": "other"})
@@ -116,7 +115,6 @@ def test_derived_targets_come_from_deployments_and_kinds(kube: EmulatedKube) -> 
 
 
 def test_nodes_come_from_the_informer_once_synced(kube: EmulatedKube) -> None:
-    """Before, they are listed for each review."""
     admission = PrefetchAdmission(kube, SteppedClock())
     assert admission.validate_prefetch(review(prefetch_spec()), lookups(kube)) == ()
     assert kube.count("list nodes") == 1
@@ -150,7 +148,7 @@ class Creator(threading.Thread):
         self.refused: str | None = None
 
     def run(self) -> None:
-        """Create it."""
+        """Create the prefetch."""
         made = review(prefetch_spec(artifactRef={"name": self._name}), name=self._name)
         try:
             self.refused = field(self._admission.validate_prefetch(made, self._lookups))
@@ -166,7 +164,8 @@ def all_waiting(kube: EmulatedKube, clock: SteppedClock, creators: Sequence[Crea
     def lookup_running() -> bool:
         return any(thread.name == "look-up" for thread in threading.enumerate())
 
-    calls, alive = len(kube.calls), sum(creator.is_alive() for creator in creators)
+    calls = len(kube.calls)
+    alive = sum(creator.is_alive() for creator in creators)
     idle = not lookup_running() and clock.waiting == alive and not lookup_running()
     return idle and len(kube.calls) == calls
 
@@ -181,7 +180,9 @@ def test_concurrent_prefetches_cannot_exceed_the_budget(
     kube: EmulatedKube, clock: SteppedClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Of six prefetches that each fit alone, one is stored and five are denied."""
-    listed, together, read = itertools.count(), threading.Barrier(6), kube.list_page
+    listed = itertools.count()
+    together = threading.Barrier(6)
+    read = kube.list_page
 
     def list_page(selection: ListSelection, continue_token: str = "") -> ListPage:
         page = read(selection, continue_token)
@@ -206,10 +207,9 @@ def test_concurrent_prefetches_cannot_exceed_the_budget(
 
 
 @pytest.mark.parametrize("stored", [True, False])
-def test_an_admitted_prefetch_is_waited_for(
+def test_a_review_waits_until_an_admitted_prefetch_is_stored_or_expires(
     kube: EmulatedKube, clock: SteppedClock, *, stored: bool
 ) -> None:
-    """The wait ends when it is stored or its admission expires."""
     admission = PrefetchAdmission(kube, clock)
     add_artifact(kube, "other", digest=OTHER)
     assert field(admission.validate_prefetch(review(prefetch_spec()), lookups(kube))) == ""
@@ -228,7 +228,8 @@ def test_an_admitted_prefetch_is_waited_for(
 
 def test_a_change_notification_ends_the_wait(kube: EmulatedKube, clock: SteppedClock) -> None:
     """The review is validated again without the clock advancing."""
-    admission, shared = PrefetchAdmission(kube, clock), Lookups(kube, clock)
+    admission = PrefetchAdmission(kube, clock)
+    shared = Lookups(kube, clock)
     add_artifact(kube, "other", digest=OTHER)
     assert admission.validate_prefetch(review(prefetch_spec()), shared.open(8)) == ()
     creator = Creator(kube, admission, shared.open(8), "other")
@@ -254,7 +255,7 @@ def test_the_wait_ends_at_the_reviews_deadline(kube: EmulatedKube, clock: Steppe
 
 
 def test_an_admission_stops_counting_once_listed(kube: EmulatedKube, clock: SteppedClock) -> None:
-    """A stored one counts as long as it is stored; another namespace's, and a dry run, never."""
+    """Admissions in another namespace and dry runs never count against the budget."""
     admission = PrefetchAdmission(kube, clock)
     add_artifact(kube, "other", digest=OTHER)
     second = review(prefetch_spec(artifactRef={"name": "other"}), name="second")

@@ -32,7 +32,9 @@ def test_denial_names_the_fields(client: WebhookClient) -> None:
     """A refusal is 422 Invalid, one line, with a cause for each field."""
     response = client.review("modelartifacts", new={"spec": {"source": WRONG}})
     status = response["status"]
-    assert (response["allowed"], status["code"], status["reason"]) == (False, 422, "Invalid")
+    assert response["allowed"] is False
+    assert status["code"] == 422
+    assert status["reason"] == "Invalid"
     assert [cause["field"] for cause in status["details"]["causes"]] == [
         "spec.source.huggingFace.repository",
         "spec.source.huggingFace.revision",
@@ -59,10 +61,9 @@ def test_an_artifact_stored_without_a_revision_can_be_labelled(client: WebhookCl
         (Unreachable("away"), False),
     ],
 )
-def test_images_ask_for_the_clusters_version(
+def test_an_image_source_needs_a_cluster_version_with_image_volumes(
     client: WebhookClient, version: Any, *, allowed: bool
 ) -> None:
-    """An image source passes only where the cluster mounts it; a refusal names the kind."""
     client.kube.raw["/version"] = version
     spec = {"source": {"image": {"reference": "x@sha256:" + "0" * 64}}}
     response = client.review("modelartifacts", new={"spec": spec})
@@ -141,7 +142,8 @@ def test_a_failed_lookup_denies(client: WebhookClient) -> None:
     response = client.review(
         "nodemodelstores/status", name="node-a", operation="UPDATE", user=PLUGIN, extra=BOUND
     )
-    assert (response["allowed"], response["status"]["code"]) == (False, 500)
+    assert response["allowed"] is False
+    assert response["status"]["code"] == 500
     assert client.reviews == [("nodemodelstores/status", "failed")]
 
 
@@ -171,15 +173,13 @@ def test_a_review_without_a_rule_is_denied(
         b"[" * 100_000,
     ],
 )
-def test_garbage_is_refused(client: WebhookClient, body: bytes) -> None:
-    """A body that is not an AdmissionReview gets a 400 with one line."""
+def test_a_body_that_is_no_admission_review_gets_a_400(client: WebhookClient, body: bytes) -> None:
     status, response = client.send("/validate/modelartifacts", body)
     assert status == 400
     assert response.count(b"\n") == 1
 
 
-def test_only_post(client: WebhookClient) -> None:
-    """Other methods get a 405."""
+def test_methods_other_than_post_get_a_405(client: WebhookClient) -> None:
     assert client.send("/validate/modelartifacts", b"", method="GET")[0] == 405
 
 

@@ -71,7 +71,8 @@ class WebhookClient:
         )
         assert status == 200
         returned = json.loads(body)
-        assert (returned["kind"], returned["apiVersion"]) == (review["kind"], review["apiVersion"])
+        assert returned["kind"] == review["kind"]
+        assert returned["apiVersion"] == review["apiVersion"]
         response: Json = returned["response"]
         assert response["uid"] == "review-1"
         return response

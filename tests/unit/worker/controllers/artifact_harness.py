@@ -35,7 +35,8 @@ class ArtifactHarness(ControllerHarness):
     def __init__(
         self, kube: EmulatedKube | None = None, hub: FakeHub | None = None, secrets_in: str = ""
     ) -> None:
-        kube, hub = kube or EmulatedKube(), hub or FakeHub()
+        kube = kube or EmulatedKube()
+        hub = hub or FakeHub()
         super().__init__(kube, secrets_in)
         self.hub, self.metrics = hub, WorkerMetrics()
         hubs = Hubs(kube, NAMESPACE, self.settings.values_for_source, hub.open)

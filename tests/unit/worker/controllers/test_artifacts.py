@@ -65,15 +65,15 @@ def test_resolution_and_denial_record_events_and_metrics(run: ArtifactHarness) -
         (DENIED, ""),
     ],
 )
-def test_missing_shards_are_judged_by_the_index(
+def test_an_artifact_resolves_whatever_its_index_says_about_missing_shards(
     run: ArtifactHarness, monkeypatch: pytest.MonkeyPatch, index: object, message: str
 ) -> None:
-    """The artifact resolves whatever the index says, and also if it is not sent."""
     run.hub.entries = FakeHub({"m.bin.index.json": 60, "m-1-of-2.bin": 9}).entries
     monkeypatch.setattr(run.hub, "read_file", Mock(side_effect=[index]))
     run.create()
     resolved = run.body["status"]["conditions"][0]
-    assert (resolved["status"], resolved.get("message", "").partition(",")[0]) == ("True", message)
+    assert resolved["status"] == "True"
+    assert resolved.get("message", "").partition(",")[0] == message
 
 
 def test_an_unmatched_pattern_is_reported(run: ArtifactHarness) -> None:
@@ -111,19 +111,19 @@ def test_a_rejected_token_is_an_event(run: ArtifactHarness) -> None:
     assert "hf_expired" not in event["message"]
 
 
-def test_restart_of_the_worker() -> None:
-    """A new leader trusts the stored status and sends no hub request."""
-    kube, hub = EmulatedKube(), FakeHub()
+def test_a_new_leader_trusts_the_stored_status_and_asks_no_hub() -> None:
+    kube = EmulatedKube()
+    hub = FakeHub()
     with ArtifactHarness(kube, hub) as run:
         run.create()
-        before, calls = run.body, len(hub.calls)
+        before = run.body
+        calls = len(hub.calls)
     with ArtifactHarness(kube, hub) as run:
         assert run.body == before
         assert len(hub.calls) == calls
 
 
 def test_unknown_status_members_survive(run: ArtifactHarness) -> None:
-    """A member of a newer schema is carried along by every write."""
     metadata = {"name": "model", "namespace": "team"}
     body = {"metadata": metadata, "spec": {"source": HUB_SOURCE}, "status": {"newer": {"x": 1}}}
     run.kube.put(MODEL_ARTIFACTS, body)
@@ -132,8 +132,7 @@ def test_unknown_status_members_survive(run: ArtifactHarness) -> None:
     assert run.kube.writes[0]["status"]["newer"] == {"x": 1}
 
 
-def test_images_and_unknown_sources(run: ArtifactHarness) -> None:
-    """An image needs no request; a source of a newer version is reported."""
+def test_an_image_needs_no_request_and_an_unknown_source_is_reported(run: ArtifactHarness) -> None:
     run.create({"image": {"reference": "x@sha256:" + "0" * 64}})
     assert run.condition_summary == HEALTHY
     run.kube.remove(MODEL_ARTIFACTS, "model", "team")
@@ -183,8 +182,7 @@ def test_an_unexpected_hub_client_error_is_reported(run: ArtifactHarness) -> Non
     assert message.endswith("see the worker's log: TypeError")
 
 
-def test_bad_setting_from_the_start_is_named() -> None:
-    """Without a last valid value, the status names the invalid Setting."""
+def test_an_invalid_setting_without_an_earlier_valid_value_is_named() -> None:
     kube = EmulatedKube()
     set_setting(kube, settings.CA_BUNDLE, "Not A Name")
     with ArtifactHarness(kube) as run:
@@ -242,8 +240,7 @@ def test_a_denied_node_triggers_revalidation(
     assert run.body["status"]["conditions"][1]["reason"] == expected
 
 
-def test_what_nodes_find_is_checked_at_once_but_once_a_minute(run: ArtifactHarness) -> None:
-    """Many nodes cost one more request, and a report that stays costs none."""
+def test_node_failures_trigger_revalidation_at_most_once_a_minute(run: ArtifactHarness) -> None:
     run.create()
     run.advance(3600)
     run.hub.calls.clear()
@@ -256,13 +253,15 @@ def test_what_nodes_find_is_checked_at_once_but_once_a_minute(run: ArtifactHarne
     assert len(run.hub.calls) == 2
 
 
-def test_a_token_that_expires_later_is_named(run: ArtifactHarness) -> None:
-    """A revalidation says as much as the first resolution would."""
+def test_revalidation_reports_a_token_that_has_expired_since_resolution(
+    run: ArtifactHarness,
+) -> None:
     metadata = {"name": "hub", "namespace": "team"}
     run.kube.put(SECRETS, {"metadata": metadata, "data": secret_data({"token": "hf_old"})})
     run.settle()
     run.create({"huggingFace": HUB_SOURCE["huggingFace"] | {"secretRef": {"name": "hub"}}})
-    run.hub.probe_fault, run.hub.accepted = DENIED, False
+    run.hub.probe_fault = DENIED
+    run.hub.accepted = False
     run.advance(DAY)
     assert "InvalidToken" in {event["reason"] for event in run.kube.all(EVENTS)}
 
@@ -276,7 +275,7 @@ def test_a_token_that_expires_later_is_named(run: ArtifactHarness) -> None:
     ],
 )
 def test_a_tenant_cannot_put_off_a_revocation_by_hiding_its_secret(secrets_in, code, after):
-    """A namespace's grant is part of its credential; the worker's own rights are not."""
+    """Losing the tenant's grant revokes an artifact. Losing the worker's own rights does not."""
     with ArtifactHarness(secrets_in=secrets_in) as run:
         metadata = {"name": "hub", "namespace": "team"}
         run.kube.put(SECRETS, {"metadata": metadata, "data": secret_data({"token": "hf_old"})})
@@ -291,7 +290,6 @@ def test_a_tenant_cannot_put_off_a_revocation_by_hiding_its_secret(secrets_in, c
 
 
 def test_nodes_are_counted_at_most_every_thirty_seconds(run: ArtifactHarness) -> None:
-    """Counts follow the nodes' reports, in steps, and never faster than the window."""
     run.create()
     digest = run.resolved["manifestDigest"]
     entry = {"digest": digest, "state": "Downloading", "sizeBytes": 100, "downloadedBytes": 12}
@@ -326,17 +324,18 @@ def test_a_failed_node_degrades_a_fallback_until_the_hub_is_back(run: ArtifactHa
     run.hub.down()
     run.create(expectedDigest=digest)
     run.advance(61)
-    assert (run.condition_summary, run.resolved["digestSource"]) == (HEALTHY, "Expected")
+    assert run.condition_summary == HEALTHY
+    assert run.resolved["digestSource"] == "Expected"
     put_report(run, "a", {"digest": digest, "state": "Failed"})
     assert run.condition_summary == "True/Resolved True/SourceUnavailable True/NoAnswer"
     assert "gpustack-delivery import" in run.body["status"]["conditions"][1]["message"]
     run.hub.fault = None
     run.advance(61)
-    assert (run.condition_summary, run.resolved["digestSource"]) == (HEALTHY, "Hub")
+    assert run.condition_summary == HEALTHY
+    assert run.resolved["digestSource"] == "Hub"
 
 
 def test_other_finalizers_are_kept(run: ArtifactHarness) -> None:
-    """The worker adds and removes only its own finalizer."""
     metadata = {"name": "model", "namespace": "team", "finalizers": ["other/one", FINALIZER]}
     run.kube.put(MODEL_ARTIFACTS, {"metadata": metadata, "spec": {"source": HUB_SOURCE}})
     run.settle()
@@ -347,7 +346,7 @@ def test_other_finalizers_are_kept(run: ArtifactHarness) -> None:
 
 
 def test_a_terminating_artifact_is_revalidated(run: ArtifactHarness) -> None:
-    """New Pods can mount it while a consumer holds it, so lost access must revoke it."""
+    """New Pods can still mount a terminating artifact, so lost access must revoke it."""
     run.kube.put(MODEL_DEPLOYMENTS, DEPLOYMENT)
     run.create()
     run.kube.delete(MODEL_ARTIFACTS, "model", "team")

@@ -1,4 +1,4 @@
-"""The worker's checks of a bucket over time: what they notice, what they cost, and their keys."""
+"""Revalidation of a bucket: the changes it detects, its request count, and its role keys."""
 
 from __future__ import annotations
 
@@ -91,7 +91,8 @@ def grant(kube, accounts=("models",), secrets=("lake",), name="lake", user=WORKE
     ]
     metadata = {"name": name, "namespace": "team"}
     kube.put(ROLES, {"metadata": metadata, "rules": rules})
-    subjects, role = [{"kind": "User", "name": user}], {"kind": "Role", "name": name}
+    subjects = [{"kind": "User", "name": user}]
+    role = {"kind": "Role", "name": name}
     kube.put(ROLE_BINDINGS, {"metadata": metadata, "roleRef": role, "subjects": subjects})
 
 
@@ -100,8 +101,8 @@ def said(run):
 
 
 @pytest.mark.parametrize("deleted", ["part-", ""])
-def test_a_deleted_model_is_revoked_at_the_second_look(deleted):
-    """A checksum file that is left behind is no model. It is back with its objects."""
+def test_a_deleted_model_is_revoked_at_the_second_check(deleted):
+    """A leftover checksum file does not count as the model. Restoring the objects recovers it."""
     bucket = Bucket()
     whole = bucket.objects
     with ArtifactHarness(hub=bucket) as run:
@@ -127,8 +128,7 @@ CHANGES = {
 
 
 @pytest.mark.parametrize("change", CHANGES.values(), ids=CHANGES)
-def test_changed_content_degrades_and_hides_no_refusal(change):
-    """The smallest of many objects is still read in its turn. Access alone ends the revocation."""
+def test_changed_content_degrades_the_artifact_and_lost_access_still_revokes_it(change):
     bucket = Bucket(20)
     whole = bucket.objects
     with ArtifactHarness(hub=bucket) as run:
@@ -151,8 +151,7 @@ def test_changed_content_degrades_and_hides_no_refusal(change):
         assert run.condition_summary == HEALTHY
 
 
-def test_another_artifact_gets_the_changed_content():
-    """That is what the condition advises. The first artifact keeps the old model."""
+def test_a_new_artifact_resolves_to_the_changed_content_and_the_old_one_does_not():
     bucket = Bucket()
     with ArtifactHarness(hub=bucket) as run:
         put_secret(run, token="t")
@@ -169,8 +168,8 @@ def test_another_artifact_gets_the_changed_content():
         assert run.condition_summary == "True/Resolved True/SourceChanged"
 
 
-def test_an_object_that_cannot_be_used_hides_no_refusal():
-    """A tenant who may add objects makes it the largest, so that it is read first."""
+def test_an_unusable_object_does_not_prevent_revocation():
+    """A tenant could add such an object and make it the largest, so that it is read first."""
     bucket = Bucket()
     with ArtifactHarness(hub=bucket) as run:
         put_secret(run, token="t")
@@ -185,8 +184,7 @@ def test_an_object_that_cannot_be_used_hides_no_refusal():
         assert run.condition_summary.startswith("False/AccessDenied")
 
 
-def test_a_healthy_day_reads_each_object_once():
-    """With room for keys that change twice as often. An object that is withheld is still found."""
+def test_a_day_of_revalidations_reads_each_object_about_once():
     bucket = Bucket(2000)
     with ArtifactHarness(hub=bucket) as run:
         put_secret(run, token="t")
@@ -195,7 +193,8 @@ def test_a_healthy_day_reads_each_object_once():
         for number in range(24):
             run.advance(3600)
             put_secret(run, token=f"t{number}")
-        assert (run.condition_summary, 2000 < bucket.requests < 2500) == (HEALTHY, True)
+        assert run.condition_summary == HEALTHY
+        assert 2000 < bucket.requests < 2500
         bucket.denied = {"part-1500"}
         run.advance(DAY)
         run.advance(60)
@@ -203,8 +202,7 @@ def test_a_healthy_day_reads_each_object_once():
 
 
 @pytest.mark.parametrize("reason", ["AccessDenied", "DigestMismatch", "NotSigned"])
-def test_a_refused_day_reads_no_further_than_the_refusal(reason):
-    """Half an hour has three tries and one new key."""
+def test_revalidation_of_a_refused_artifact_stops_at_the_refused_object(reason):
     bucket = Bucket(2000)
     bucket.denied = {"part-1999"}
     with ArtifactHarness(hub=bucket) as run:
@@ -224,7 +222,7 @@ def test_a_refused_day_reads_no_further_than_the_refusal(reason):
 
 @pytest.mark.parametrize("resolved", [True, False])
 def test_a_failure_that_lasts_is_tried_ever_less_often(resolved):
-    """Each minute at first, and at last every ten."""
+    """The pause grows from one minute to ten."""
     bucket = Bucket(2000)
     with ArtifactHarness(hub=bucket) as run:
         put_secret(run, token="t")
@@ -256,8 +254,8 @@ def test_a_failure_that_lasts_is_tried_ever_less_often(resolved):
         (503, "x", "True"),
     ],
 )
-def test_a_failing_checksum_bucket_hides_no_refusal(status, denied, after):
-    """It may be the tenant's own. "" is the model's listing; without a refusal it is an outage."""
+def test_a_failing_checksum_bucket_does_not_prevent_revocation(status, denied, after):
+    """The tenant may control that bucket. The path "" stands for the model's listing."""
     bucket = Bucket()
     bucket.objects["/own/sums"] = bucket.objects["SHA256SUMS"]
     source = {"s3": SOURCE["s3"] | {"checksums": "s3://own/sums"}}
@@ -265,24 +263,26 @@ def test_a_failing_checksum_bucket_hides_no_refusal(status, denied, after):
         put_secret(run, token="t")
         run.create(source, allowPatterns=["part-*"])
         assert run.condition_summary == HEALTHY
-        bucket.failing, bucket.denied = {"/own/sums": status}, {denied}
+        bucket.failing = {"/own/sums": status}
+        bucket.denied = {denied}
         for seconds in (DAY, 60):
             run.advance(seconds)
         assert run.condition_summary.startswith(after)
 
 
 def test_the_rate_limit_of_one_bucket_holds_up_no_other():
-    """Or a checksum file's bucket could keep the worker from asking the model's."""
-    limits, url = RateLimits(ManualClock()), "https://s3.example/"
+    """Otherwise a checksum file's bucket could keep the worker from asking the model's bucket."""
+    limits = RateLimits(ManualClock())
+    url = "https://s3.example/"
     with Bucket().open() as buckets:
         own, models = (buckets.signer(f"lake/{name}", None) for name in ("own", "models"))
     limits.record(url, own, 429, {"Retry-After": "3600"})
-    assert (limits.left(url, own), limits.left(url, models)) == (3600, 0)
+    assert limits.left(url, own) == 3600
+    assert limits.left(url, models) == 0
 
 
 @pytest.mark.parametrize("form", ["key", "JWT", "ECR"])
-def test_a_credential_that_nothing_renews_is_announced(form):
-    """The warning comes before the expiry, and goes with the renewal."""
+def test_an_expiring_credential_causes_a_warning_until_it_is_renewed(form):
 
     def secret(at):
         claims = base64.urlsafe_b64encode(
@@ -305,7 +305,7 @@ def test_a_credential_that_nothing_renews_is_announced(form):
 
 @pytest.fixture
 def with_role(web, request):
-    """Give a resolved artifact whose keys come from a token service, and that one's answers."""
+    """Provide a resolved artifact with keys from a token service, and that service's answers."""
     answer = {"status": 200, "body": ""}
 
     def issue(_):
@@ -344,11 +344,13 @@ def test_keys_are_renewed_at_half_of_their_life(with_role, web):
     """The token is that of the Secret's own namespace, for the administrator's audience."""
     run, _ = with_role
     form = parse_qs(web.calls[0].request.body.decode())
-    assert (form["WebIdentityToken"], form["RoleArn"]) == (["team:models:lake"], ["arn:role"])
+    assert form["WebIdentityToken"] == ["team:models:lake"]
+    assert form["RoleArn"] == ["arn:role"]
     run.advance(1789)
     assert key_id(run) == "id-0"
     run.advance(10)
-    assert (key_id(run), run.condition_summary) == ("id-1", HEALTHY)
+    assert key_id(run) == "id-1"
+    assert run.condition_summary == HEALTHY
 
 
 @pytest.mark.parametrize(
@@ -363,7 +365,6 @@ def test_keys_are_renewed_at_half_of_their_life(with_role, web):
     ],
 )
 def test_only_a_refusal_of_the_role_revokes(with_role, status, code, after):
-    """Expired keys are not sent to the bucket, no redirect is followed, and all of it heals."""
     run, answer = with_role
     answer |= {"status": status, "body": f"<a><Error><Code>{code}</Code></Error></a>"}
     run.advance(3100)
@@ -371,7 +372,8 @@ def test_only_a_refusal_of_the_role_revokes(with_role, status, code, after):
     run.hub.requests = 0
     for seconds in (DAY, 60):
         run.advance(seconds)
-    assert (run.condition_summary, run.hub.requests) == (f"{after} True/Expired", 0)
+    assert run.condition_summary == f"{after} True/Expired"
+    assert run.hub.requests == 0
     answer |= {"status": 200, "body": ""}
     run.advance(60)
     assert run.condition_summary == HEALTHY
@@ -387,14 +389,14 @@ def test_only_a_refusal_of_the_role_revokes(with_role, status, code, after):
         ({roles.ROLE: "arn:other"}, "the ServiceAccount must exist"),
     ],
 )
-def test_a_wrong_request_gets_no_token(with_role, web, notes, why):
-    """The artifact says why."""
+def test_an_invalid_role_request_gets_no_token_and_is_explained(with_role, web, notes, why):
     run, _ = with_role
     if notes.get(roles.ROLE):
         run.kube.remove(SERVICE_ACCOUNTS, "models", "team")
     put_secret(run, REQUEST | notes)
     run.advance(600)
-    assert (key_id(run), len(web.calls)) == (None, 1)
+    assert key_id(run) is None
+    assert len(web.calls) == 1
     assert run.condition_summary.startswith("False/SecretNotFound")
     assert why in said(run)
 
@@ -404,8 +406,7 @@ def test_a_wrong_request_gets_no_token(with_role, web, notes, why):
     ["Incorrect token audience", "STS JWT Token has `azp` claim invalid"],
     ids=["AWS", "MinIO"],
 )
-def test_a_wrong_audience_is_called_that(with_role, text):
-    """The role's trust is not at fault."""
+def test_a_wrong_audience_is_not_blamed_on_the_roles_trust_policy(with_role, text):
     run, answer = with_role
     error = f"<Error><Code>InvalidIdentityToken</Code><Message>{text}</Message></Error>"
     answer |= {"status": 400, "body": error}
@@ -426,8 +427,7 @@ def test_a_wrong_audience_is_called_that(with_role, text):
         ("list roles", Forbidden("an older chart", code=403, reason="Forbidden")),
     ],
 )
-def test_trouble_with_the_api_server_is_an_outage(with_role, call, fault):
-    """None of these says that the tenant's Secret or grant is gone."""
+def test_api_server_errors_count_as_an_outage_and_do_not_revoke(with_role, call, fault):
     run, _ = with_role
     run.kube.failing[call] = fault
     for seconds in (1800, 1800, 60, 60):
@@ -446,8 +446,7 @@ def test_an_anonymous_denial_blames_no_secret():
 
 
 @pytest.mark.parametrize("kind", ["Opaque", "helm.sh/release.v1"])
-def test_no_annotation_puts_off_the_checks(kind):
-    """Expired keys are renewed whatever the Secret says, also one that is not watched."""
+def test_no_annotation_can_postpone_the_renewal_of_expired_keys(kind):
     notes = REQUEST | {"worker.gpustack.ai/issued-for": "models lake arn:role"}
     with ArtifactHarness(hub=Bucket()) as run:
         set_setting(run.kube, S3_ENDPOINTS, f"lake=https://s3.example sts={STS}")
@@ -461,7 +460,7 @@ def test_no_annotation_puts_off_the_checks(kind):
         assert run.condition_summary.startswith("False/AccessDenied")
 
 
-def test_refusals_that_take_turns_revoke():
+def test_refusals_with_alternating_reasons_still_revoke():
     """Whoever writes the checksum file can choose the reason, and need not own the model."""
     bucket = Bucket()
     whole = bucket.objects
@@ -480,7 +479,7 @@ def test_refusals_that_take_turns_revoke():
     ("size", "status", "after"), [(9000, 400, "False"), (10**5, 502, "False"), (900, 400, "True")]
 )
 def test_a_credential_that_is_too_long_is_no_outage(size, status, after):
-    """A proxy in front refuses it with a page of its own, or drops the connection."""
+    """A proxy refuses an overlong credential with its own error page, or drops the connection."""
     bucket = Bucket()
     with ArtifactHarness(hub=bucket) as run:
         put_secret(run, token="t")

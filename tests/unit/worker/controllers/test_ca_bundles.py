@@ -26,7 +26,8 @@ def pem(text: str) -> str:
     return f"-----BEGIN CERTIFICATE-----\n{text}\n-----END CERTIFICATE-----\n"
 
 
-FIRST, SECOND = pem("first"), pem("second")
+FIRST = pem("first")
+SECOND = pem("second")
 
 
 def bundles(kube: EmulatedKube, resource: Resource) -> list[str]:
@@ -47,7 +48,8 @@ def configuration() -> Json:
 
 def test_bundles_follow_the_certificate() -> None:
     """All webhooks get the current CA, even after an upgrade resets their bundle."""
-    kube, ca = EmulatedKube(), [FIRST]
+    kube = EmulatedKube()
+    ca = [FIRST]
     kube.put(VALIDATING_WEBHOOKS, configuration())
     run = ControllerHarness(kube)
     run.controllers.append(CaBundleWriter(run.context, "gpustack", lambda: ca[0]))
@@ -68,8 +70,8 @@ def test_bundles_follow_the_certificate() -> None:
 
 @pytest.mark.parametrize("garbage", [b"\xff\xfe no text", b"no certificate"])
 def test_garbage_in_a_bundle_is_dropped(garbage: bytes) -> None:
-    """The certificates next to it are kept."""
-    kube, found = EmulatedKube(), configuration()
+    kube = EmulatedKube()
+    found = configuration()
     for webhook in found["webhooks"]:
         bundle = base64.b64encode(garbage + SECOND.encode()).decode()
         webhook["clientConfig"] = webhook["clientConfig"] | {"caBundle": bundle}
@@ -105,7 +107,8 @@ def test_old_cas_are_dropped() -> None:
 
 def test_conflicts_are_retried() -> None:
     """The number of retries is bounded."""
-    kube, late = EmulatedKube(), Conflict("moved on", code=409)
+    kube = EmulatedKube()
+    late = Conflict("moved on", code=409)
     kube.put(VALIDATING_WEBHOOKS, configuration())
     kube.next_errors = [None, None, late]
     inject_ca_into_webhooks(kube, "gpustack", FIRST)

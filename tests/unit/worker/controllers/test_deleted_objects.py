@@ -112,7 +112,8 @@ def test_a_write_to_a_deleted_object_is_no_failure(
             writes.append(more)
             if len(writes) == write.earlier + 1:
                 for found in kube.all(resource):
-                    if (name := found["metadata"]["name"]) == more.removeprefix("/"):
+                    name = found["metadata"]["name"]
+                    if name == more.removeprefix("/"):
                         kube.remove(resource, name, found["metadata"].get("namespace", ""))
                 eventually(lambda: kube.watchers_idle, "the informers see the deletion")
                 raise refusal

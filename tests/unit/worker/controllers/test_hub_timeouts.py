@@ -37,7 +37,7 @@ class SilentHub(FakeHub):
 
     @contextmanager
     def open(self, kind: HubKind, access: HubAccess, ca_pem: str) -> Iterator[Hub]:
-        """Open it over HTTP; in memory, where it answers, once it is no longer `silent`."""
+        """Open a client of the silent server, or of a working fake hub once `silent` is off."""
         if not self.silent:
             yield self
             return
@@ -61,8 +61,7 @@ def silent_hub() -> Iterator[SilentHub]:
             hub.released.set()
 
 
-def test_a_short_call_leaves_nothing_behind() -> None:
-    """Its watcher ends with it, and later calls have their own five minutes."""
+def test_a_finished_call_leaves_no_watcher_and_shortens_no_later_timeout() -> None:
     clock = ManualClock()
     timeouts = HubTimeouts(clock)
     before = set(threading.enumerate())
@@ -74,8 +73,8 @@ def test_a_short_call_leaves_nothing_behind() -> None:
 
 
 @pytest.mark.parametrize(("periods", "minutes"), [(1, 10), (6, 30)])
-def test_a_call_goes_on_while_files_are_answered(periods: int, minutes: int) -> None:
-    """A slow server needs more than five minutes for hundreds of shards, but there is an end."""
+def test_each_answered_file_extends_the_timeout_up_to_a_limit(periods: int, minutes: int) -> None:
+    """A slow server needs more than five minutes for hundreds of shards."""
     clock = ManualClock()
     with HubTimeouts(clock).hub_call() as call:
 
@@ -92,8 +91,7 @@ def test_a_call_goes_on_while_files_are_answered(periods: int, minutes: int) -> 
         assert call.too_long.endswith(f"within {minutes} minutes")
 
 
-def test_a_call_begun_after_the_end_is_aborted_at_once() -> None:
-    """No hub request starts after leadership has ended."""
+def test_a_call_begun_after_leadership_has_ended_is_aborted_at_once() -> None:
     timeouts = HubTimeouts(ManualClock())
     timeouts.end()
     with timeouts.hub_call() as call:
@@ -117,7 +115,6 @@ def test_a_query_times_out_after_five_minutes() -> None:
 
 @pytest.mark.parametrize("namespaces", [1, 8])
 def test_silent_sources_hold_up_no_other_namespace(namespaces: int) -> None:
-    """However many artifacts wait for them, another namespace's is resolved without the clock."""
     with silent_hub() as hub, ArtifactHarness(hub=hub) as run:
         for number in range(24):
             metadata = {"name": f"m{number}", "namespace": f"slow-{number % namespaces}"}

@@ -42,7 +42,9 @@ def test_a_kubelet_with_configz_permission_is_called_directly() -> None:
         (None, "15%", "15%"),
     ],
 )
-def test_the_first_threshold_counts(hard: str | None, soft: str | None, expected: str) -> None:
+def test_the_threshold_that_evicts_first_is_used(
+    hard: str | None, soft: str | None, expected: str
+) -> None:
     """A soft threshold evicts too, and 100% disables a signal."""
     kube = cluster()
     kube.raw[PATH] = evicting(hard, soft)

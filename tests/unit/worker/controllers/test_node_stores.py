@@ -81,7 +81,7 @@ def test_a_misspelled_setting_is_reported() -> None:
 
 
 def test_last_valid_value_outlives_the_worker() -> None:
-    """A new leader without the saved copy takes it from a node's spec, for new nodes too."""
+    """A new leader without the saved copy takes the value from a node's spec."""
     kube = cluster()
     set_setting(kube, settings.DOWNLOAD_CONCURRENCY, "5")
     with running(kube) as run:
@@ -101,7 +101,6 @@ def test_last_valid_value_outlives_the_worker() -> None:
 
 
 def test_only_unowned_stores_of_deleted_nodes_are_removed() -> None:
-    """Owned ones are left to the garbage collector."""
     kube = cluster()
     orphan = {"metadata": {"name": "ghost"}, "spec": {}}
     kube.put(NODE_MODEL_STORES, orphan)
@@ -132,7 +131,6 @@ def test_a_recreated_node_owns_its_store() -> None:
 
 
 def test_terminating_objects_are_skipped() -> None:
-    """Nothing is written for a terminating Node or NodeModelStore."""
     kube = cluster()
     leaving = {"name": "node-b", "uid": "u", "deletionTimestamp": "2026-09-25T06:00:00Z"}
     add_node(kube, "node-b")

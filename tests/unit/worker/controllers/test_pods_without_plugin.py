@@ -12,7 +12,6 @@ from tests.unit.worker.harness import ControllerHarness, add_node, register
 
 
 def test_a_stuck_pod_gets_an_event() -> None:
-    """Only Pods that mount a model and are past their grace period get it."""
     kube = EmulatedKube()
     run = ControllerHarness(kube)
     add_node(kube, "node-a")

@@ -31,7 +31,8 @@ def expected(kube: EmulatedKube) -> set[tuple[str, str]]:
 
 def change(kube: EmulatedKube, rng: random.Random) -> None:
     """Add, change or remove a node or a store."""
-    resource, name = rng.choice([NODES, MODEL_STORES]), rng.choice(NAMES)
+    resource = rng.choice([NODES, MODEL_STORES])
+    name = rng.choice(NAMES)
     if kube.find(resource, name) and rng.random() < 0.3:
         kube.remove(resource, name)
     elif resource is NODES:

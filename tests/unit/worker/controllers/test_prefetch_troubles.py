@@ -57,10 +57,8 @@ def set_plugin(kube, *, up):
 
 
 def set_store(kube, *, up, message=NOTHING_MOUNTS):
-    store, conditions = (
-        kube.stored(NODE_MODEL_STORES, "node-a"),
-        ready(kube, up=up, message=message),
-    )
+    store = kube.stored(NODE_MODEL_STORES, "node-a")
+    conditions = ready(kube, up=up, message=message)
     kube.put(NODE_MODEL_STORES, store | {"status": store["status"] | {"conditions": conditions}})
 
 
@@ -70,8 +68,8 @@ OUTAGES = list(GRACE_SECONDS)
 
 @pytest.mark.parametrize("has_copy", [True, False])
 @pytest.mark.parametrize("switch", OUTAGES)
-def test_a_new_prefetch_does_not_count_a_node_that_is_out(switch, has_copy):
-    """It is neither ready nor downloading, but it keeps its pin, and a Pod waits for it."""
+def test_a_new_prefetch_does_not_count_a_node_that_is_out_of_service(switch, has_copy):
+    """The node keeps its pin, and a warm-up Pod waits for it."""
     kube = cluster("node-a")
     add_report(kube, "node-a", *[model_entry()] * has_copy)
     switch(kube, up=False)
@@ -80,7 +78,8 @@ def test_a_new_prefetch_does_not_count_a_node_that_is_out(switch, has_copy):
         add_prefetch(kube, minReady=1, retention={"pinned": True})
         run.until(lambda: pinned(kube, "node-a") == [DIGEST] and condition(kube, "Degraded"))
         assert condition(kube, "Degraded")["reason"] == "NodeUnavailable"
-        assert (counts(kube), kube.count("create pods")) == ((0, 0), 0 if has_copy else 1)
+        assert counts(kube) == (0, 0)
+        assert kube.count("create pods") == (0 if has_copy else 1)
         switch(kube, up=True)
         run.advance(5)
         assert counts(kube) == ((1, 0) if has_copy else (0, 1))
@@ -89,8 +88,9 @@ def test_a_new_prefetch_does_not_count_a_node_that_is_out(switch, has_copy):
 
 @pytest.mark.parametrize("switch", OUTAGES)
 def test_an_outage_has_a_grace_period(switch):
-    """So a rollout changes no condition. A node that Kubernetes calls down has no such period."""
-    kube, grace = cluster("node-a"), GRACE_SECONDS[switch]
+    """The grace period hides a plugin rollout. A node that Kubernetes reports as down gets none."""
+    kube = cluster("node-a")
+    grace = GRACE_SECONDS[switch]
     add_report(kube, "node-a", model_entry())
     with running(kube) as run:
         add_prefetch(kube)
@@ -125,8 +125,7 @@ def test_an_invalid_configuration_stops_only_downloads(has_copy):
 @pytest.mark.parametrize(
     ("kind", "code"), [(Invalid, 422), (Invalid, 400), (Forbidden, 403), (Unreachable, 500)]
 )
-def test_a_refusal_is_quoted_and_nothing_is_downloading(kind, code):
-    """That holds for the nodes beyond the first batch too, and ends with the refusal."""
+def test_a_refused_warm_up_pod_is_quoted_and_no_node_counts_as_downloading(kind, code):
     kube = cluster(*(f"node-{number:02}" for number in range(20)))
     kube.failing["create pods"] = kind("refused", code=code, detail="Pods need a cost centre")
     with running(kube) as run:
@@ -134,16 +133,19 @@ def test_a_refusal_is_quoted_and_nothing_is_downloading(kind, code):
         run.until(lambda: condition(kube, "Degraded"))
         assert condition(kube, "Degraded")["reason"] == "WarmUpRefused"
         assert "Pods need a cost centre" in condition(kube, "Degraded")["message"]
-        assert (counts(kube), condition(kube, "Progressing")["status"]) == ((0, 0), "False")
+        assert counts(kube) == (0, 0)
+        assert condition(kube, "Progressing")["status"] == "False"
         kube.failing.clear()
         for _ in range(12):
             run.advance(5)
-        assert (counts(kube), condition(kube, "Degraded")["status"]) == ((0, 20), "False")
+        assert counts(kube) == (0, 20)
+        assert condition(kube, "Degraded")["status"] == "False"
 
 
 def test_refused_nodes_starve_no_other_and_cause_no_busy_loop(monkeypatch):
     """The policy refuses a whole batch of nodes, each time in other words."""
-    kube, numbers = cluster(*(f"node-{number}" for number in range(9))), itertools.count()
+    kube = cluster(*(f"node-{number}" for number in range(9)))
+    numbers = itertools.count()
     create = kube.create
 
     def refuse_some(resource, body, *args, **kwargs):
@@ -156,7 +158,8 @@ def test_refused_nodes_starve_no_other_and_cause_no_busy_loop(monkeypatch):
         add_prefetch(kube)
         for _ in range(24):
             run.advance(5)
-        assert (pods(kube), counts(kube)) == (["node-8"], (0, 1))
+        assert pods(kube) == ["node-8"]
+        assert counts(kube) == (0, 1)
         assert next(numbers) < 8 * 20
 
 
@@ -168,8 +171,7 @@ def test_refused_nodes_starve_no_other_and_cause_no_busy_loop(monkeypatch):
     ],
     ids=["kubelet", "scheduler"],
 )
-def test_a_pod_that_is_not_run_is_no_download(verdict):
-    """The status has the words of whoever turned it down."""
+def test_a_pod_that_is_not_run_is_reported_and_does_not_count_as_downloading(verdict):
     kube = cluster("node-a")
     with running(kube) as run:
         add_prefetch(kube)

@@ -32,7 +32,6 @@ PINNED = {"pinned": True}
 
 
 def test_an_idle_cluster_causes_no_writes() -> None:
-    """Neither time nor download progress causes a write."""
     kube = cluster("node-a")
     add_report(kube, "node-a", model_entry("Downloading", downloadedBytes=1))
     with running(kube) as run:
@@ -46,7 +45,7 @@ def test_an_idle_cluster_causes_no_writes() -> None:
 
 
 def test_nothing_is_warmed_without_a_binding() -> None:
-    """No budget would limit it."""
+    """Without a binding, no budget would limit the prefetch."""
     kube = cluster("node-a")
     with running(kube) as run:
         add_prefetch(kube, bindingRef={"name": "deleted"})
@@ -94,7 +93,8 @@ def test_a_rejected_pod_is_an_event_and_the_plan_continues() -> None:
         add_prefetch(kube)
         run.until(lambda: kube.all(EVENTS))
         (event,) = kube.all(EVENTS)
-        assert (event["reason"], event["type"]) == ("WarmUpRefused", "Warning")
+        assert event["reason"] == "WarmUpRefused"
+        assert event["type"] == "Warning"
         assert "node-a" in event["message"]
         assert "quota" in event["message"]
         assert status(kube, MODEL_PREFETCHES, "warm")["desiredNodes"] == 1
@@ -104,7 +104,6 @@ def test_a_rejected_pod_is_an_event_and_the_plan_continues() -> None:
 
 
 def test_an_invalid_placement_is_reported_and_warms_nothing() -> None:
-    """One that slipped past admission does no harm."""
     kube = cluster("node-a")
     with running(kube) as run:
         add_prefetch(kube, placement={"instanceTypes": ["a"], "nodeSelector": {}})
@@ -115,7 +114,7 @@ def test_an_invalid_placement_is_reported_and_warms_nothing() -> None:
 
 
 def test_a_prefetch_of_a_claim_uses_no_budget_and_is_not_requeued() -> None:
-    """It is resolved but has no digest, so no Pod will ever be created."""
+    """A claim's artifact has no digest, so no warm-up Pod will ever be created."""
     kube = cluster("node-a")
     (artifact,) = kube.all(MODEL_ARTIFACTS)
     artifact["spec"] = {"source": {"persistentVolumeClaim": {"claimName": "weights"}}}
@@ -144,8 +143,7 @@ def test_rejected_pods_of_many_targets_wait_thirty_seconds() -> None:
         assert kube.count("create pods") == before
 
 
-def test_a_pending_pod_follows_a_new_taint() -> None:
-    """Without the toleration it could never be scheduled."""
+def test_a_pending_pod_is_replaced_to_tolerate_a_new_taint() -> None:
     kube = cluster("node-a")
     add_prefetch(kube)
     with running(kube) as run:
@@ -157,8 +155,8 @@ def test_a_pending_pod_follows_a_new_taint() -> None:
         assert taint | {"operator": "Equal"} in pod["spec"].get("tolerations", ())
 
 
-def test_a_pending_pod_follows_another_artifact_of_the_same_digest() -> None:
-    """Its volume names the old artifact, which the plugin would refuse to mount."""
+def test_a_pending_pod_is_replaced_for_another_artifact_of_the_same_digest() -> None:
+    """The Pod's volume names the old artifact, which the plugin would refuse to mount."""
     kube = cluster("node-a")
     add_prefetch(kube)
     add_artifact(kube, "renamed")
@@ -173,7 +171,7 @@ def test_a_pending_pod_follows_another_artifact_of_the_same_digest() -> None:
 
 
 def test_a_terminating_artifact_is_still_warmed() -> None:
-    """New Pods can mount it for as long as a consumer holds it."""
+    """New Pods can mount a terminating artifact for as long as a consumer holds it."""
     kube = cluster("node-a")
     (artifact,) = kube.all(MODEL_ARTIFACTS)
     artifact["metadata"] |= {"finalizers": [FINALIZER], "deletionTimestamp": "2026-09-25T06:00:00Z"}

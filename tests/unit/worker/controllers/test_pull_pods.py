@@ -1,4 +1,4 @@
-"""Pull Pods: who gets one, what it copies, and when it goes."""
+"""Which Pods get a pull Pod, what it copies from them, and when it is deleted."""
 
 from __future__ import annotations
 
@@ -86,8 +86,7 @@ def events(run: ControllerHarness) -> list[tuple[str, int]]:
     return [(event["reason"], event["count"]) for event in run.kube.all(EVENTS)]
 
 
-def test_it_has_what_the_pull_needs_and_nothing_else(run: ControllerHarness) -> None:
-    """Each image once; no volume, GPU, label, priority or token of the waiting Pod."""
+def test_a_pull_pod_copies_only_what_the_pull_needs(run: ControllerHarness) -> None:
     copied: Json = {
         "tolerations": [{"operator": "Exists"}],
         "imagePullSecrets": [{"name": "registry"}],
@@ -102,7 +101,8 @@ def test_it_has_what_the_pull_needs_and_nothing_else(run: ControllerHarness) -> 
     assert [one["image"] for one in spec["containers"]] == ["tools:1", "vllm:1"]
     assert spec["containers"][0]["imagePullPolicy"] == "Always"
     assert {key: spec[key] for key in copied} == copied
-    assert (spec["nodeName"], spec["securityContext"]["runAsUser"]) == ("cold", 1000)
+    assert spec["nodeName"] == "cold"
+    assert spec["securityContext"]["runAsUser"] == 1000
     assert not {"volumes", "priorityClassName"} & spec.keys()
     assert "gpu" not in str(spec["containers"])
     assert pod["metadata"]["labels"].keys() == {PULL_POD_LABEL}
@@ -121,27 +121,28 @@ def test_it_has_what_the_pull_needs_and_nothing_else(run: ControllerHarness) -> 
         {"status": {"phase": "Running"}},
     ],
 )
-def test_there_is_none_without_a_gain(run: ControllerHarness, changes: dict[str, Any]) -> None:
-    """Only a Pod that asks, has a node and waits there for a model gets one."""
+def test_only_a_scheduled_pod_that_opts_in_and_waits_for_a_model_gets_a_pull_pod(
+    run: ControllerHarness, changes: dict[str, Any]
+) -> None:
     put_pod(run, **changes)
     assert not pull_pods(run)
 
 
-def test_it_goes_when_all_images_are_there(run: ControllerHarness) -> None:
-    """The mount does not end it, and no second one follows."""
+def test_a_pull_pod_is_deleted_for_good_once_all_images_are_pulled(run: ControllerHarness) -> None:
     put_pod(run)
     set_states(run, NOT_STARTED, PULLING)
     put_pod(run, status=MOUNTED)
     set_states(run, NOT_STARTED, {"waiting": {"reason": "RunContainerError"}})
     put_pod(run)
-    assert (pull_pods(run), events(run)) == ([], [("PulledEarly", 1)])
+    assert pull_pods(run) == []
+    assert events(run) == [("PulledEarly", 1)]
 
 
-def test_it_goes_when_its_pod_has_started(run: ControllerHarness) -> None:
-    """It has nothing left to gain."""
+def test_a_pull_pod_is_deleted_once_the_waiting_pod_has_started(run: ControllerHarness) -> None:
     put_pod(run)
     put_pod(run, status={"phase": "Running"})
-    assert (pull_pods(run), events(run)) == ([], [])
+    assert pull_pods(run) == []
+    assert events(run) == []
 
 
 @pytest.mark.parametrize(
@@ -154,17 +155,16 @@ def test_it_goes_when_its_pod_has_started(run: ControllerHarness) -> None:
 def test_a_failure_is_reported_on_the_waiting_pod(
     run: ControllerHarness, states: list[Json], status: dict[str, str], said: str
 ) -> None:
-    """A misspelt image thus shows before the download ends."""
     put_pod(run)
     set_states(run, *states, **status)
     (event,) = run.kube.all(EVENTS)
-    assert (event["reason"], event["involvedObject"]["name"]) == ("EarlyPullFailed", "chat")
+    assert event["reason"] == "EarlyPullFailed"
+    assert event["involvedObject"]["name"] == "chat"
     assert event["message"].endswith(said)
     assert not pull_pods(run)
 
 
 def test_an_outage_is_retried_and_a_refusal_is_not(run: ControllerHarness) -> None:
-    """A quota or a policy costs one Event."""
     run.kube.failing["create pods"] = Unreachable("down")
     put_pod(run)
     run.kube.failing["create pods"] = Forbidden("403", detail="exceeded quota")
@@ -172,5 +172,6 @@ def test_an_outage_is_retried_and_a_refusal_is_not(run: ControllerHarness) -> No
     run.kube.failing.clear()
     put_pod(run, status={"hostIP": "10.0.0.1"})
     run.advance(600)
-    assert (pull_pods(run), events(run)) == ([], [("EarlyPullFailed", 1)])
+    assert pull_pods(run) == []
+    assert events(run) == [("EarlyPullFailed", 1)]
     assert run.kube.all(EVENTS)[0]["message"].endswith("exceeded quota")

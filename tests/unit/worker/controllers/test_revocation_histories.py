@@ -134,7 +134,8 @@ class History:
 
     def restart(self, away_seconds=0):
         self.stack.close()
-        before, self.run = self.run, ArtifactHarness(self.kube, SimpleNamespace(open=open_hub))
+        before = self.run
+        self.run = ArtifactHarness(self.kube, SimpleNamespace(open=open_hub))
         if before is not None:
             self.run.clock.advance(before.clock.now() + away_seconds - self.run.clock.now())
         self.stack.enter_context(self.run)
@@ -147,9 +148,10 @@ class History:
         self.run.settle()
 
     def feign_an_outage(self):
-        """Ask for keys that cannot be issued, and forge the signs that they once were."""
+        """Request keys that cannot be issued, and forge the evidence of an earlier issue."""
         wrong = self.random.choice([{roles.ENDPOINT: "unknown"}, {roles.ROLE: "arn:foreign"}])
-        request, past = REQUEST | wrong, format_time(self.run.clock.now() - 1)
+        request = REQUEST | wrong
+        past = format_time(self.run.clock.now() - 1)
         forged = {
             "worker.gpustack.ai/issued-for": " ".join(request.values()),
             "worker.gpustack.ai/renew-at": past,
@@ -205,7 +207,6 @@ class History:
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("kind", KINDS)
 def test_an_outage_that_ends_never_revokes(web, kind, seed):
-    """However long it lasts, and though the keys expire in it."""
     with History(web, kind, seed) as history:
         choose = history.random.choice
         events = [
@@ -228,11 +229,11 @@ def test_an_outage_that_ends_never_revokes(web, kind, seed):
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_lasting_refusal_revokes_whatever_the_tenant_writes(web, kind, seed):
-    """At the latest when the servers are up for the third time, and for good."""
     with History(web, kind, seed) as history:
         edits = [history.edit, history.feign_an_outage, lambda: history.edit(REQUEST)]
         events = [*edits, history.feign_an_outage, history.restart]
-        history.refusing, seen = True, []
+        history.refusing = True
+        seen = []
         for _ in range(3):
             for change in (history.down.clear, history.break_a_server):
                 change()
@@ -247,7 +248,7 @@ def test_a_lasting_refusal_revokes_whatever_the_tenant_writes(web, kind, seed):
 
 @pytest.mark.parametrize("trouble", ["the token service is down", "Roles cannot be listed"])
 def test_an_outage_revokes_nothing_before_a_role_is_recorded(web, trouble):
-    """Release 0.2.0 recorded none, and its CRD drops the field."""
+    """Release 0.2.0 recorded no accepted role, and its CRD drops the field."""
     with History(web, "role", 0) as history:
         history.stack.close()
         body = history.run.body
@@ -264,7 +265,7 @@ def test_an_outage_revokes_nothing_before_a_role_is_recorded(web, trouble):
 
 
 @pytest.mark.parametrize("kind", ["keys", "role"])
-def test_a_feigned_outage_excuses_nothing_after_a_restart(web, kind):
+def test_a_faked_outage_does_not_prevent_revocation_after_a_restart(web, kind):
     """The new leader knows from the artifact's status which role has worked."""
     with History(web, kind, 0) as history:
         history.refusing = True

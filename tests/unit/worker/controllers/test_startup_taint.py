@@ -11,7 +11,6 @@ KEY = "model.csi.gpustack.ai/agent-not-ready"
 
 
 def test_the_taint_is_removed_once_the_plugin_is_registered_and_ready() -> None:
-    """Both conditions are required; other taints are kept."""
     kube = EmulatedKube()
     other = {"key": "nvidia.com/gpu", "effect": "NoSchedule"}
     taints = [{"key": KEY, "effect": "NoExecute"}, other]

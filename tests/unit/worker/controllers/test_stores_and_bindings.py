@@ -57,7 +57,6 @@ def test_node_changes_of_a_large_pool_are_batched() -> None:
 
 
 def test_unrelated_spec_changes_cause_no_reconcile() -> None:
-    """Pins, and Settings that the store does not override, do not requeue it."""
     kube = cluster("node-a")
     with running(kube) as run:
         reconciles = run.reconciles["stores"]
@@ -72,7 +71,6 @@ def test_unrelated_spec_changes_cause_no_reconcile() -> None:
 
 
 def test_a_binding_reports_a_missing_store() -> None:
-    """Its status also follows the store's return and a changed quota."""
     kube = cluster("node-a")
     with running(kube) as run:
         assert status(kube, MODEL_STORE_BINDINGS, "binding")["phase"] == "Ready"

@@ -19,7 +19,6 @@ ACTION = RequestedAccess(
 
 
 def test_the_review_has_the_callers_identity() -> None:
-    """User, groups, uid and extras are handed on, with the verb on the subresource."""
     forwarder = FakeForwarder(Reply(201, {"status": {"allowed": True}}), max_timeout_seconds=2)
     AccessReviewer(forwarder).authorize(CALLER, ACTION)
     (request,) = forwarder.requests
@@ -51,7 +50,7 @@ def test_the_review_has_the_callers_identity() -> None:
     ],
 )
 def test_authorization_fails_closed(reply: Reply | Unreachable, code: int) -> None:
-    """Not allowed, denied, an empty status, an error and no response all reject the request."""
+    """A missing allowance, a denial, an empty status, an error and silence all reject a request."""
     with pytest.raises(StatusError) as refused:
         AccessReviewer(FakeForwarder(reply)).authorize(CALLER, ACTION)
     assert refused.value.code == code

@@ -54,14 +54,12 @@ def test_reads_the_user() -> None:
 
 @pytest.mark.parametrize("name", [None, "somebody", ""])
 def test_headers_alone_do_not_authenticate(name: str | None) -> None:
-    """Without the certificate, or with another name in it, the headers count for nothing."""
     with pytest.raises(StatusError) as refused:
         FrontProxy.from_wire(config_map()).caller(request(name))
     assert refused.value.code == 401
 
 
-def test_no_names_allow_every_certificate_of_the_ca() -> None:
-    """Without allowed names only the CA is checked; the user header is still required."""
+def test_without_allowed_names_any_certificate_of_the_ca_is_accepted() -> None:
     proxy = FrontProxy.from_wire(config_map(**{"requestheader-allowed-names": "[]"}))
     assert proxy.caller(request("anything")).username == "ada"
     with pytest.raises(StatusError):

@@ -37,12 +37,11 @@ def forwarded_uid(metadata: object, content_type: str = APPLY_PATCH) -> object:
     ],
 )
 def test_the_apply_always_has_a_uid(metadata: object, content_type: str, uid: str) -> None:
-    """Without one it would recreate an object that was deleted meanwhile."""
+    """Without a UID, the apply would recreate an object that was deleted meanwhile."""
     assert forwarded_uid(metadata, content_type) == uid
 
 
 def test_metadata_must_be_an_object() -> None:
-    """Anything else is a 400."""
     with pytest.raises(StatusError) as raised:
         forwarded_uid("text")
     assert raised.value.code == 400

@@ -22,7 +22,8 @@ META = "io.k8s.apimachinery.pkg.apis.meta.v1."
 STORED = "/apis/worker.gpustack.ai/v1alpha1"
 PUBLIC = "/apis/worker.gpustack.ai/v1"
 SETTINGS = "/apis/gpustack.ai/v1/namespaces/{namespace}/settings"
-GROUP_KEY, SETTINGS_KEY = "apis/worker.gpustack.ai/v1", "apis/gpustack.ai/v1"
+GROUP_KEY = "apis/worker.gpustack.ai/v1"
+SETTINGS_KEY = "apis/gpustack.ai/v1"
 MEDIA = (
     "application/json",
     "application/merge-patch+json",
@@ -34,7 +35,7 @@ MEDIA = (
 
 
 def reference(name: str) -> Json:
-    """Return a reference as version 3 writes it."""
+    """Return an OpenAPI v3 reference to a schema."""
     return {"$ref": f"#/components/schemas/{name}"}
 
 
@@ -131,7 +132,6 @@ def methods(document: Json) -> dict[str, set[str]]:
 
 
 def test_paths_have_the_served_verbs_and_nothing_else() -> None:
-    """No status, no deletecollection, no kind that is not served, and the limits of each kind."""
     public = documents(stored_document())
     artifacts = f"{PUBLIC}/namespaces/{{namespace}}/modelartifacts"
     assert methods(public[GROUP_KEY]) == {
@@ -149,8 +149,7 @@ def test_paths_have_the_served_verbs_and_nothing_else() -> None:
     }
 
 
-def test_names_are_public_everywhere() -> None:
-    """No schema, path or kind of a document speaks of the stored version."""
+def test_no_document_mentions_the_stored_version() -> None:
     for key, document in documents(stored_document()).items():
         text = json.dumps(document)
         assert "v1alpha1" not in text
@@ -161,7 +160,6 @@ def test_names_are_public_everywhere() -> None:
 
 
 def test_only_supported_media_types_are_listed() -> None:
-    """Media types that this server does not read or write are left out of its documents."""
     public = documents(stored_document())
     patch = public[GROUP_KEY]["paths"][f"{PUBLIC}/namespaces/{{namespace}}/modelartifacts/{{name}}"]
     assert set(patch["patch"]["requestBody"]["content"]) == set(MEDIA[:4])
@@ -170,7 +168,7 @@ def test_only_supported_media_types_are_listed() -> None:
     assert set(setting["requestBody"]["content"]) == {MEDIA[0], MEDIA[1], MEDIA[3]}
 
 
-def test_version_2_is_never_stricter() -> None:
+def test_openapi_v2_is_never_stricter_than_v3() -> None:
     """All references resolve; schemaless and nullable fields lose their constraints."""
     document = swagger(documents(stored_document()).values())
     assert set(references(document, "#/definitions/")) == set(document["definitions"])
@@ -218,7 +216,8 @@ def test_the_index_leads_to_documents_by_their_hash() -> None:
     assert url.startswith(f"/openapi/v3/{GROUP_KEY}?hash=")
     path, _, digest = url.partition("?hash=")
     status, tag, document = get(api, path)
-    assert (status, tag) == (200, f'"{digest}"')
+    assert status == 200
+    assert tag == f'"{digest}"'
     assert "ai.gpustack.worker.v1.ModelArtifact" in document["components"]["schemas"]
     assert get(api, path, tag) == (304, tag, None)
     assert [request.target for request in forwarder.requests] == [STORED_PATH]
@@ -228,7 +227,8 @@ def test_the_index_leads_to_documents_by_their_hash() -> None:
     forwarder.reply = stored_reply("two")
     assert api.read()
     status, changed, document = get(api, path, tag)
-    assert (status, changed != tag) == (200, True)
+    assert status == 200
+    assert changed != tag
     assert (
         document["components"]["schemas"]["ai.gpustack.worker.v1.ModelArtifact"]["description"]
         == "two"
@@ -237,8 +237,7 @@ def test_the_index_leads_to_documents_by_their_hash() -> None:
 
 
 @pytest.mark.parametrize("failure", [Unreachable("down"), Reply(403, {}), Reply(200, [])])
-def test_it_is_unavailable_until_the_first_fetch(failure: Reply | Unreachable) -> None:
-    """Clients get a 503 until then; a later failure keeps the last documents."""
+def test_documents_are_unavailable_only_until_the_first_fetch(failure: Reply | Unreachable) -> None:
     forwarder = FakeForwarder(failure, max_timeout_seconds=5)
     api = loaded(forwarder)
     with pytest.raises(StatusError) as refused:
@@ -253,7 +252,6 @@ def test_it_is_unavailable_until_the_first_fetch(failure: Reply | Unreachable) -
 
 
 def test_unknown_paths_are_not_found() -> None:
-    """Only the index and the documents are served."""
     for path in ("/openapi/", "/openapi/v3/apis/apps/v1", "/openapi/v4", "/openapi/v2/x"):
         with pytest.raises(StatusError) as refused:
             get(loaded(FakeForwarder(stored_reply("one"))), path)

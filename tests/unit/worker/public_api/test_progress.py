@@ -38,7 +38,8 @@ class FakePlugins:
 
     def read(self, address: str, port: int, *, timeout_seconds: float) -> bytes:
         """Return an address's response, or raise if it has none."""
-        assert (port, timeout_seconds) == (32444, 2.0)
+        assert port == 32444
+        assert timeout_seconds == 2.0
         with self._lock:
             self._concurrent += 1
             self.max_concurrent = max(self.max_concurrent, self._concurrent)
@@ -107,13 +108,13 @@ def test_at_most_64_nodes_are_queried_16_at_once() -> None:
         response = found.progress("team-a", "model")
     assert len(plugins.queried) == LIVE_NODES
     assert 0 < plugins.max_concurrent <= LIVE_CONCURRENCY
-    assert (response["downloading"], response["live"]) == (80, LIVE_NODES - 2)
+    assert response["downloading"] == 80
+    assert response["live"] == LIVE_NODES - 2
     assert response["downloadingBytes"] == 80 * 10 + (LIVE_NODES - 2) * 10
     assert response["downloadingPercent"] == 1
 
 
 def test_stale_or_invalid_readings_are_ignored() -> None:
-    """An older reading, another digest, nonsense, and a Pod that is not Ready change nothing."""
     kube = EmulatedKube()
     for number in range(5):
         add_node(kube, number, 500, ready=number != 4)
@@ -127,12 +128,12 @@ def test_stale_or_invalid_readings_are_ignored() -> None:
     plugins = FakePlugins(responses)
     with progress_api(kube, plugins) as found:
         response = found.progress("team-a", "model")
-    assert (response["live"], response["downloadingBytes"]) == (1, 5 * 500)
+    assert response["live"] == 1
+    assert response["downloadingBytes"] == 5 * 500
     assert "node-004" not in plugins.queried
 
 
 def test_a_missing_artifact_is_not_found() -> None:
-    """The API server's 404 reaches the client."""
     with progress_api(EmulatedKube(), FakePlugins({}), status=404) as found:
         with pytest.raises(StatusError) as refused:
             found.progress("team-a", "model")
@@ -159,12 +160,12 @@ class _BlockedBody:
         return self
 
     def __next__(self) -> bytes:
-        """Wait for the end."""
+        """Block until the body is closed."""
         self._closed.wait(20)
         raise StopIteration
 
     def close(self) -> None:
-        """End it."""
+        """Wake the blocked reader."""
         self._closed.set()
 
 

@@ -33,8 +33,7 @@ def encoded(body: Any) -> bytes:
     return json.dumps(body).encode()
 
 
-def test_publishes_objects_lists_and_rows() -> None:
-    """The version changes in the object, its managers, its items and its rows; nowhere else."""
+def test_objects_lists_and_rows_are_converted_to_the_public_version() -> None:
     item = {"apiVersion": STORED, "metadata": managed(STORED), "spec": {"apiVersion": STORED}}
     seen = {"apiVersion": PUBLIC, "metadata": managed(PUBLIC), "spec": {"apiVersion": STORED}}
     assert published(item) == seen
@@ -45,7 +44,6 @@ def test_publishes_objects_lists_and_rows() -> None:
 
 
 def test_objects_must_have_the_public_version() -> None:
-    """Another version, no object and an unknown format are refused; YAML is read."""
     body = {"apiVersion": PUBLIC, "metadata": managed(PUBLIC)}
     stored = {"apiVersion": STORED, "metadata": managed(STORED)}
     assert stored_object(encoded(body), "application/json; charset=utf-8") == stored
@@ -89,13 +87,11 @@ def test_objects_must_have_the_public_version() -> None:
     ],
 )
 def test_json_patches_are_converted(step: Any, expected: Any) -> None:
-    """Only what names the version is changed, wherever an operation can name it."""
     op = {"op": "test"}
     assert stored_patch(encoded([op | step]), JSON_PATCH) == [op | expected]
 
 
-def test_other_patches() -> None:
-    """A merge patch need not name the version; an apply must; a strategic one is rejected."""
+def test_merge_and_apply_patches_are_converted_and_strategic_ones_rejected() -> None:
     assert stored_patch(encoded({"spec": None}), MERGE) == {"spec": None}
     assert stored_patch(encoded({"apiVersion": PUBLIC}), MERGE) == {"apiVersion": STORED}
     assert stored_patch(encoded({"apiVersion": PUBLIC}), APPLY_PATCH) == {"apiVersion": STORED}

@@ -16,10 +16,10 @@ def objects(store: SettingsStore, values: dict[str, str]) -> dict[str, Json]:
     return store.objects(store.state(secret, "1"))
 
 
-def test_value_and_problem() -> None:
-    """`status.value` is the value in force, and a message explains a bad or implausible one."""
+def test_a_status_has_the_effective_value_and_explains_a_bad_one() -> None:
     store = SettingsStore(EmulatedKube(), "gpustack-system", {})
-    bad, odd = settings.LOW_WATERMARK.name, settings.DOWNLOAD_BANDWIDTH.name
+    bad = settings.LOW_WATERMARK.name
+    odd = settings.DOWNLOAD_BANDWIDTH.name
     shown = objects(store, {bad: "60%", odd: "100"})
     assert shown[bad]["spec"] == {"value": "60%"}
     assert shown[bad]["status"]["value"] == "70"
@@ -29,9 +29,9 @@ def test_value_and_problem() -> None:
     assert "message" not in shown[settings.PEER_SYNC.name]["status"]
 
 
-def test_a_reset_ends_a_protection_once() -> None:
-    """Its note on the Secret does not excuse a later loss."""
-    kube, name = EmulatedKube(), settings.CA_BUNDLE.name
+def test_a_reset_annotation_does_not_excuse_a_later_loss_of_the_setting() -> None:
+    kube = EmulatedKube()
+    name = settings.CA_BUNDLE.name
     with ControllerHarness(kube) as run:
         set_setting(kube, settings.CA_BUNDLE, "hub-ca")
         run.settle()
@@ -42,11 +42,11 @@ def test_a_reset_ends_a_protection_once() -> None:
         set_setting(kube, settings.CA_BUNDLE, "hub-ca")
         set_setting(kube, settings.PEER_SYNC, "true")
         run.settle()
-        assert (run.settings.values()[name], run.settings.lost_count) == ("hub-ca", 1)
+        assert run.settings.values()[name] == "hub-ca"
+        assert run.settings.lost_count == 1
 
 
-def test_a_misspelled_seed() -> None:
-    """The nearest Setting reports it until that Setting has a stored value."""
+def test_a_misspelled_seed_is_reported_on_the_closest_setting_until_it_is_stored() -> None:
     seeds = {"GPUSTACK_MODEL_STORE_HIGH_WATERMARKS": "85"}
     store = SettingsStore(EmulatedKube(), "gpustack-system", seeds)
     meant = settings.HIGH_WATERMARK.name

@@ -36,8 +36,9 @@ def request(method: str, path: str, query: str = "") -> Request:
         ("GET", f"{ROOT}/nodemodelstores/node-a", "", "get"),
     ],
 )
-def test_reads_the_verb(method: str, path: str, query: str, verb: str) -> None:
-    """The verb is what RBAC calls it, and a watch is one whenever the API server thinks so."""
+def test_the_verb_is_derived_as_the_api_server_derives_it(
+    method: str, path: str, query: str, verb: str
+) -> None:
     target = parse(request(method, path, query))
     assert target.verb == verb
     assert target.action.verb == verb
@@ -77,7 +78,8 @@ def test_rejects_unknown_paths_and_verbs(method: str, path: str, code: int) -> N
 def test_a_name_selector_is_authorized_by_name() -> None:
     """As in the API server, a list of one name is allowed by a rule that names it."""
     target = parse(request("GET", ARTIFACTS, "fieldSelector=metadata.name%3Dm&limit=5"))
-    assert (target.action.name, target.action.namespace) == ("m", "team-a")
+    assert target.action.name == "m"
+    assert target.action.namespace == "team-a"
     assert target.query_without("limit") == "fieldSelector=metadata.name%3Dm"
     other = parse(request("GET", ARTIFACTS, "fieldSelector=metadata.name%21%3Dm"))
     assert other.action.name == ""
@@ -101,12 +103,10 @@ def test_a_name_selector_is_authorized_by_name() -> None:
     ],
 )
 def test_chooses_the_first_supported_format(accept: str, expected: ResponseFormat) -> None:
-    """Unsupported entries in the Accept header are skipped."""
     assert negotiate_format(accept) is expected
 
 
 def test_rejects_unsupported_formats() -> None:
-    """A client that accepts only protobuf is rejected."""
     with pytest.raises(StatusError) as refused:
         negotiate_format("application/vnd.kubernetes.protobuf")
     assert refused.value.code == 406

@@ -125,7 +125,8 @@ def test_a_watch_ends_at_its_timeout(requested: str, seconds: int) -> None:
     """It lasts for timeoutSeconds, by default 30 minutes; the next one is authorized again."""
     server = FakeApiServer(*(timing_out() for _ in range(seconds)))
     assert received(server.watch(f"timeoutSeconds={requested}")) == []
-    assert (server.clock.monotonic(), len(server.queries)) == (seconds, seconds / 150)
+    assert server.clock.monotonic() == seconds
+    assert len(server.queries) == seconds / 150
 
 
 @pytest.mark.parametrize(
