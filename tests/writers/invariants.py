@@ -100,7 +100,10 @@ def _budget(snapshot: ClusterSnapshot) -> Iterator[str]:
         for store in snapshot.stores.values()
         for model in store.get("status", {}).get("models", ())
     )
-    used = None if "" in sizes else str(sum(size * node_counts[d] for d, size in sizes.items()))
+    if "" in sizes:
+        used = None
+    else:
+        used = str(sum(size * node_counts[d] for d, size in sizes.items()))
     for name, binding in snapshot.bindings.items():
         counted = binding.get("status", {}).get("usedBytes")
         if counted != used:

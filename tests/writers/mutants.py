@@ -20,7 +20,9 @@ def gives_up_at_a_failure(patch: Patch) -> None:
 
     def once(controller: Any, key: Any) -> tuple[float | None, bool]:
         again, failed = run(controller, key)
-        return (None if key in controller._failures else again), failed
+        if key in controller._failures:
+            return None, failed
+        return again, failed
 
     patch.setattr(Controller, "_try_reconcile", once)
 
@@ -31,7 +33,8 @@ def trusts_its_last_list(patch: Patch) -> None:
 
     def list_silently(informer: Any) -> None:
         listeners = informer._listeners
-        informer._listeners = [] if informer.synced else informer._listeners
+        if informer.synced:
+            informer._listeners = []
         read(informer)
         informer._listeners = listeners
 
@@ -43,8 +46,9 @@ def pins_for_one_prefetch(patch: Patch) -> None:
     set_pins = Pins.set_pins
 
     def replace_pins(pins: Any, prefetch: Any, digest: str, nodes: frozenset[str]) -> None:
-        for other in set(pins._by_prefetch) - {prefetch} if nodes else ():
-            pins.withdraw(other)
+        if nodes:
+            for other in set(pins._by_prefetch) - {prefetch}:
+                pins.withdraw(other)
         set_pins(pins, prefetch, digest, nodes)
 
     patch.setattr(Pins, "set_pins", replace_pins)

@@ -126,9 +126,9 @@ def test_a_kubeconfig_is_read_again_after_a_401(api: Api, tmp_path: Path) -> Non
 
     def authenticate(request: Request) -> Response:
         good = request.headers.get("Authorization") == "Bearer new"
-        return (
-            json_response(OBJECT) if good else json_response({"kind": "Status", "code": 401}, 401)
-        )
+        if good:
+            return json_response(OBJECT)
+        return json_response({"kind": "Status", "code": 401}, 401)
 
     api.respond = authenticate
     kube = connect(str(path))

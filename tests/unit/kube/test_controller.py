@@ -120,7 +120,9 @@ def test_failures_back_off_exponentially() -> None:
     def reconcile(key: Key) -> None:
         seen.append(key)
         if key == A:
-            raise RuntimeError("broken") if len(seen) % 2 else Unreachable("down", code=503)
+            if len(seen) % 2:
+                raise RuntimeError("broken")
+            raise Unreachable("down", code=503)
 
     with running(reconcile, clock) as controller:
         controller.enqueue(A)

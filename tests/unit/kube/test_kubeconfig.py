@@ -180,7 +180,8 @@ def test_trailing_whitespace_is_stripped_from_a_token(
 ) -> None:
     """Editors add a newline."""
     (tmp_path / "tok").write_text(TOKEN + end)
-    user = {key: TOKEN + end if key == "token" else "tok"}
+    value = TOKEN + end if key == "token" else "tok"
+    user = {key: value}
     identity = Kubeconfig(with_user(good, tmp_path / "config", user))
     assert identity.authorization().reveal() == f"Bearer {TOKEN}"
 
@@ -210,7 +211,8 @@ def test_a_missing_credential_plugin_is_named(
     message = refusal(with_user(good, path, {"exec": plugin}))
     assert "needs the credential plugin 'no-such-authenticator', which is not installed" in message
     hinted = plugin | {"installHint": "Get it\nfrom example.com"}
-    assert message.rpartition(":")[0] in (found := refusal(with_user(good, path, {"exec": hinted})))
+    found = refusal(with_user(good, path, {"exec": hinted}))
+    assert message.rpartition(":")[0] in found
     assert found.endswith("Get it from example.com")
     assert not caplog.records
 

@@ -69,7 +69,8 @@ class ControllerHarness:
         seeds: dict[str, str] | None = None,
         copy_in: str = "",
     ) -> None:
-        self.kube, self.clock = kube, SteppedClock()
+        self.kube = kube
+        self.clock = SteppedClock()
         self.informers = Informers(kube, self.clock, secrets_in)
         self.events = EventRecorder(kube, self.clock)
         self.settings = Settings(kube, self.clock, NAMESPACE, seeds or {}, self.events, copy_in)

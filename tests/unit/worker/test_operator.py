@@ -59,7 +59,8 @@ def call(worker: Worker, path: str, body: bytes | None = None) -> tuple[int, byt
     context = ssl.create_default_context(cadata=worker.ca_pem)
     port = int(worker.url.rpartition(":")[2])
     with closing(HTTPSConnection("127.0.0.1", port, context=context, timeout=20)) as connection:
-        connection.request("GET" if body is None else "POST", path, body)
+        method = "GET" if body is None else "POST"
+        connection.request(method, path, body)
         response = connection.getresponse()
         return response.status, response.read()
 

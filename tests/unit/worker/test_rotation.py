@@ -52,7 +52,9 @@ class Service:
         """Return the certificate in the Secret, "" while there is none."""
         found = self.cluster.client.list("v1", "Secret", namespace=NAMESPACE)
         held = [each["data"] for each in found if each["metadata"]["name"] == SECRET]
-        return base64.b64decode(held[0]["tls.crt"]).decode() if held else ""
+        if held:
+            return base64.b64decode(held[0]["tls.crt"]).decode()
+        return ""
 
     def delete(self) -> None:
         """Force a new certificate by deleting the Secret."""

@@ -96,7 +96,8 @@ class History:
 
     def values_of_a_new_node(self, run: ControllerHarness) -> dict[str, str]:
         self.nodes += 1
-        add_node(self.kube, name := f"node-{self.nodes}")
+        name = f"node-{self.nodes}"
+        add_node(self.kube, name)
         run.until(lambda: spec(self.kube, name))
         assert spec(self.kube, name) == spec(self.kube)
         given = NodeStoreSpec.from_wire(spec(self.kube, name))

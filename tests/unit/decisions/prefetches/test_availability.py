@@ -94,9 +94,12 @@ def test_available_needs_min_ready_nodes(
     status, reason, _ = condition(
         describe(prefetch(minReady=min_ready), summary(*states), NOW), "Available"
     )
-    assert (status, reason) == (
-        ("True", "MinReadyReached") if reached else ("False", "NotEnoughNodes")
-    )
+    if reached:
+        assert status == "True"
+        assert reason == "MinReadyReached"
+    else:
+        assert status == "False"
+        assert reason == "NotEnoughNodes"
 
 
 def test_a_missing_artifact_shows_in_three_conditions() -> None:

@@ -31,7 +31,10 @@ def node(
         "hub": {"huggingFaceEndpoint": "https://huggingface.co"},
         "store": winner,
     }
-    status = {"capacity": {"totalBytes": total, "storedBytes": total // 2}} if total else {}
+    if total:
+        status = {"capacity": {"totalBytes": total, "storedBytes": total // 2}}
+    else:
+        status = {}
     found = NodeModelStore.from_wire({"metadata": {"name": "n"}, "spec": spec, "status": status})
     return PoolNode(labels or GPU, has_plugin=True, store=found)
 

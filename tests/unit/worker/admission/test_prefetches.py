@@ -49,7 +49,8 @@ def kube() -> EmulatedKube:
 def review(spec: Json, *, old: Json | None = None, name: str = "warm", **facts: Any) -> Review:
     """Return the review of an update, or of a creation if there is no old spec."""
     wire = {"namespace": "team-a", "name": name, "object": {"spec": spec}, **facts}
-    wire |= {"oldObject": {"spec": old}} if old else {}
+    if old:
+        wire["oldObject"] = {"spec": old}
     return Review.from_wire({"apiVersion": REVIEW_VERSION, "request": wire})
 
 
@@ -223,7 +224,8 @@ def test_a_review_waits_until_an_admitted_prefetch_is_stored_or_expires(
         add_prefetch(kube)
     clock.advance(1)
     creator.join(20)
-    assert creator.refused == ("spec" if stored else "")
+    expected = "spec" if stored else ""
+    assert creator.refused == expected
 
 
 def test_a_change_notification_ends_the_wait(kube: EmulatedKube, clock: SteppedClock) -> None:

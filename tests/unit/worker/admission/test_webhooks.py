@@ -112,7 +112,8 @@ def test_a_deletion_names_the_pods_that_still_mount(client: WebhookClient) -> No
     sandbox = {"type": "PodReadyToStartContainers", "status": "True"}
     put_pod(client, "pod-0", phase="Pending", conditions=[sandbox])  # such as one that pulls
     for number in range(1, 7):
-        put_pod(client, f"pod-{number}", attribute="artifactName" if number % 2 else "artifact")
+        attribute = "artifactName" if number % 2 else "artifact"
+        put_pod(client, f"pod-{number}", attribute=attribute)
     (warning,) = warnings_of_deletion(client)
     assert "pod-0, pod-1, pod-2, pod-3, pod-4 and 2 more" in warning
     assert "new Pods cannot mount qwen" in warning

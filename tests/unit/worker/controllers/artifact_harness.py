@@ -38,7 +38,8 @@ class ArtifactHarness(ControllerHarness):
         kube = kube or EmulatedKube()
         hub = hub or FakeHub()
         super().__init__(kube, secrets_in)
-        self.hub, self.metrics = hub, WorkerMetrics()
+        self.hub = hub
+        self.metrics = WorkerMetrics()
         hubs = Hubs(kube, NAMESPACE, self.settings.values_for_source, hub.open)
         keys = RoleKeys(self.context, hubs, username=WORKER)
         sources = ArtifactSources(kube, self.informers, hubs, self.events, self.clock, keys)

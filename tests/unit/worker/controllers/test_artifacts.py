@@ -282,7 +282,8 @@ def test_a_tenant_cannot_put_off_a_revocation_by_hiding_its_secret(secrets_in, c
         run.settle()
         run.create({"huggingFace": HUB_SOURCE["huggingFace"] | {"secretRef": {"name": "hub"}}})
         run.kube.failing["get secrets"] = Forbidden("forbidden", code=code)
-        run.advance(60 if secrets_in else DAY)
+        seconds = 60 if secrets_in else DAY
+        run.advance(seconds)
         assert run.condition_summary.startswith(f"{after} True/")
         run.kube.failing.clear()
         run.advance(60)

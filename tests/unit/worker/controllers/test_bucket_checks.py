@@ -43,7 +43,10 @@ class Bucket:
     def __init__(self, count=3):
         self.objects = {f"part-{number:04}": b"xx" for number in range(count)}
         self.objects["SHA256SUMS"] = sums(self.objects)
-        self.denied, self.archived, self.failing, self.requests = set(), set(), {}, 0
+        self.denied = set()
+        self.archived = set()
+        self.failing = {}
+        self.requests = 0
 
     @contextmanager
     def open(self, *_):
@@ -65,7 +68,9 @@ class Bucket:
             return 403, b"<Error><Code>InvalidObjectState</Code></Error>"
         if path:
             found = self.objects.get(path)
-            return (200, found) if found else (404, b"<Error><Code>NoSuchKey</Code></Error>")
+            if found:
+                return (200, found)
+            return (404, b"<Error><Code>NoSuchKey</Code></Error>")
         end = int(query.get("continuation-token", [0])[0]) + 1000
         page = [*self.objects.items()][end - 1000 : end]
         rows = "".join(f"<Contents><Key>{k}</Key><Size>{len(v)}</Size></Contents>" for k, v in page)
@@ -202,7 +207,7 @@ def test_a_day_of_revalidations_reads_each_object_about_once():
 
 
 @pytest.mark.parametrize("reason", ["AccessDenied", "DigestMismatch", "NotSigned"])
-def test_revalidation_of_a_refused_artifact_stops_at_the_refused_object(reason):
+def test_retries_of_a_refused_artifact_do_not_read_every_object(reason):
     bucket = Bucket(2000)
     bucket.denied = {"part-1999"}
     with ArtifactHarness(hub=bucket) as run:
@@ -229,7 +234,10 @@ def test_a_failure_that_lasts_is_tried_ever_less_often(resolved):
         if resolved:
             run.create(SOURCE)
         bucket.failing = {"part-0001": 503}
-        put_secret(run, token="new") if resolved else run.create(SOURCE)
+        if resolved:
+            put_secret(run, token="new")
+        else:
+            run.create(SOURCE)
 
         def requests_in(*pauses):
             bucket.requests = 0
@@ -469,7 +477,9 @@ def test_refusals_with_alternating_reasons_still_revoke():
         run.create(SOURCE)
         bucket.denied = {"part-0001"}
         for number in range(4):
-            bucket.objects = whole | ({"SHA256SUMS": b"?"} if number % 2 else {})
+            bucket.objects = dict(whole)
+            if number % 2:
+                bucket.objects["SHA256SUMS"] = b"?"
             put_secret(run, token=f"t{number}")
             run.advance(30)
         assert run.condition_summary.startswith("False/")

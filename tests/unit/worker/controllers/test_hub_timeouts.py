@@ -84,7 +84,8 @@ def test_each_answered_file_extends_the_timeout_up_to_a_limit(periods: int, minu
         began = clock.monotonic()
         for period in range(minutes // 5):
             assert not call.aborted
-            for_each(lambda _: None, [ManifestEntry("shard", 1, "")] * (period < periods))
+            answered = [ManifestEntry("shard", 1, "")] if period < periods else []
+            for_each(lambda _: None, answered)
             clock.advance(HUB_CALL_SECONDS)
             eventually(judged, "the watcher's decision")
         assert call.aborted

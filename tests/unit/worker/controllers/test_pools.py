@@ -48,7 +48,8 @@ def change(kube: EmulatedKube, rng: random.Random) -> None:
 @pytest.mark.parametrize("seed", range(4))
 def test_the_index_follows_every_change(seed: int) -> None:
     """Both directions are correct after the initial lists and after each random change."""
-    rng, kube = random.Random(seed), EmulatedKube()  # noqa: S311 - test data
+    rng = random.Random(seed)  # noqa: S311 - test data
+    kube = EmulatedKube()
     for _ in range(6):
         change(kube, rng)
     informers = Informers(kube, SteppedClock())

@@ -71,7 +71,8 @@ OUTAGES = list(GRACE_SECONDS)
 def test_a_new_prefetch_does_not_count_a_node_that_is_out_of_service(switch, has_copy):
     """The node keeps its pin, and a warm-up Pod waits for it."""
     kube = cluster("node-a")
-    add_report(kube, "node-a", *[model_entry()] * has_copy)
+    entries = [model_entry()] if has_copy else []
+    add_report(kube, "node-a", *entries)
     switch(kube, up=False)
     with running(kube) as run:
         run.advance(GRACE_SECONDS[switch])
@@ -79,10 +80,12 @@ def test_a_new_prefetch_does_not_count_a_node_that_is_out_of_service(switch, has
         run.until(lambda: pinned(kube, "node-a") == [DIGEST] and condition(kube, "Degraded"))
         assert condition(kube, "Degraded")["reason"] == "NodeUnavailable"
         assert counts(kube) == (0, 0)
-        assert kube.count("create pods") == (0 if has_copy else 1)
+        expected_pods = 0 if has_copy else 1
+        assert kube.count("create pods") == expected_pods
         switch(kube, up=True)
         run.advance(5)
-        assert counts(kube) == ((1, 0) if has_copy else (0, 1))
+        expected_counts = (1, 0) if has_copy else (0, 1)
+        assert counts(kube) == expected_counts
         assert condition(kube, "Degraded")["status"] == "False"
 
 
@@ -112,7 +115,8 @@ def test_an_outage_has_a_grace_period(switch):
 def test_an_invalid_configuration_stops_only_downloads(has_copy):
     """The node's copies still mount, so they count."""
     kube = cluster("node-a")
-    add_report(kube, "node-a", *[model_entry()] * has_copy)
+    entries = [model_entry()] if has_copy else []
+    add_report(kube, "node-a", *entries)
     set_store(kube, up=False, message="no download starts")
     with running(kube) as run:
         add_prefetch(kube)

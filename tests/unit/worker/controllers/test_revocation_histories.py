@@ -89,9 +89,14 @@ class History:
     """An artifact of one kind with its servers, and a worker that can be restarted."""
 
     def __init__(self, web, kind, seed):
-        self.kind, self.random = kind, random.Random(seed)  # noqa: S311 - repeatable on purpose
-        self.down, self.refusing, self.expiries = {}, False, {"static": float("inf")}
-        self.kube, self.stack, self.run = EmulatedKube(), ExitStack(), None
+        self.kind = kind
+        self.random = random.Random(seed)  # noqa: S311 - repeatable on purpose
+        self.down = {}
+        self.refusing = False
+        self.expiries = {"static": float("inf")}
+        self.kube = EmulatedKube()
+        self.stack = ExitStack()
+        self.run = None
         web.assert_all_requests_are_fired = False
         for method in ("GET", "POST"):
             web.add_callback(method, re.compile(".*"), self._answer)
@@ -164,8 +169,14 @@ class History:
 
     def _answer(self, request):
         path = urlsplit(request.url).path
-        server = "sts" if request.method == "POST" else "login" if path == "/token" else "source"
-        server = "hub" if self.kind == "hub" else server
+        if self.kind == "hub":
+            server = "hub"
+        elif request.method == "POST":
+            server = "sts"
+        elif path == "/token":
+            server = "login"
+        else:
+            server = "source"
         if server in self.down:
             return self.down[server]
         if server == "sts":
@@ -180,10 +191,12 @@ class History:
         if self.refusing:
             return self.random.choice(REFUSALS.get(self.kind, REFUSALS["bucket"]))
         if self.kind == "registry":
-            return 200, {}, WEIGHTS if "/blobs/" in path else json.dumps({"layers": [LAYER]})
+            body = WEIGHTS if "/blobs/" in path else json.dumps({"layers": [LAYER]})
+            return 200, {}, body
         if self.kind == "hub":
             tree = [{"type": "file", "path": "w", "size": 1, "oid": "b" * 40}]
-            return 200, {}, json.dumps(tree if "/tree/" in path else {"sha": "a" * 40})
+            answer = tree if "/tree/" in path else {"sha": "a" * 40}
+            return 200, {}, json.dumps(answer)
         return self._serve_bucket(path.removeprefix("/models/"), login)
 
     def _serve_bucket(self, key, login):

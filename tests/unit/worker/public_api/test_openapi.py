@@ -78,7 +78,9 @@ def paths(plural: str, kind: str, *, namespaced: bool = True) -> Json:
         f"{within}/{plural}/{{name}}": item(one),
         f"{within}/{plural}/{{name}}/status": item(one),
     }
-    return found | ({f"{STORED}/{plural}": item({"get": "list"})} if namespaced else {})
+    if namespaced:
+        found[f"{STORED}/{plural}"] = item({"get": "list"})
+    return found
 
 
 def stored_document(note: str = "") -> Json:
@@ -203,7 +205,8 @@ def get(api: OpenApi, path: str, tag: str = "") -> tuple[int, str, Any]:
     response = api.handle(Request("GET", path, path, "", headers, b""))
     body = response.body
     assert isinstance(body, bytes)
-    return response.status, dict(response.headers)["Etag"], json.loads(body) if body else None
+    document = json.loads(body) if body else None
+    return response.status, dict(response.headers)["Etag"], document
 
 
 def test_the_index_leads_to_documents_by_their_hash() -> None:

@@ -48,7 +48,9 @@ class FakePlugins:
             if address not in self._responses:
                 raise HostFault("the plugin does not answer")
             response = self._responses[address]
-            return response if isinstance(response, bytes) else json.dumps(response).encode()
+            if isinstance(response, bytes):
+                return response
+            return json.dumps(response).encode()
         finally:
             with self._lock:
                 self._concurrent -= 1
@@ -73,7 +75,7 @@ def add_node(kube: EmulatedKube, number: int, downloaded: int, *, ready: bool = 
     entry = {"digest": DIGEST, "state": "Downloading", "sizeBytes": 1000}
     status = {"models": [entry | {"downloadedBytes": downloaded}]}
     kube.put(NODE_MODEL_STORES, {"metadata": {"name": name}, "spec": {}, "status": status})
-    condition = {"type": "Ready", "status": "True" if ready else "False"}
+    condition = {"type": "Ready", "status": str(ready)}
     labels = {"app.kubernetes.io/component": "model-manager"}
     pod = {
         "metadata": {"name": f"plugin-{name}", "namespace": NAMESPACE, "labels": labels},
@@ -176,7 +178,8 @@ def test_plugin_errors_raise_host_fault(kind: str) -> None:
     def handle(_request: Request) -> Response:
         if kind == "silent":
             return Response(200, [], _BlockedBody(), live=True)
-        return Response(500 if kind == "refusing" else 200, [], b"x" * (MAX_BYTES + 1))
+        status = 500 if kind == "refusing" else 200
+        return Response(status, [], b"x" * (MAX_BYTES + 1))
 
     server = Server(handle, name="plugin", tls=server_context(self_signed(["127.0.0.1"])))
     server.start()
