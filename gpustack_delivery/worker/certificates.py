@@ -1,6 +1,6 @@
 """The worker's serving certificate: where it comes from, and how it is replaced without a restart.
 
-The first configured source is used: a mounted directory with `tls.crt`, `tls.key` and optionally
+The first configured source is used: a mounted folder with `tls.crt`, `tls.key` and optionally
 `ca.crt`; a Secret that the first replica creates and all share; or a certificate generated in
 memory.
 
@@ -85,7 +85,7 @@ class CertificateSource(Protocol):
 
 
 class CertificateDirectory:
-    """A mounted directory; without a `ca.crt`, clients are given `tls.crt` itself to trust.
+    """A certificate in a mounted folder. Without a `ca.crt`, clients trust `tls.crt` itself.
 
     Args:
         hosts: the names that the certificate should have.
@@ -128,10 +128,13 @@ class CertificateDirectory:
         return f"{error.filename}: {error.strerror}"
 
     def _warn(self, pem: str) -> None:
-        file, names = self._path / _CERTIFICATE, hosts_of(pem)
-        if self._clock and (ends_at := expiry_of(pem).ends_at) < self._clock.now():
-            day = datetime.fromtimestamp(ends_at, UTC).date()
-            _log.warning("%s expired on %s: renew it", file, day)
+        file = self._path / _CERTIFICATE
+        names = hosts_of(pem)
+        if self._clock:
+            ends_at = expiry_of(pem).ends_at
+            if ends_at < self._clock.now():
+                day = datetime.fromtimestamp(ends_at, UTC).date()
+                _log.warning("%s expired on %s: renew it", file, day)
         missing = [host for host in self._hosts if not {host, _wildcard(host)} & names]
         if missing:
             _log.warning("%s lacks %s: reissue it with these names", file, ", ".join(missing))
@@ -155,7 +158,9 @@ class SharedSecret:
         for _ in range(_ATTEMPTS):
             secret = get_or_none(self._kube, SECRETS, self._name, self._namespace)
             try:
-                return self._create() if secret is None else self._ensure_hosts(secret)
+                if secret is None:
+                    return self._create()
+                return self._ensure_hosts(secret)
             except (AlreadyExists, Conflict):
                 continue  # another replica wrote first: read its certificate
         message = f"the Secret {self._name} changes faster than it can be read"
@@ -171,7 +176,8 @@ class SharedSecret:
         current = self._decode(secret)
         pem = current.pair.certificate_pem
         try:
-            names, issuer = hosts_of(pem), issuer_of(pem)
+            names = hosts_of(pem)
+            issuer = issuer_of(pem)
         except ValueError as error:
             raise self._unusable(f"{_CERTIFICATE}: {error}") from None
         missing = [host for host in self._hosts if host not in names]
@@ -251,7 +257,7 @@ def generate_identity(hosts: Sequence[str]) -> ServingIdentity:
 
 
 def _read_identity(certificate: bytes, key: bytes, ca: bytes) -> ServingIdentity:
-    """Parse the three files.
+    """Parse the contents of `tls.crt`, `tls.key` and `ca.crt`, and check that they belong together.
 
     Raises:
         ValueError: the text begins with the name of the file at fault.
@@ -312,7 +318,8 @@ class ServingCertificate:
         self._source = source
         self._clock = clock
         self._trust = trust
-        self._identity = self._trusted = source.read()
+        self._identity = source.read()
+        self._trusted = self._identity
         self._client_ca = client_ca
         try:
             self._context = server_context(self._identity.pair, client_ca)
@@ -352,7 +359,8 @@ class ServingCertificate:
                 return
             context = server_context(identity.pair, self._client_ca)
             self._trust(identity.ca_pem)
-            before, self._trusted = self._trusted, identity
+            before = self._trusted
+            self._trusted = identity
             if identity != before and self.seconds_left > 0:
                 _log.info("a replaced certificate is trusted, and served from the next refresh on")
                 return
@@ -364,5 +372,6 @@ class ServingCertificate:
                 detail,
             )
             return
-        self._context, self._identity = context, identity
+        self._context = context
+        self._identity = identity
         _log.info("the replaced certificate is in service")

@@ -100,7 +100,10 @@ def _budget(snapshot: ClusterSnapshot) -> Iterator[str]:
         for store in snapshot.stores.values()
         for model in store.get("status", {}).get("models", ())
     )
-    used = None if "" in sizes else str(sum(size * node_counts[d] for d, size in sizes.items()))
+    if "" in sizes:
+        used = None
+    else:
+        used = str(sum(size * node_counts[d] for d, size in sizes.items()))
     for name, binding in snapshot.bindings.items():
         counted = binding.get("status", {}).get("usedBytes")
         if counted != used:
@@ -112,7 +115,8 @@ def _pods(snapshot: ClusterSnapshot) -> Iterator[str]:
     by_uid = {prefetch["metadata"]["uid"]: prefetch for prefetch in snapshot.prefetches.values()}
     live: Counter[tuple[str, str]] = Counter()
     for pod in snapshot.pods:
-        name, node = pod["metadata"]["name"], node_of(pod)
+        name = pod["metadata"]["name"]
+        node = node_of(pod)
         owner = by_uid.get(pod["metadata"]["ownerReferences"][0]["uid"])
         (csi,) = (volume["csi"] for volume in pod["spec"]["volumes"] if "csi" in volume)
         digest = csi["volumeAttributes"]["manifestDigest"]

@@ -35,9 +35,11 @@ class ArtifactHarness(ControllerHarness):
     def __init__(
         self, kube: EmulatedKube | None = None, hub: FakeHub | None = None, secrets_in: str = ""
     ) -> None:
-        kube, hub = kube or EmulatedKube(), hub or FakeHub()
+        kube = kube or EmulatedKube()
+        hub = hub or FakeHub()
         super().__init__(kube, secrets_in)
-        self.hub, self.metrics = hub, WorkerMetrics()
+        self.hub = hub
+        self.metrics = WorkerMetrics()
         hubs = Hubs(kube, NAMESPACE, self.settings.values_for_source, hub.open)
         keys = RoleKeys(self.context, hubs, username=WORKER)
         sources = ArtifactSources(kube, self.informers, hubs, self.events, self.clock, keys)

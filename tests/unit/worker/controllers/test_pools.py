@@ -31,7 +31,8 @@ def expected(kube: EmulatedKube) -> set[tuple[str, str]]:
 
 def change(kube: EmulatedKube, rng: random.Random) -> None:
     """Add, change or remove a node or a store."""
-    resource, name = rng.choice([NODES, MODEL_STORES]), rng.choice(NAMES)
+    resource = rng.choice([NODES, MODEL_STORES])
+    name = rng.choice(NAMES)
     if kube.find(resource, name) and rng.random() < 0.3:
         kube.remove(resource, name)
     elif resource is NODES:
@@ -47,7 +48,8 @@ def change(kube: EmulatedKube, rng: random.Random) -> None:
 @pytest.mark.parametrize("seed", range(4))
 def test_the_index_follows_every_change(seed: int) -> None:
     """Both directions are correct after the initial lists and after each random change."""
-    rng, kube = random.Random(seed), EmulatedKube()  # noqa: S311 - test data
+    rng = random.Random(seed)  # noqa: S311 - test data
+    kube = EmulatedKube()
     for _ in range(6):
         change(kube, rng)
     informers = Informers(kube, SteppedClock())
