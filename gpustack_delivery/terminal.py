@@ -118,13 +118,15 @@ def table_lines(
             row if the first column is among them, and otherwise below it.
     """
     keys = [key for key in rows[0] if key != heading]
-    leads, keys = keys[0] in apart, [key for key in keys if key not in apart]
+    leads = keys[0] in apart
+    keys = [key for key in keys if key not in apart]
     cells = [keys, *([plain(row[key]) for key in keys] for row in rows)]
     widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
     first = "  " * bool(heading)
     indent, other = (f"{first}  ", first) if leads else (first, f"{first}  ")
     header, *texts = (indent + "   ".join(map(str.ljust, one, widths)).rstrip() for one in cells)
-    lines, last = [header], None
+    lines = [header]
+    last = None
     for row, text in zip(rows, texts, strict=True):
         if heading and row[heading] != last:
             last = row[heading]

@@ -28,7 +28,8 @@ def commit_suffix(package: Path, release: str) -> str:
     git = package.parent / ".git"
     if git.is_file():  # a worktree or a submodule
         git = package.parent / _read(git).removeprefix("gitdir: ")
-    common, head = git / _read(git / "commondir"), _read(git / "HEAD")
+    common = git / _read(git / "commondir")
+    head = _read(git / "HEAD")
     commit = _resolve(common, head.removeprefix("ref: ")) if head.startswith("ref: ") else head
     if not re.fullmatch("[0-9a-f]{40,}", commit):
         return "+unknown"

@@ -100,7 +100,8 @@ def _of_folder(folder: Path, patterns: Patterns) -> dict[str, str]:
         raise ConfigurationFault(f"{str(folder)!r} is neither a folder nor s3://BUCKET/PREFIX")
     with as_host_fault(f"{str(folder)!r} cannot be read"):
         check_folder(folder)
-    listed, sizes = list_folder(folder, HubKind.S3, patterns), {}
+    listed = list_folder(folder, HubKind.S3, patterns)
+    sizes = {}
     of_clients = HubKind.S3.record.client_files
     skipped = [f"{one}/" for one in of_clients if lexists(folder / one, if_unknown=True)]
     for path in _select(listed, skipped, patterns):
@@ -173,7 +174,9 @@ def _hash_all(
     warn(
         describe_missing_shards(entries, patterns, lambda one: b"".join(map(bytes, read(one.path))))
     )
-    lock, ended, done_bytes = threading.Lock(), threading.Event(), 0
+    lock = threading.Lock()
+    ended = threading.Event()
+    done_bytes = 0
 
     def hash_one(path: str) -> str:
         nonlocal done_bytes

@@ -86,7 +86,8 @@ def run(args: argparse.Namespace) -> int:
             "give either --dry-run, to preview the plugin's collection, or --remove DIGEST, or "
             "--remove-partials"
         )
-    path, disk = Path(args.cache_root), KernelDisk()
+    path = Path(args.cache_root)
+    disk = KernelDisk()
     published_digests(path)  # raises unless it is a readable cache of this layout
     if args.remove:
         return _remove_trees(path, args)
@@ -151,7 +152,8 @@ def _watermarks_and_pins(args: argparse.Namespace, disk: Disk) -> tuple[Watermar
         raise ConfigurationFault("name the Node with --node-name, or both --high and --low")
     spec = _node_spec(args)
     found = effective_watermarks(spec, disk, Path(args.kubelet_dir), Path(args.cache_root))
-    high, low = args.high or found.high_percent, args.low or found.low_percent
+    high = args.high or found.high_percent
+    low = args.low or found.low_percent
     return _checked(high, low), frozenset(spec.pinned)
 
 
@@ -182,7 +184,8 @@ def _show_verdicts(verdicts: Sequence[Verdict]) -> None:
 
 def _show_text(verdicts: Sequence[Verdict], inputs: CollectionInputs) -> None:
     _show_verdicts(verdicts)
-    usage, marks = inputs.usage, inputs.watermarks
+    usage = inputs.usage
+    marks = inputs.watermarks
     used = usage.used_bytes * 100 / usage.total_bytes
     freed = format_size(sum(verdict.freed_bytes for verdict in verdicts))
     count = sum(verdict.removed for verdict in verdicts)

@@ -39,7 +39,8 @@ def run(args: argparse.Namespace) -> int:
         ConfigurationFault: there is no cache or no export, or the archive ends too early.
         HostFault: the cache or the export cannot be used.
     """
-    path, disk = Path(args.cache_root), KernelDisk()
+    path = Path(args.cache_root)
+    disk = KernelDisk()
     published_digests(path)  # raises unless it is a cache of this layout
     owner = OwnerClient(path)
     importer = Importer(owner.root, Workers(disk, SystemClock()), owner.ask)

@@ -58,7 +58,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(args: argparse.Namespace) -> int:
     """Print the manifest's digest, file count and size."""
     if is_folder(args):
-        folder, kind, patterns = Path(args.source), hub_kind(args), patterns_of(args)
+        folder = Path(args.source)
+        kind = hub_kind(args)
+        patterns = patterns_of(args)
         with Progress("hashing") as progress:
             entries = tuple(read_folder(folder, patterns, kind, on_progress=progress.show))
         manifest = select(args, entries, list_folder(folder, kind, patterns))

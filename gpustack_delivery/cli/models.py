@@ -195,8 +195,10 @@ class _Tables:
         A pipe and `-o wide` have no width, so they get the first layout.
         """
         width = 0 if self.wide else shutil.get_terminal_size((0, 0)).columns
-        named, counted = rows_of(self), rows_of(replace(self, counted=True))
-        heading, model = group if group in named[0] else "", ("MODEL", "REVISION")
+        named = rows_of(self)
+        counted = rows_of(replace(self, counted=True))
+        heading = group if group in named[0] else ""
+        model = ("MODEL", "REVISION")
         for rows, above, apart in (
             (named, "", ()),
             (counted, "", ()),

@@ -79,7 +79,8 @@ class OtherVolumes:
             wanted = read_attributes(found["spec"]["csi"].get("volumeAttributes") or {})
             what = f"the PersistentVolume {spec['volumeName']}"
         elif spec.get("storageClassName") in self._classes:
-            wanted, what = VolumeAttributes(""), f"the StorageClass {spec['storageClassName']}"
+            wanted = VolumeAttributes("")
+            what = f"the StorageClass {spec['storageClassName']}"
         else:
             return None
         why = f"the claim {name} has {what}, but our driver mounts only inline volumes"
@@ -111,7 +112,8 @@ def _replace_claim(wanted: VolumeAttributes) -> str:
 
 def _other_driver(volume: Json) -> Misfit | None:
     source = volume.get("csi") or {}
-    driver, attributes = source.get("driver", DRIVER_NAME), source.get("volumeAttributes") or {}
+    driver = source.get("driver", DRIVER_NAME)
+    attributes = source.get("volumeAttributes") or {}
     if driver == DRIVER_NAME or not (ATTRIBUTE_NAME in attributes or "gpustack" in driver.lower()):
         return None
     why = f"the volume {volume['name']} names the driver {driver}"

@@ -232,7 +232,8 @@ def _folder_manifest(folder: Path, digest: str, args: argparse.Namespace) -> Man
 
 def _reused_manifest(reused: Path, digest: str, args: argparse.Namespace) -> Manifest | None:
     """Return the manifest of the folder of `--reuse` if it has the digest, or else say why not."""
-    kind, problem = hub_kind(args), f"{reused} cannot take the source's place"
+    kind = hub_kind(args)
+    problem = f"{reused} cannot take the source's place"
     try:
         with Progress("hashing") as progress:
             entries = read_folder(reused, patterns_of(args), kind, on_progress=progress.show)
@@ -265,9 +266,13 @@ class _Download:
         workers: Workers,
         display: Display | None,
     ) -> None:
-        self._args, self._source, self._display = args, source, display
-        self._clock, self._hashing = workers.clock, workers.hashing
-        self._received_bytes, self._seconds = 0, 0.0
+        self._args = args
+        self._source = source
+        self._display = display
+        self._clock = workers.clock
+        self._hashing = workers.hashing
+        self._received_bytes = 0
+        self._seconds = 0.0
         self.not_reused = ""
         self._delay = ""
 
@@ -277,7 +282,8 @@ class _Download:
         if ingest.complete():
             return
         revision, _ = self._source.listing(manifest.digest)
-        began, total_bytes = self._clock.monotonic(), ingest.manifest.size_bytes
+        began = self._clock.monotonic()
+        total_bytes = ingest.manifest.size_bytes
         scheduler = Scheduler(
             self._clock,
             concurrency=self._args.concurrency,
@@ -297,7 +303,8 @@ class _Download:
         self._seconds = self._clock.monotonic() - began
 
     def _copy_from(self, folder: Path, ingest: Ingest) -> None:
-        text, total_bytes = f"copying from {folder}", ingest.manifest.size_bytes
+        text = f"copying from {folder}"
+        total_bytes = ingest.manifest.size_bytes
         show_at = self._clock.monotonic()
         for entry in ingest.missing():
             with suppress(OSError):  # a file that cannot be read is downloaded
@@ -336,7 +343,8 @@ class _Download:
 @contextmanager
 def _origin(revision: Revision, ca_file: str, clock: Clock) -> Iterator[Source]:
     with closing(HubClientFactory(clock)(revision.access, read_ca_file(ca_file))) as client:
-        hub, repository = client.hub(revision.kind), revision.repository
+        hub = client.hub(revision.kind)
+        repository = revision.repository
         url_of = partial(hub.file_url, repository, revision.commit)
         yield client.origin(url_of, partial(hub.signer, repository, revision.token))
 

@@ -254,7 +254,8 @@ def _exists(source: str) -> bool:
 def _list_repository(args: argparse.Namespace, *, folders: bool) -> Revision:
     hub_flags = {"--endpoint": args.endpoint, "--ca-file": args.ca_file, "--hub": args.hub}
     hub_flag = next((flag for flag, value in hub_flags.items() if value), "")
-    kind, could_be_folder = hub_kind(args), folders and not hub_flag
+    kind = hub_kind(args)
+    could_be_folder = folders and not hub_flag
     repository, at, revision = args.source.partition("@")
     if not is_repository(repository):
         if folders and hub_flag and _exists(args.source):

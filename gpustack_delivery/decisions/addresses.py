@@ -103,7 +103,8 @@ def _url_problem(url: str, example: str) -> str:
         return "must be a URL without spaces, backslashes or control characters"
     try:
         parts = urlsplit(url)
-        host, port = parts.hostname, parts.port
+        host = parts.hostname
+        port = parts.port
     except ValueError:
         port = 0
     if port == 0:

@@ -156,7 +156,8 @@ def by_model(
             model.pins.append(prefetch.metadata.name)
     direct = _mounted_directly(artifacts)
     for pod in filter(_is_consumer, pods or ()):
-        metadata, node = pod["metadata"], pod["spec"].get("nodeName", "")
+        metadata = pod["metadata"]
+        node = pod["spec"].get("nodeName", "")
         use = PodUse(metadata["namespace"], metadata["name"], node, volumes_are_mounted(pod))
         for name, digest in set(_references(pod, direct)):
             model = named.get((use.namespace, name))

@@ -122,7 +122,8 @@ class KeptSettings:
 
     def ended(self, later: KeptSettings, environment: Mapping[str, str]) -> list[str]:
         """Return the Settings that have returned to their seed or default in the `later` copy."""
-        was, now = effective(self.values, environment), effective(later.values, environment)
+        was = effective(self.values, environment)
+        now = effective(later.values, environment)
         dropped = {name for name in self.values.keys() - later.values if was[name] != now[name]}
         dropped -= later.protecting - self.protecting
         return sorted(dropped | (self.protecting - later.protecting)) if self.exists else []

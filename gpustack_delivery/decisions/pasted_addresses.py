@@ -154,7 +154,8 @@ def _read_url(address: PastedAddress, text: str) -> None:
     rest = parts[end:]
     if rest[:2] == ["file", "view"]:  # ModelScope's file pages
         del rest[0]
-    page, after = "".join(rest[:1]), "/".join(rest[1:])
+    page = "".join(rest[:1])
+    after = "/".join(rest[1:])
     if at and not site:  # our own syntax, in which a branch may have slashes
         _set_revision(address, "/".join([revision, *rest]))
     elif at:
@@ -237,7 +238,8 @@ def _select(address: PastedAddress, what: str, pattern: str) -> None:
     if address.pattern:
         address.left_out.append(f"the {what}")
     else:
-        address.selected, address.pattern = what, pattern
+        address.selected = what
+        address.pattern = pattern
 
 
 def _describe_left_out(parts: list[str]) -> str:

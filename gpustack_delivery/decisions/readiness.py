@@ -96,7 +96,8 @@ def of_artifact(artifact: ModelArtifact, nodes: int = 0) -> Readiness:
             return Readiness(Stage.WAITING, "resolving")
         final = condition.reason in _FINAL_REASONS
         return Readiness(Stage.HOPELESS if final else Stage.WAITING, _words(condition))
-    counts, degraded = status.nodes, find(status.conditions, DEGRADED)
+    counts = status.nodes
+    degraded = find(status.conditions, DEGRADED)
     if degraded is not None and degraded.status == TRUE and not counts.ready:
         return Readiness(Stage.WAITING, _words(degraded))
     parts = [f"ready on {count(counts.ready, 'node')}" if counts.ready else "on no node yet"]
@@ -126,7 +127,8 @@ def of_prefetch(prefetch: prefetches.ModelPrefetch) -> Readiness:
 
 def of_pod(pod: Mapping[str, Any]) -> Readiness:
     """Return a Pod's readiness from its status: it is ready once it is Ready or has succeeded."""
-    status, node = pod.get("status") or {}, pod["spec"].get("nodeName", "")
+    status = pod.get("status") or {}
+    node = pod["spec"].get("nodeName", "")
     conditions = {one["type"]: one for one in status.get("conditions") or ()}
     if status.get("phase") == "Failed":
         reason = status.get("message") or status.get("reason") or "see kubectl describe pod"

@@ -251,7 +251,8 @@ def check(values: Mapping[str, str]) -> dict[str, str]:
             parse(values[setting.name])
         except ValueError as fault:
             faults[setting.name] = str(fault)
-    high, low = settings.HIGH_WATERMARK.name, settings.LOW_WATERMARK.name
+    high = settings.HIGH_WATERMARK.name
+    low = settings.LOW_WATERMARK.name
     if not {high, low} & faults.keys() and int(values[low]) >= int(values[high]):
         faults[high] = f"must be above {low}"
     return faults

@@ -73,7 +73,8 @@ def verify_bundle(content: bytes, signers: Iterable[TrustedSigner], now: float) 
         signed = b"DSSEv1 %d %b %d %b" % (len(_IN_TOTO), _IN_TOTO.encode(), len(payload), payload)
         why = "it is by no signer that this namespace trusts, or was changed after signing"
         if chain:
-            subject, issuer = chain[0].subject.rfc4514_string(), chain[-1].issuer.rfc4514_string()
+            subject = chain[0].subject.rfc4514_string()
+            issuer = chain[-1].issuer.rfc4514_string()
             why += f"; it claims to be by {subject!a:.200}, under {issuer!a:.200}"
         for signer in signers:
             key: object = signer.trust

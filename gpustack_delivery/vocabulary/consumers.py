@@ -55,7 +55,8 @@ class ModelDeployment:
     def from_wire(cls, body: Mapping[str, Any]) -> Self:
         """Read a whole object."""
         spec = body.get("spec") or {}
-        model, roles = spec.get("model") or {}, spec.get("roles") or ()
+        model = spec.get("model") or {}
+        roles = spec.get("roles") or ()
         names = (role.get("instanceType", "") for role in roles)
         return cls(
             Metadata.from_wire(body),

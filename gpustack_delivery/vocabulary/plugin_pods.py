@@ -40,7 +40,8 @@ class PluginPod:
     @classmethod
     def from_wire(cls, body: Mapping[str, Any]) -> Self:
         """Read a Pod."""
-        spec, status = body.get("spec") or {}, body.get("status") or {}
+        spec = body.get("spec") or {}
+        status = body.get("status") or {}
         ports = [
             port["containerPort"]
             for container in spec.get("containers") or ()

@@ -70,8 +70,10 @@ def parse_bytes(quantity: str | int) -> int:
 
 def format_binary(size_bytes: int) -> str:
     """Format bytes with the largest binary suffix that is exact."""
-    suffix, scale = "", 1
+    suffix = ""
+    scale = 1
     for name, value in _BINARY.items():
         if size_bytes and size_bytes % value == 0:
-            suffix, scale = name, value
+            suffix = name
+            scale = value
     return f"{size_bytes // scale}{suffix}"

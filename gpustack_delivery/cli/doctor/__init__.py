@@ -81,7 +81,8 @@ def _findings(args: argparse.Namespace, clock: Clock) -> Iterator[Finding]:
         with closing(kube):
             yield from check_cluster(kube, clock, namespace)
         return
-    kubelet, cache = Path(args.kubelet_dir), Path(args.cache_root)
+    kubelet = Path(args.kubelet_dir)
+    cache = Path(args.cache_root)
     try:
         kube, _ = open_cluster(args)
     except ConfigurationFault as fault:

@@ -39,7 +39,8 @@ def check_certificate(kube: Kube, worker: Json, now: float) -> str:
     except (ValueError, x509.InvalidVersion) as error:
         message = f"a certificate in the Secret {name} cannot be read: {error}"
         raise Problem(message, "see `Your own certificate` in docs/installing.md") from None
-    what, end = f"the certificate chain in the Secret {name}", format_time(expiry.ends_at)
+    what = f"the certificate chain in the Secret {name}"
+    end = format_time(expiry.ends_at)
     if now >= expiry.ends_at:
         raise Problem(f"{what} expired at {end}", _RENEW)
     if now > expiry.overdue_at:

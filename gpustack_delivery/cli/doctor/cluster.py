@@ -76,7 +76,8 @@ def check_cluster(kube: KubeClient, clock: Clock, namespace: str) -> Iterator[Fi
     now = clock.now()
     with suppress(ApiFault, ValueError):
         now = _server_time(kube) or now  # the ages of objects must not depend on our clock
-    installation, objects = Installation(kube), ClusterObjects(kube)
+    installation = Installation(kube)
+    objects = ClusterObjects(kube)
     yield from check_each("node conditions", partial(check_node_conditions, objects))
     yield check("other workers", partial(check_other_workers, kube))
     # If the full gpustack-operator is installed, some checks are skipped, because their remedies
@@ -191,7 +192,8 @@ def _webhooks(kube: KubeClient, installation: Installation, namespace: str) -> s
 
 def _public_api(installation: Installation) -> str:
     """Check the APIServices: an unavailable one blocks the deletion of every namespace."""
-    found, kube = 0, installation.kube
+    found = 0
+    kube = installation.kube
     for name in _PUBLIC_APIS:
         if (service := get_or_none(kube, API_SERVICES, name)) is None:
             continue

@@ -30,7 +30,8 @@ _TIMEOUT_SECONDS: Final = 15.0
 
 def check_controllers(kube: Kube, worker: Json, now: float) -> Iterator[Problem | str]:
     """Yield a problem for each controller that keeps failing for some objects."""
-    namespace, log = worker["metadata"]["namespace"], ""
+    namespace = worker["metadata"]["namespace"]
+    log = ""
     selector = "app.kubernetes.io/component=worker"
     show_log = command(
         "kubectl logs -n {} -l {} -c main --since=15m --tail=-1", namespace, selector

@@ -54,7 +54,8 @@ _FROM_CHECKOUT: Final = "apply the CRDs from your checkout"
 def check_definitions(kube: Kube) -> Iterator[Problem | str]:
     """Yield the CRDs that are being deleted, absent, or lack fields of the chart's."""
     problems: list[Problem | str] = []
-    missing, older = [], []
+    missing = []
+    older = []
     for kind in (*_REQUIRED, *_OPTIONAL):
         installed = get_or_none(kube, _DEFINITIONS, f"{kind.plural}.{kind.group}")
         file = CHART / "crds" / f"{kind.plural}.yaml"
@@ -79,7 +80,8 @@ def _being_deleted(kube: Kube, kind: Resource) -> Problem:
 
     A deletion cannot be undone, so the remedy is to let it finish and then to apply the CRD again.
     """
-    name, held = f"{kind.plural}.{kind.group}", []
+    name = f"{kind.plural}.{kind.group}"
+    held = []
     with suppress(NotFound):
         held = [one for one in list_all(kube, kind) if one["metadata"].get("finalizers")]
     commands = [command("gpustack-delivery free-artifacts")] * (kind == MODEL_ARTIFACTS)

@@ -65,7 +65,9 @@ def _write_rate(folder: Path, most_bytes: int) -> int:
     The test ends once a write takes a second, so that it does not keep a slow disk busy for long.
     """
     block, clock = os.urandom(_FIRST_BYTES), SystemClock()  # zeros might be compressed
-    best, blocks, seconds = 0.0, 1, 0.0
+    best = 0.0
+    blocks = 1
+    seconds = 0.0
     while blocks * len(block) <= most_bytes and seconds < _LONG_ENOUGH_SECONDS:
         with tempfile.TemporaryFile(dir=folder) as file:
             began = clock.monotonic()

@@ -89,15 +89,18 @@ def check(name: str, run: Callable[[], str]) -> Finding:
         message = ": ".join(filter(None, (str(fault), fault.detail)))
         remedy = "correct the error that the API server reports"
         if lacks_a_right(fault):
-            message, remedy = fault.detail, "run doctor as a cluster administrator"
+            message = fault.detail
+            remedy = "run doctor as a cluster administrator"
         elif fault.code == 401:
             remedy = "log in again, or correct the kubeconfig"
         elif not 400 <= fault.code < 500:
             remedy = "check that the API server is running and reachable from here"
     except ConfigurationFault as fault:
-        message, remedy = str(fault), "correct the Settings, or this process's environment"
+        message = str(fault)
+        remedy = "correct the Settings, or this process's environment"
     except DeliveryError as fault:
-        message, remedy = str(fault), "run this as root on the node, or in the plugin's container"
+        message = str(fault)
+        remedy = "run this as root on the node, or in the plugin's container"
     except Exception as error:  # noqa: BLE001 - the other checks are still worth making
         _log.error("the check %s failed: %s", name, describe_defect(error))
         message = f"internal error in this check: {type(error).__name__}"

@@ -75,13 +75,16 @@ def _check_named(
 
 def _server(kube: Kube, namespace: str, access: HubAccess, url: str) -> str:
     """Check only that a server answers, because reading from it needs a tenant's credential."""
-    via, bundle = _proxy_description(access, url), _ca_bundle(kube, namespace, access)
+    via = _proxy_description(access, url)
+    bundle = _ca_bundle(kube, namespace, access)
     with closing(Http(proxy=access.https_proxy, no_proxy=access.no_proxy, ca_pem=bundle)) as http:
         try:
             status = http.call("GET", f"{url}/", follow=False, limit_bytes=0).status
-            why, cause = f"HTTP {status}" if status > 501 else "", cause_of_status(status)
+            why = f"HTTP {status}" if status > 501 else ""
+            cause = cause_of_status(status)
         except TransportFault as fault:
-            why, cause = str(fault), fault.cause
+            why = str(fault)
+            cause = fault.cause
     if why:
         raise _no_answer(url, via, why, cause)
     return f"{url} answers {via}"
@@ -100,7 +103,8 @@ def _hub(
     kind: HubKind,
     artifacts: Sequence[ModelArtifact],
 ) -> str:
-    endpoint, via = access.endpoint(kind), _proxy_description(access, access.endpoint(kind))
+    endpoint = access.endpoint(kind)
+    via = _proxy_description(access, access.endpoint(kind))
     bundle = _ca_bundle(kube, namespace, access)
     with closing(Http(proxy=access.https_proxy, no_proxy=access.no_proxy, ca_pem=bundle)) as http:
         hub = new_hub(kind, access, http)
@@ -116,7 +120,8 @@ def _hub(
 def _files(http: Http, hub: Hub, kind: HubKind, artifacts: Sequence[ModelArtifact]) -> str:
     """Request the first byte of a public artifact's largest file, as a node would."""
     for artifact in artifacts:
-        source, resolved = artifact.spec.source, artifact.status.resolved
+        source = artifact.spec.source
+        resolved = artifact.status.resolved
         if not (isinstance(source, HubSource) and resolved and resolved.revision):
             continue
         if source.hub is not kind or source.secret_name:
@@ -136,14 +141,16 @@ def _first_byte(http: Http, url: str, signer: Signer | None) -> str:
     host = urlsplit(url).netloc
     try:
         found = http.locate(url, token=signer).url
-        host, token = urlsplit(found).netloc, signer if found == url else unsigned(signer)
+        host = urlsplit(found).netloc
+        token = signer if found == url else unsigned(signer)
         response = http.call("GET", found, token=token, headers=_FIRST_BYTE, limit_bytes=0)
         why = "" if response.status < 300 else f"HTTP {response.status}"
         cause = cause_of_status(response.status)
         if not why and is_web_page(response.headers):
             why = cause = Cause.WEB_PAGE
     except TransportFault as fault:
-        why, cause = str(fault), fault.cause
+        why = str(fault)
+        cause = fault.cause
     if why:
         raise Problem(
             f"the hub answers, but {host}, which has its files, does not send them: {why}",

@@ -164,10 +164,12 @@ def describe_versions(installation: Installation) -> str:
 
 def check_objects(installation: Installation) -> Iterator[Problem | str]:
     """Yield the problems of objects that are being deleted, are absent, or have been changed."""
-    record, problems = installation.record, []
+    record = installation.record
+    problems = []
     live = {_key(one): one for one in installation.objects}
     live |= {_key(one): one for one in _made_by_the_worker(installation)}
-    absent, changed = [] if record else _missed(installation), []
+    absent = [] if record else _missed(installation)
+    changed = []
     for wanted in _recorded(installation):
         if (found := live.get(_key(wanted)) or _get(installation.kube, wanted)) is None:
             absent.append(_title(wanted))

@@ -58,7 +58,8 @@ def stored(kind: Resource) -> str:
 
 def release_finalizers(kind: str, body: Json) -> Command:
     """Return the command that removes an object's finalizers."""
-    name, namespace = body["metadata"]["name"], body["metadata"].get("namespace")
+    name = body["metadata"]["name"]
+    namespace = body["metadata"].get("namespace")
     where = [name, "-n", namespace] if namespace else [name]
     return command("kubectl patch {} {} --type=merge -p {}", kind, where, _NO_FINALIZERS)
 

@@ -26,7 +26,8 @@ _PAGE: Final = "see docs/gpustack-operator.md"
 
 def check_other_workers(kube: Kube) -> str:
     """Check that no more than one worker is installed."""
-    ours, theirs = _deployments(kube, labels_of(WORKER)), _operator(kube)
+    ours = _deployments(kube, labels_of(WORKER))
+    theirs = _operator(kube)
     if ours and theirs:
         raise Problem(
             f"gpustack-operator ({theirs}) is installed beside {ours[0]}, "

@@ -56,7 +56,8 @@ def check_settings(
     installation: Installation, objects: ClusterObjects, worker: Json
 ) -> Iterator[Problem | str]:
     """Check the Settings in the Secret and the environment for lost and bad values."""
-    kube, namespace = installation.kube, worker["metadata"]["namespace"]
+    kube = installation.kube
+    namespace = worker["metadata"]["namespace"]
     selection = ListSelection(SECRETS, namespace, field_selector=f"metadata.name={SECRET_NAME}")
     variables = _variables(kube, worker)
     try:
@@ -67,7 +68,8 @@ def check_settings(
     stored = StoredSettings.from_wire(secret)
     copy = KeptSettings.from_wire(installation.find(VALIDATING_WEBHOOKS))
     now = in_force(stored, copy, variables)
-    kept, values = now.kept, now.values
+    kept = now.kept
+    values = now.values
     problems: list[Problem | str] = [
         *_lost(objects, worker, now, variables, has_secret=secret is not None),
         *_invalid(secret, now, variables),
@@ -154,7 +156,8 @@ def _lost(
     No command is offered to store a value that may be wrong, because the administrator may have
     removed it on purpose.
     """
-    namespace, lost = worker["metadata"]["namespace"], now.kept.lost_values
+    namespace = worker["metadata"]["namespace"]
+    lost = now.kept.lost_values
     broken = {
         name: "artifacts fail to reach their source" for name in lost if _fails(objects, name)
     }
@@ -207,7 +210,8 @@ def _end_commands(
     worker: Json, variables: Mapping[str, str], name: str, create_secret: list[Command]
 ) -> list[Command]:
     """Return the commands that reset a Setting's group to the seeds or the defaults."""
-    namespace, group = worker["metadata"]["namespace"], group_of(name)
+    namespace = worker["metadata"]["namespace"]
+    group = group_of(name)
     # The API edits one Setting at a time, and refuses a step that crosses the watermarks.
     if serves_public_api(worker) and len(group) == 1:
         reset = "kubectl patch settings.gpustack.ai {} -n {} --type=merge --patch {}"

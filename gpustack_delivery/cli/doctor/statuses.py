@@ -145,7 +145,8 @@ def _closed_ports(objects: ClusterObjects) -> Iterator[Problem]:
     """Yield the peer ports that nodes report as closed, if the plugins at both ends are ready."""
     ready = {pod.peer_address: pod for pod in objects.plugins if pod.ready}
     reporting = {pod.node for pod in ready.values()}
-    nodes, peers = [], set[PluginPod]()
+    nodes = []
+    peers = set[PluginPod]()
     for name, store in objects.stores.items():
         closed = {ready[one] for one in reported_closed_ports(store.status) if one in ready}
         if closed and name in reporting and store.spec.peer_sync_enabled is not False:
@@ -157,7 +158,8 @@ def _closed_ports(objects: ClusterObjects) -> Iterator[Problem]:
 
 def closed_peer_port(who: str, peers: Collection[PluginPod], *commands: Command) -> Problem:
     """Return the problem of nodes that cannot connect to some peers."""
-    port, names = min(pod.peer_port for pod in peers), sorted(pod.node for pod in peers)
+    port = min(pod.peer_port for pod in peers)
+    names = sorted(pod.node for pod in peers)
     to_test = "; to test the port" if commands else ""
     return Problem(
         f"{who} cannot connect to the peer port {port} of {named(names)}, so models that are "

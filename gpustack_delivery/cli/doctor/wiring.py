@@ -72,7 +72,8 @@ def check_roles(installation: Installation) -> str:
 
     An open watch continues after its permission is removed, so the Pods stay ready without it.
     """
-    kube, wrong = installation.kube, []
+    kube = installation.kube
+    wrong = []
     for kind in _RIGHTS:
         if (workload := installation.find(kind)) is None:
             continue

@@ -44,7 +44,8 @@ def restart_commands(kube: Kube) -> list[Command]:
 
 def check_workload(installation: Installation, objects: ClusterObjects, kind: Resource) -> str:
     """Check that all Pods of the worker or the model-manager are ready."""
-    kube, workload = installation.kube, installation.find(kind)
+    kube = installation.kube
+    workload = installation.find(kind)
     if workload is None:
         raise _absent(installation, kind)
     namespace = workload["metadata"]["namespace"]
@@ -55,7 +56,8 @@ def check_workload(installation: Installation, objects: ClusterObjects, kind: Re
     if unready:
         # Prefer a Pod that its node does not explain, since no other line would name it.
         pod, why = min(unready, key=lambda one: one[0]["spec"].get("nodeName") in objects.troubles)
-        name, node = pod["metadata"]["name"], pod["spec"].get("nodeName", "no node")
+        name = pod["metadata"]["name"]
+        node = pod["spec"].get("nodeName", "no node")
         message = f"{len(unready)} of {len(pods)} Pods are not ready, such as {name} on {node}"
         if trouble := objects.troubles.get(node):
             raise Problem(f"{message}: {trouble}", "see the line `node conditions`")
@@ -141,7 +143,8 @@ def _is_observed(workload: Json) -> bool:
 def _check_count(kube: Kube, workload: Json, kind: Resource, count: int) -> None:
     wanted = _desired_count(workload)
     if not wanted and kind == WORKER:
-        name, namespace = workload["metadata"]["name"], workload["metadata"]["namespace"]
+        name = workload["metadata"]["name"]
+        namespace = workload["metadata"]["namespace"]
         scale = command("kubectl scale deployment -n {} {} --replicas=2", namespace, name)
         remedy = "set the chart's value worker.replicas; until then"
         raise Problem("it has no replicas", remedy, scale)
@@ -165,7 +168,8 @@ def _desired_count(workload: Json) -> int:
 
 def _missing(kube: Kube, workload: Json, count: int) -> Problem:
     """Return why Pods cannot be created, from the FailedCreate Events."""
-    name, namespace = workload["metadata"]["name"], workload["metadata"]["namespace"]
+    name = workload["metadata"]["name"]
+    namespace = workload["metadata"]["namespace"]
     selection = ListSelection(EVENTS, namespace, field_selector="reason=FailedCreate")
     events = [
         event

@@ -29,7 +29,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace) -> int:
     """Register the driver, and run until a signal arrives."""
-    address, registry = Path(args.csi_address), Path(args.plugins_registry)
+    address = Path(args.csi_address)
+    registry = Path(args.plugins_registry)
     path = Path(args.registration_path or args.csi_address)
     for flag, given in (
         ("--csi-address", address),

@@ -55,7 +55,8 @@ class _Figures:
         self._samples: dict[str, deque[tuple[float, int]]] = {}
 
     def of(self, one: Observation) -> str:
-        samples, now = self._samples.setdefault(one.name, deque()), self._clock.monotonic()
+        samples = self._samples.setdefault(one.name, deque())
+        now = self._clock.monotonic()
         # The byte count is a mean over nodes, so it drops when another node starts. The speed is
         # then measured from scratch.
         if not one.total_bytes or (samples and one.done_bytes < samples[-1][1]):

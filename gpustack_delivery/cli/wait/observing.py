@@ -131,7 +131,8 @@ class Poller:
             state = of_artifact(ModelArtifact.from_wire(body), self._nodes)
             return self._measured(name, state, [target.name])
         prefetch = ModelPrefetch.from_wire(body)
-        state, artifact = of_prefetch(prefetch), prefetch.spec.artifact_name
+        state = of_prefetch(prefetch)
+        artifact = prefetch.spec.artifact_name
         with suppress(Forbidden):
             if state.stage is Stage.WAITING:
                 state = self._unresolved(artifact) or state
@@ -167,7 +168,8 @@ class Poller:
         return ""
 
     def _pod(self, pod: Json) -> Observation:
-        name, state = f"pod/{pod['metadata']['name']}", of_pod(pod)
+        name = f"pod/{pod['metadata']['name']}"
+        state = of_pod(pod)
         if state.stage is not Stage.WAITING or volumes_are_mounted(pod):
             return Observation(name, state.stage, state.text)
         if misfit := next(self._others.of(pod), None):

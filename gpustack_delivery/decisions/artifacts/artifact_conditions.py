@@ -65,7 +65,8 @@ def with_degraded(
 
     `hub` becomes the HubUnreachable condition, and None removes that condition.
     """
-    stored, reached = find(status.conditions, DEGRADED), hub is _HUB_ANSWERS
+    stored = find(status.conditions, DEGRADED)
+    reached = hub is _HUB_ANSWERS
     # The confirmation period of a refusal counts from the transition time, so a new reason must
     # reset that time even though Degraded stays True.
     restamp = stored is not None and (stored.reason, _is_reached(status)) != (reason, reached)

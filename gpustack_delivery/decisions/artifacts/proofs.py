@@ -33,7 +33,8 @@ def files_to_prove(
     checked = status.resolved.last_validated_time if status.resolved else None
     if checked is None or not status.is_resolved:
         return ordered
-    largest, others = ordered[:ALWAYS_READ], ordered[ALWAYS_READ:]
+    largest = ordered[:ALWAYS_READ]
+    others = ordered[ALWAYS_READ:]
     if not interval_seconds:
         return largest
     passed = now - checked if now >= checked else interval_seconds  # the clock was set back

@@ -35,7 +35,8 @@ def is_granted(account: str, secret: str, roles: Iterable[Mapping[str, Any]]) ->
     also allows patching this Secret, or all roles together name exactly this one account and this
     one Secret.
     """
-    all_accounts, all_secrets = set[str](), set[str]()
+    all_accounts = set[str]()
+    all_secrets = set[str]()
     for role in roles:
         accounts = _names(role, "create", {"serviceaccounts/token", "*/token"})
         secrets = _names(role, "patch", {"secrets"})

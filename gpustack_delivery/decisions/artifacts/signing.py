@@ -83,7 +83,8 @@ def conclude(
         conclusion: the result of `resolution.conclude` for that outcome.
         now: seconds since the epoch.
     """
-    status, signers = conclusion.status, _signers(artifact.status)
+    status = conclusion.status
+    signers = _signers(artifact.status)
     if isinstance(outcome, ResolvedRevision) and outcome.manifest_digest == status.digest:
         signers += [one for one in outcome.signers if one not in signers]
     trusted = [one.label for one in (requirement.signers if requirement else ())]

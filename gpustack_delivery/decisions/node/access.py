@@ -54,7 +54,8 @@ def may_have(
         return True
     named_privately = False
     for artifact in artifacts:
-        source, resolved = artifact.spec.source, artifact.status.resolved
+        source = artifact.spec.source
+        resolved = artifact.status.resolved
         proved = resolved and resolved.revision and resolved.manifest_digest == grant.digest
         if not (proved and isinstance(source, HubSource)):
             continue

@@ -57,10 +57,12 @@ class Pace:
     def measure(self, read_bytes: int, seconds: float, excused_seconds: float) -> None:
         """Record the totals since the request was sent. Excused time is not the connection's."""
         bytes_before, seconds_before, excused_before = self._last
-        gained, elapsed = read_bytes - bytes_before, seconds - seconds_before
+        gained = read_bytes - bytes_before
+        elapsed = seconds - seconds_before
         if elapsed <= 0:
             return
-        self._last, self.speed = (read_bytes, seconds, excused_seconds), gained / elapsed
+        self._last = (read_bytes, seconds, excused_seconds)
+        self.speed = gained / elapsed
         if gained and not bytes_before:
             self._steps.clear()
         # A late measurement means that the process did not run, so it could not read either.
@@ -74,9 +76,11 @@ class Pace:
 
     def speed_over(self, window_seconds: float) -> float | None:
         """Return the connection's recent speed, or None if it has not been measured that long."""
-        size_bytes, seconds = 0, 0.0
+        size_bytes = 0
+        seconds = 0.0
         for gained, waited in self._steps:
-            size_bytes, seconds = size_bytes + gained, seconds + waited
+            size_bytes = size_bytes + gained
+            seconds = seconds + waited
             if seconds >= window_seconds:
                 return size_bytes / seconds
         return None
@@ -134,7 +138,8 @@ def is_straggler(pace: Pace, usual_speed: float, window_seconds: float, missing_
     Args:
         missing_bytes: what the request has yet to receive.
     """
-    speed, possible = pace.speed_over(window_seconds), max(usual_speed, pace.overtaken_by)
+    speed = pace.speed_over(window_seconds)
+    possible = max(usual_speed, pace.overtaken_by)
     if speed is None or not is_slow(speed, possible, FAR_SLOWER):
         return False
     anew_seconds = window_seconds + missing_bytes / possible

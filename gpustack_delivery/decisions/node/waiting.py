@@ -83,7 +83,8 @@ class WaitingCall:
         For each number of calls, the time that kubelet's pauses do not cover is spread evenly over
         those calls. The plan that comes closest to `_AIM_SECONDS` is chosen.
         """
-        pause, to_wait = self.last_pause_seconds, needed - _AIM_SECONDS
+        pause = self.last_pause_seconds
+        to_wait = needed - _AIM_SECONDS
         plans = []
         for calls in range(1, _PLANNED_CALLS + 1):
             pause = min(2 * pause, _LONGEST_PAUSE_SECONDS)

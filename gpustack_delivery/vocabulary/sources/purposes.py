@@ -85,7 +85,8 @@ def was_already_sent(secret: Mapping[str, Any], status: ArtifactStatus) -> bool:
     record the removal of a key or an annotation. So an artifact whose status shows `SecretNotFound`
     never qualifies.
     """
-    metadata, resolved = secret["metadata"], status.resolved
+    metadata = secret["metadata"]
+    resolved = status.resolved
     if secret.get("type") in _CLUSTER_TOKENS or SEND_TO in (metadata.get("annotations") or {}):
         return False
     lost = any(one.reason == ResolutionReason.SECRET_NOT_FOUND for one in status.conditions)

@@ -61,7 +61,8 @@ def _parse_login(secret: Mapping[str, str], repository: str) -> Token | None:
     """Return the user and password from the Docker config, or else from keys of those names."""
     of_docker = docker_entry(secret, repository)
     entry = secret if of_docker is None else of_docker
-    user, password = entry.get("username") or "", entry.get("password") or ""
+    user = entry.get("username") or ""
+    password = entry.get("password") or ""
     if of_docker and entry.get("auth"):
         user, _, password = base64.b64decode(entry["auth"]).decode().partition(":")
     # `az acr login` stores its token as `identitytoken`, and ACR also accepts it as a password.
@@ -106,7 +107,8 @@ def _covers(key: str, repository: str) -> bool:
     host, _, path = _scope(key).partition("/")
     own_host, _, own_path = _DOCKER_HUB.sub("docker.io", repository).partition("/")
     # As for kubelet, * stands for one label of the host name.
-    labels, own_labels = host.split("."), own_host.split(".")
+    labels = host.split(".")
+    own_labels = own_host.split(".")
     matches = len(labels) == len(own_labels) and all(map(fnmatchcase, own_labels, labels))
     return (matches or host == own_host) and (not path or f"{own_path}/".startswith(f"{path}/"))
 

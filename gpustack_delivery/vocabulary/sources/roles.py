@@ -59,7 +59,8 @@ class RoleSecret:
     def from_wire(cls, body: Mapping[str, Any]) -> Self | None:
         """Read a Secret; None if it names no ServiceAccount."""
         metadata = body.get("metadata") or {}
-        notes, uid = metadata.get("annotations") or {}, metadata.get("uid", "")
+        notes = metadata.get("annotations") or {}
+        uid = metadata.get("uid", "")
         if SERVICE_ACCOUNT not in notes:
             return None
         request = RoleRequest(*(notes.get(key, "") for key in (SERVICE_ACCOUNT, ENDPOINT, ROLE)))

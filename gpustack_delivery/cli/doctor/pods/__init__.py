@@ -28,7 +28,8 @@ from gpustack_delivery.vocabulary.resources import PODS, Json
 
 def check_pods(objects: ClusterObjects, now: float) -> Iterator[Problem | str]:
     """Yield a result for each diagnosis, the worst first, or else how many Pods use models."""
-    judge, uncreated = Judge(objects, now), Uncreated(objects, now)
+    judge = Judge(objects, now)
+    uncreated = Uncreated(objects, now)
     groups: dict[Diagnosis, list[Json]] = {}
     total = 0
     for pod in list_all(objects.kube, PODS):
@@ -59,7 +60,8 @@ def _line(objects: ClusterObjects, diagnosis: Diagnosis, pods: Sequence[Json]) -
 
 def _commands(objects: ClusterObjects, step: Step, pod: Json) -> Sequence[Command]:
     """Return a step's commands for one Pod, so that pasting them never ends all replicas."""
-    namespace, name = pod["metadata"]["namespace"], pod["metadata"]["name"]
+    namespace = pod["metadata"]["namespace"]
+    name = pod["metadata"]["name"]
     match step:
         case Step.DESCRIBE:
             return [command("kubectl describe pod -n {} {}", namespace, name)]

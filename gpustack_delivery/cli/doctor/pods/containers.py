@@ -71,7 +71,8 @@ def _containers(pod: Json) -> Iterator[tuple[Json, Json]]:
 
 def _start_error(pod: Json, status: Json, now: float) -> str:
     """Return what Kubernetes says about a container whose program was never run, or ""."""
-    state, ended = _state(status), _last_exit(status)
+    state = _state(status)
+    ended = _last_exit(status)
     if has_ended(pod) and not _is_recent(ended, now):
         return ""  # a Job keeps its failed Pods long after its template was corrected
     waiting = state.get("waiting") or {}
@@ -94,7 +95,8 @@ def _keeps_exiting(status: Json, now: float) -> bool:
 
 
 def _of_start_error(pod: Json, container: Json, error: str) -> Diagnosis:
-    name, mounts = container["name"], container.get("volumeMounts") or []
+    name = container["name"]
+    mounts = container.get("volumeMounts") or []
     models = [mount for mount in mounts if mount["name"] in model_volume_names(pod)]
     if paths := _missing_sub_paths(models, error):
         return Diagnosis(

@@ -183,7 +183,8 @@ class Judge:
         return Diagnosis("will not come back after a reboot", refused, remedy, step=step)
 
     def _of_waiting(self, pod: Json, volume: VolumeAttributes) -> Diagnosis | None:
-        artifact, node = artifact_of(self._objects, pod, volume), pod["spec"].get("nodeName")
+        artifact = artifact_of(self._objects, pod, volume)
+        node = pod["spec"].get("nodeName")
         if refused := refusal(volume, artifact):
             return Diagnosis(CANNOT_START, refused, _end_refusal(volume, artifact))
         if not (artifact and node):
@@ -215,7 +216,8 @@ class Judge:
         Args:
             since: when the Pod's present wait began.
         """
-        event, node = telling_event(pod, self._events(pod), self._now), pod["spec"].get("nodeName")
+        event = telling_event(pod, self._events(pod), self._now)
+        node = pod["spec"].get("nodeName")
         harmless = self._is_harmless(event, pod, volumes)
         if node and harmless:
             if any(self._downloads(pod, volume) for volume in volumes):
@@ -245,7 +247,8 @@ class Judge:
         return said.refuses_artifact and event_time(event) <= resolved + _WATCH_LAG_SECONDS
 
     def _downloads(self, pod: Json, volume: VolumeAttributes) -> bool:
-        artifact, node = artifact_of(self._objects, pod, volume), pod["spec"].get("nodeName", "")
+        artifact = artifact_of(self._objects, pod, volume)
+        node = pod["spec"].get("nodeName", "")
         entry = artifact and self._objects.entry(node, artifact.status.digest)
         return bool(entry and entry.state is ModelState.DOWNLOADING)
 

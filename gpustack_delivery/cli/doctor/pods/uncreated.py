@@ -39,7 +39,8 @@ class Uncreated:
             about = event["involvedObject"]
             if event_time(event) < since or not about.get("apiVersion"):
                 continue
-            kind, namespace = about["kind"], about.get("namespace", "")
+            kind = about["kind"]
+            namespace = about.get("namespace", "")
             resource = resource_of(about["apiVersion"], kind)
             owner = get_or_none(self._objects.kube, resource, about["name"], namespace)
             if owner and _wants_pods(owner) and _wants_a_model(owner.get("spec")):
@@ -51,7 +52,8 @@ class Uncreated:
 
 
 def _wants_pods(owner: Json) -> bool:
-    spec, status = owner.get("spec") or {}, owner.get("status") or {}
+    spec = owner.get("spec") or {}
+    status = owner.get("status") or {}
     enough = "replicas" in spec and status.get("replicas", 0) >= spec["replicas"]
     ended = status.get("completionTime") or owner["metadata"].get("deletionTimestamp")
     return not (enough or ended or spec.get("suspend"))
