@@ -6,7 +6,7 @@ Nothing is taken from the payload before its signature has been verified.
 from __future__ import annotations
 
 import base64
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -15,7 +15,12 @@ from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric.ec import ECDSA, EllipticCurvePublicKey
 
 from gpustack_delivery.errors import HubFault, ResolutionReason
-from gpustack_delivery.signatures.chains import MOST_CERTIFICATES, chain_problem
+from gpustack_delivery.signatures.chains import (
+    MOST_CERTIFICATES,
+    ChainRefused,
+    NoChain,
+    certified_key,
+)
 from gpustack_delivery.signatures.policy import CURVE_HASHES, CertifiedSubject, TrustedSigner
 from gpustack_delivery.vocabulary.wire import parse_untrusted
 
@@ -52,6 +57,20 @@ class Statement:
     manifests: frozenset[str] = frozenset()
 
 
+@dataclass(frozen=True, slots=True)
+class _Envelope:
+    """The content of a bundle before any of it has been verified."""
+
+    payload: bytes
+    signatures: Sequence[bytes]
+    certificates: Sequence[x509.Certificate]
+
+    def signed_bytes(self) -> bytes:
+        """Return DSSE's pre-authentication encoding of the payload, which a signature covers."""
+        kind = _IN_TOTO.encode()
+        return b"DSSEv1 %d %b %d %b" % (len(kind), kind, len(self.payload), self.payload)
+
+
 def not_signed(message: str) -> HubFault:
     """Return a `NotSigned` fault."""
     return HubFault(ResolutionReason.NOT_SIGNED, message)
@@ -64,41 +83,79 @@ def verify_bundle(content: bytes, signers: Iterable[TrustedSigner], now: float) 
         HubFault: `NotSigned` unless one of the signers has made it.
     """
     try:
-        bundle = parse_untrusted(content)
-        chain = _certificates(bundle.get("verificationMaterial") or {})
-        envelope = bundle["dsseEnvelope"]
-        payload = base64.b64decode(envelope["payload"])
-        listed = envelope["signatures"][:_MOST_SIGNATURES]
-        signatures = [base64.b64decode(one["sig"]) for one in listed]
-        signed = b"DSSEv1 %d %b %d %b" % (len(_IN_TOTO), _IN_TOTO.encode(), len(payload), payload)
-        why = "it is by no signer that this namespace trusts, or was changed after signing"
-        if chain:
-            subject = chain[0].subject.rfc4514_string()
-            issuer = chain[-1].issuer.rfc4514_string()
-            why += f"; it claims to be by {subject!a:.200}, under {issuer!a:.200}"
-        for signer in signers:
-            key: object = signer.trust
-            if isinstance(signer.trust, CertifiedSubject):
-                problem = chain_problem(chain, signer.trust, now) if chain else None
-                if problem != "":
-                    why = problem or why
-                    continue
-                key = chain[0].public_key()
-            if any(_verifies(key, signature, signed) for signature in signatures):
-                return _statement(signer.label, parse_untrusted(payload))
+        envelope = _read_envelope(content)
+        signer = _find_signer(envelope, signers, now)
+        return _statement(signer.label, parse_untrusted(envelope.payload))
     except _MALFORMED:
-        why = "it is half written, or no bundle of model-signing 1 or cosign 3"
-    raise not_signed(f"the signature is refused: {why}")
+        raise _refused("it is half written, or no bundle of model-signing 1 or cosign 3") from None
+
+
+def _refused(why: str) -> HubFault:
+    return not_signed(f"the signature is refused: {why}")
+
+
+def _read_envelope(content: bytes) -> _Envelope:
+    bundle = parse_untrusted(content)
+    certificates = _certificates(bundle.get("verificationMaterial") or {})
+    envelope = bundle["dsseEnvelope"]
+    payload = base64.b64decode(envelope["payload"])
+    listed = envelope["signatures"][:_MOST_SIGNATURES]
+    signatures = [base64.b64decode(one["sig"]) for one in listed]
+    return _Envelope(payload, signatures, certificates)
+
+
+def _find_signer(
+    envelope: _Envelope, signers: Iterable[TrustedSigner], now: float
+) -> TrustedSigner:
+    """Return the first signer whose key verifies one of the envelope's signatures.
+
+    Raises:
+        HubFault: `NotSigned` if there is none.
+    """
+    why = _describe_unknown_signer(envelope.certificates)
+    signed = envelope.signed_bytes()
+    for signer in signers:
+        try:
+            key = _trusted_key(signer, envelope, now)
+        except NoChain:
+            continue
+        except ChainRefused as refused:
+            why = str(refused)
+            continue
+        if any(_verifies(key, signature, signed) for signature in envelope.signatures):
+            return signer
+    raise _refused(why)
+
+
+def _trusted_key(signer: TrustedSigner, envelope: _Envelope, now: float) -> object:
+    if isinstance(signer.trust, CertifiedSubject):
+        return certified_key(envelope.certificates, signer.trust, now)
+    return signer.trust
+
+
+def _describe_unknown_signer(certificates: Sequence[x509.Certificate]) -> str:
+    why = "it is by no signer that this namespace trusts, or was changed after signing"
+    if not certificates:
+        return why
+    subject = certificates[0].subject.rfc4514_string()
+    issuer = certificates[-1].issuer.rfc4514_string()
+    return f"{why}; it claims to be by {subject!a:.200}, under {issuer!a:.200}"
+
+
+def _is_from_fulcio(certificate: x509.Certificate) -> bool:
+    identifiers = (one.oid.dotted_string for one in certificate.extensions)
+    return any(one.startswith(_FULCIO_EXTENSIONS) for one in identifiers)
 
 
 def _certificates(material: Any) -> list[x509.Certificate]:
     listed = (material.get("x509CertificateChain") or {}).get("certificates") or []
-    chain = [
-        x509.load_der_x509_certificate(base64.b64decode(one["rawBytes"]))
-        for one in filter(None, [material.get("certificate"), *listed][:MOST_CERTIFICATES])
-    ]
-    extensions = chain[0].extensions if chain else ()
-    if any(one.oid.dotted_string.startswith(_FULCIO_EXTENSIONS) for one in extensions):
+    entries = [material.get("certificate"), *listed]
+    chain = []
+    for entry in entries[:MOST_CERTIFICATES]:
+        if entry:
+            encoded = base64.b64decode(entry["rawBytes"])
+            chain.append(x509.load_der_x509_certificate(encoded))
+    if chain and _is_from_fulcio(chain[0]):
         raise not_signed(
             f"the signature is keyless (Sigstore), which is not accepted: {SIGN_AGAIN}"
         )

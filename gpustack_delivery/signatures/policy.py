@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import hashlib
 import re
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any, Final
@@ -102,7 +103,7 @@ def requirement_of(text: str, namespace: str) -> SignatureRequirement | None:
 
 @lru_cache(maxsize=2)
 def parse_policy(text: str) -> SignaturePolicy:
-    """Read a policy; a blank one asks nothing.
+    """Parse a policy. An empty text requires no signatures.
 
     Raises:
         ValueError: it cannot be used.
@@ -114,11 +115,11 @@ def parse_policy(text: str) -> SignaturePolicy:
         # Every scalar stays text: a namespace may be called `no` or `2024`.
         document = yaml.load(text, yaml.BaseLoader)  # noqa: S506 - it constructs no objects
     except (yaml.YAMLError, RecursionError) as error:
+        message = 'must be one YAML document, with "*" in quotes and PEM indented by spaces'
         mark = getattr(error, "problem_mark", None)
-        raise ValueError(
-            'must be one YAML document, with "*" in quotes and PEM indented by spaces'
-            + (f"; see line {mark.line + 1}" if mark else "")
-        ) from None
+        if mark:
+            message += f"; see line {mark.line + 1}"
+        raise ValueError(message) from None
     if not isinstance(document, dict) or document.keys() != {"namespaces", "signers"}:
         raise ValueError("must have the keys namespaces and signers, and no others")
     if not isinstance(document["signers"], list):
@@ -180,10 +181,10 @@ def _public_key(pem: str) -> EllipticCurvePublicKey:
             "has a certificate as its publicKey: give `openssl x509 -noout -pubkey` of it, or its "
             "issuer as its authority, with a subject"
         )
-    try:
-        key = load_pem_public_key(pem.encode()) if pem.count("-----BEGIN") == 1 else None
-    except (ValueError, UnsupportedAlgorithm):
-        key = None
+    key = None
+    if pem.count("-----BEGIN") == 1:
+        with suppress(ValueError, UnsupportedAlgorithm):
+            key = load_pem_public_key(pem.encode())
     if not (isinstance(key, EllipticCurvePublicKey) and key.curve.name in CURVE_HASHES):
         raise ValueError("must have one publicKey in PEM, of the curve P-256, P-384 or P-521")
     return key

@@ -110,6 +110,14 @@ class Resolved:
     size_bytes: int = 0
     last_validated_time: float | None = None
 
+    @property
+    def is_proved(self) -> bool:
+        """Whether the source has listed this digest for the artifact's own credential.
+
+        Only such a listing gives a revision. An expected digest may have been copied from anywhere.
+        """
+        return bool(self.revision)
+
     @classmethod
     def from_wire(cls, wire: Mapping[str, Any]) -> Self:
         """Read `status.resolved`; `digestSource` defaults to Hub if there is a digest."""

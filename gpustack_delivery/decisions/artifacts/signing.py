@@ -37,7 +37,10 @@ from gpustack_delivery.vocabulary.sources import HubSource
 
 def is_met(requirement: SignatureRequirement | None, status: ArtifactStatus) -> bool:
     """Return whether an artifact needs no signature, or has one by a trusted signer."""
-    return requirement is None or len(unseen(requirement, status)) < len(requirement.signers)
+    if requirement is None:
+        return True
+    verified = _signers(status)
+    return any(signer.label in verified for signer in requirement.signers)
 
 
 def unseen(requirement: SignatureRequirement, status: ArtifactStatus) -> list[TrustedSigner]:
@@ -64,7 +67,9 @@ def plan(
     if not is_met(requirement, status) and (status.is_resolved or requirement.fault):
         return Step(ResolutionAction.CONCLUDE, _refusal(artifact, requirement))
     early = new_settings and step.action is ResolutionAction.WAIT and is_met(requirement, status)
-    return Step(ResolutionAction.RELIST) if early and unseen(requirement, status) else step
+    if early and unseen(requirement, status):
+        return Step(ResolutionAction.RELIST)
+    return step
 
 
 def conclude(
@@ -87,8 +92,7 @@ def conclude(
     signers = _signers(artifact.status)
     if isinstance(outcome, ResolvedRevision) and outcome.manifest_digest == status.digest:
         signers += [one for one in outcome.signers if one not in signers]
-    trusted = [one.label for one in (requirement.signers if requirement else ())]
-    status = _with_signers(status, [one for one in trusted if one in signers] or signers, now)
+    status = _with_signers(status, _signers_to_record(signers, requirement), now)
     failure = outcome if isinstance(outcome, StepFailure) else None
     unsigned = failure is not None and failure.reason is ResolutionReason.NOT_SIGNED
     if not unsigned and (is_met(requirement, status) or not status.is_resolved):
@@ -103,6 +107,14 @@ def conclude(
     return Conclusion(with_revocation(stored, refusal, now), _delay(artifact, requirement, refusal))
 
 
+def _signers_to_record(verified: list[str], requirement: SignatureRequirement | None) -> list[str]:
+    """Return the verified signers that are still trusted, or all of them if none is."""
+    if requirement is None:
+        return verified
+    trusted = [signer.label for signer in requirement.signers if signer.label in verified]
+    return trusted or verified
+
+
 def _delay(
     artifact: ModelArtifact, requirement: SignatureRequirement | None, refusal: StepFailure
 ) -> float | None:
@@ -111,11 +123,15 @@ def _delay(
         return None
     if refusal.reason is ResolutionReason.SOURCE_UNAVAILABLE:
         return retry_delay(refusal)
-    unchecked = refusal.reason is ResolutionReason.NOT_SIGNED and not refusal.from_hub
-    return 0.0 if unchecked and not (requirement and requirement.fault) else REFUSED_SECONDS
+    if requirement is not None and requirement.fault:
+        return REFUSED_SECONDS
+    if refusal.reason is ResolutionReason.NOT_SIGNED and not refusal.from_hub:
+        return 0.0
+    return REFUSED_SECONDS
 
 
 def _refusal(artifact: ModelArtifact, requirement: SignatureRequirement) -> StepFailure:
+    signers = _signers(artifact.status)
     message = "this namespace takes only signed models, and "
     if requirement.fault:
         message = (
@@ -124,7 +140,7 @@ def _refusal(artifact: ModelArtifact, requirement: SignatureRequirement) -> Step
         )
     elif not isinstance(artifact.spec.source, HubSource):
         message += "a claim or an image cannot be checked: use a hub, a bucket or a registry"
-    elif signers := _signers(artifact.status):
+    elif signers:
         message += (
             f"no longer trusts {' or '.join(signers)}; the source is asked for another signature"
         )
@@ -134,8 +150,11 @@ def _refusal(artifact: ModelArtifact, requirement: SignatureRequirement) -> Step
 
 
 def _signers(status: ArtifactStatus) -> list[str]:
-    listed = status.resolved is not None and status.resolved.revision
-    return list(status.signers) if listed and holds(status.conditions, SIGNED) else []
+    if status.resolved is None or not status.resolved.is_proved:
+        return []
+    if not holds(status.conditions, SIGNED):
+        return []
+    return list(status.signers)
 
 
 def _with_signers(status: ArtifactStatus, signers: list[str], now: float) -> ArtifactStatus:

@@ -10,8 +10,6 @@ and otherwise the namespaces that had proved the digest.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from functools import reduce
-from operator import or_
 from typing import Final
 
 from gpustack_delivery.decisions.authorization import MountGrant
@@ -19,7 +17,7 @@ from gpustack_delivery.vocabulary.artifact import ModelArtifact
 from gpustack_delivery.vocabulary.audience import EVERYONE, UNRECORDED, Audience, Scope
 from gpustack_delivery.vocabulary.sources import HubSource
 
-# `doctor` recognizes the refusal by this part, which plugins of earlier releases also send.
+# `is_access_refusal` looks for this part, which plugins of earlier releases also send.
 REFUSAL_REMEDY: Final = (
     "let the artifact resolve at its hub, with a secretRef if the model is private, or ask an "
     "administrator to import the model on this node"
@@ -50,20 +48,19 @@ def may_have(
         artifacts: the artifacts of all namespaces; not read if the grant or the audience decides.
         trusts_digests: the Setting that lets a digest alone suffice.
     """
-    if grant.resolved.revision or trusts_digests or _includes(audience, grant.namespace):
+    if grant.resolved.is_proved or trusts_digests or _includes(audience, grant.namespace):
         return True
     named_privately = False
     for artifact in artifacts:
         source = artifact.spec.source
-        resolved = artifact.status.resolved
-        proved = resolved and resolved.revision and resolved.manifest_digest == grant.digest
-        if not (proved and isinstance(source, HubSource)):
+        if not (_proves(artifact, grant.digest) and isinstance(source, HubSource)):
             continue
-        shown = _proved_for(source, artifact.metadata.namespace)
-        if artifact.status.is_resolved and _includes(shown, grant.namespace):
+        entitled = _proved_for(source, artifact.metadata.namespace)
+        if artifact.status.is_resolved and _includes(entitled, grant.namespace):
             return True
         # An artifact with a Secret suggests a private model, even if it is no longer resolved.
-        named_privately |= bool(source.secret_name)
+        if source.secret_name:
+            named_privately = True
     # The contract's listing has no audience, so some peers' trees have none on record. Such a tree
     # is allowed unless an artifact suggests that it is private.
     return audience == UNRECORDED and not named_privately
@@ -76,15 +73,29 @@ def audience_of(grants: Iterable[MountGrant], of_peers: Iterable[Audience]) -> A
         grants: the artifacts that asked for the download.
         of_peers: the audiences that came with the peers' listings of the tree.
     """
-    audience = reduce(or_, of_peers, UNRECORDED)
+    audience = UNRECORDED
+    for of_peer in of_peers:
+        audience |= of_peer
     for grant in grants:
-        if grant.resolved.revision:
+        if grant.resolved.is_proved:
             audience |= _proved_for(grant.source, grant.namespace)
     return audience
 
 
+def is_access_refusal(message: str) -> bool:
+    """Return whether the message of a Pod's Event contains `REFUSAL`; no field says so."""
+    return REFUSAL_REMEDY in message
+
+
+def _proves(artifact: ModelArtifact, digest: str) -> bool:
+    resolved = artifact.status.resolved
+    return resolved is not None and resolved.is_proved and resolved.manifest_digest == digest
+
+
 def _proved_for(source: HubSource, namespace: str) -> Audience:
-    return Audience(Scope.NAMESPACES, frozenset({namespace})) if source.secret_name else EVERYONE
+    if source.secret_name:
+        return Audience(Scope.NAMESPACES, frozenset({namespace}))
+    return EVERYONE
 
 
 def _includes(audience: Audience, namespace: str) -> bool:

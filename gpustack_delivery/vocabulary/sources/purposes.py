@@ -59,7 +59,10 @@ def purpose_problem(
             "source; create an artifact that names a Secret with the source's own credential"
         )
     is_model_hub = source.hub.record.is_model_hub
-    server = source.hub.value if is_model_hub else source.repository.partition("/")[0]
+    if is_model_hub:
+        server = source.hub.value
+    else:
+        server = source.repository.partition("/")[0]
     named = (metadata.get("annotations") or {}).get(SEND_TO)
     if named is not None:
         allowed = server in map(str.strip, named.split(","))
@@ -90,7 +93,7 @@ def was_already_sent(secret: Mapping[str, Any], status: ArtifactStatus) -> bool:
     if secret.get("type") in _CLUSTER_TOKENS or SEND_TO in (metadata.get("annotations") or {}):
         return False
     lost = any(one.reason == ResolutionReason.SECRET_NOT_FOUND for one in status.conditions)
-    if lost or resolved is None or not resolved.revision:
+    if lost or resolved is None or not resolved.is_proved:
         return False
     writes = [optional_time(one.get("time")) for one in metadata.get("managedFields") or ()]
     return bool(writes) and all(at is not None and at <= resolved.resolved_time for at in writes)

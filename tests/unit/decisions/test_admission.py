@@ -236,3 +236,8 @@ def test_bound_pod(found: PodFacts | None, *, allowed: bool) -> None:
     denials = validate_bound_pod(BoundPod("plugin-x", "uid-1"), found, "node-a")
     assert (denials == ()) is allowed
     assert all(denial.message.startswith(OWN_NODE) for denial in denials)
+
+
+def test_a_verdict_that_awaits_the_pod_lookup_is_truthy_like_a_denial() -> None:
+    """A caller that only tests `if denials:` must refuse the write, not skip the lookup."""
+    assert validate_store_status(Requester(PLUGIN, POD), "node-a", PLUGIN)

@@ -13,6 +13,7 @@ from gpustack_delivery.decisions.authorization import (
     MountRequest,
     authorize,
     check_required_fields,
+    is_about_artifact,
     is_under,
 )
 from gpustack_delivery.errors import Malformed, Refused
@@ -173,3 +174,35 @@ def test_a_symlinked_kubelet_directory_is_accepted() -> None:
 def test_is_under_resolves_dots(path: str, *, inside: bool) -> None:
     """Strictly below the directory, and absolute."""
     assert is_under(path, PurePosixPath("/a/b")) is inside
+
+
+@pytest.mark.parametrize("by_name", [False, True])
+def test_two_empty_digests_do_not_match(*, by_name: bool) -> None:
+    request = replace(REQUEST, manifest_digest="", by_name=by_name)
+    with pytest.raises(Refused, match="the volume has none"):
+        authorize(request, KUBELET, artifact(digest=""))
+
+
+@pytest.mark.parametrize(
+    ("mount", "found"),
+    [
+        (REQUEST, None),
+        (replace(REQUEST, by_name=True), None),
+        (REQUEST, artifact(uid="other")),
+        (REQUEST, artifact(source=ClaimSource("claim"))),
+        (REQUEST, artifact(status="False")),
+        (REQUEST, artifact(digest="sha256:" + "0" * 64)),
+    ],
+)
+def test_every_refusal_of_an_artifact_is_recognized_by_its_message(
+    mount: MountRequest, found: ModelArtifact | None
+) -> None:
+    with pytest.raises(Refused) as raised:
+        authorize(mount, KUBELET, found)
+    assert is_about_artifact(str(raised.value))
+
+
+def test_a_refusal_of_the_volume_is_not_attributed_to_the_artifact() -> None:
+    with pytest.raises(Refused) as raised:
+        authorize(replace(REQUEST, ephemeral=False), KUBELET, artifact())
+    assert not is_about_artifact(str(raised.value))
