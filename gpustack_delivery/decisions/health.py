@@ -13,11 +13,11 @@ from math import inf
 from typing import Final
 
 from gpustack_delivery.decisions.artifacts.fallback import is_fallback
+from gpustack_delivery.decisions.node.reporting import reports_cache_failure
 from gpustack_delivery.vocabulary.artifact import DEGRADED, ArtifactStatus
 from gpustack_delivery.vocabulary.conditions import TRUE, find, holds
 from gpustack_delivery.vocabulary.node_store import (
     CAPACITY_LOW,
-    NOTHING_MOUNTS,
     READY,
     NodeModelStore,
     OutageRecord,
@@ -212,8 +212,7 @@ def _outage(evidence: NodeEvidence) -> str:
 
 def _stored_outage(store: NodeModelStore, *, sees_all: bool) -> str:
     """Return the outage that the plugin has reported, or that only the leader could see."""
-    ready = find(store.status.conditions, READY)
-    if ready is not None and ready.message.startswith(NOTHING_MOUNTS):
+    if reports_cache_failure(store.status):
         return CACHE_FAILED
     if sees_all or store.outage.counts_until is None:
         return ""

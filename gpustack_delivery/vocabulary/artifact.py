@@ -6,12 +6,14 @@ and to find the files. An unknown kind of source reads as None.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any, Final, Self, TypeAlias
 
 from gpustack_delivery.vocabulary.conditions import (
+    TRUE,
+    Condition,
     Conditions,
     find,
     holds,
@@ -31,7 +33,7 @@ RESOLVED: Final = "Resolved"
 DEGRADED: Final = "Degraded"
 HUB_UNREACHABLE: Final = "HubUnreachable"  # set only with Degraded, under an expectedDigest
 SIGNED: Final = "Signed"  # present only after a signature was verified
-SIGNER_SEPARATOR: Final = ", "
+_SIGNER_SEPARATOR: Final = ", "
 CREDENTIAL_EXPIRING: Final = "CredentialExpiring"  # removed instead of becoming False
 
 # The attributes of the inline volume that mounts an artifact.
@@ -227,12 +229,20 @@ class ArtifactStatus:
         return self.resolved is not None and holds(self.conditions, RESOLVED)
 
 
+def signed_condition(signers: Sequence[str]) -> Condition:
+    """Return the Signed condition, whose message lists the signers as `read_signers` expects."""
+    return Condition(SIGNED, TRUE, "Verified", _SIGNER_SEPARATOR.join(signers))
+
+
 def read_signers(status: Mapping[str, Any]) -> tuple[str, ...]:
     """Read `status.signers`, or else the Signed condition, where older releases stored them."""
-    if signers := status.get("signers"):
+    signers = status.get("signers")
+    if signers:
         return tuple(map(str, signers))
     signed = find(read_conditions(status), SIGNED)
-    return tuple(signed.message.split(SIGNER_SEPARATOR)) if signed else ()
+    if signed is None:
+        return ()
+    return tuple(signed.message.split(_SIGNER_SEPARATOR))
 
 
 @dataclass(frozen=True, slots=True)

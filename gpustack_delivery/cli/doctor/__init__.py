@@ -22,7 +22,7 @@ from typing import Final
 
 from gpustack_delivery.cli.cluster_flags import add_cluster_arguments, open_cluster
 from gpustack_delivery.cli.doctor.cluster import check_cluster
-from gpustack_delivery.cli.doctor.finding import ALTERNATIVE, Finding
+from gpustack_delivery.cli.doctor.finding import Finding, rewrite_commands
 from gpustack_delivery.cli.doctor.node import check_machine, check_node
 from gpustack_delivery.cli.doctor.printing import print_finding
 from gpustack_delivery.cli.locations import add_cache_root, add_kubelet_dir, operator_namespace
@@ -62,11 +62,7 @@ def run(args: argparse.Namespace, clock: Clock | None = None) -> int:
         require_linux("checking a node")
     findings = []
     for found in _findings(args, clock or SystemClock()):
-        finding = replace(
-            found,
-            remedy=ALTERNATIVE.sub(lambda one: f"`{_aimed(one[1], args)}`", found.remedy),
-            commands=tuple(_aimed(one, args) for one in found.commands),
-        )
+        finding = rewrite_commands(found, lambda command: _aimed(command, args))
         findings.append(finding)
         if not args.output:
             print_finding(finding)

@@ -10,7 +10,7 @@ from __future__ import annotations
 import logging
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from gpustack_delivery.cli.shell import Command
@@ -53,6 +53,25 @@ class Problem(Exception):
 
 class Notice(Problem):
     """A problem that is shown as a warning, because a tenant caused it or it blocks no Pod."""
+
+
+def as_alternative(commands: Iterable[str]) -> str:
+    """Mark up kubectl commands for a remedy, so that `split_alternatives` finds them again."""
+    return " and then ".join(f"`{command}`" for command in commands)
+
+
+def split_alternatives(remedy: str) -> tuple[str, list[tuple[str, str]]]:
+    """Return a remedy's text before its first command, and each command with the text after it."""
+    beginning, *rest = ALTERNATIVE.split(remedy)
+    return beginning, list(zip(rest[::2], rest[1::2], strict=True))
+
+
+def rewrite_commands(finding: Finding, rewrite: Callable[[str], str]) -> Finding:
+    """Apply a function to every command of a finding, including those within its remedy."""
+    remedy, alternatives = split_alternatives(finding.remedy)
+    for command, text in alternatives:
+        remedy += as_alternative([rewrite(command)]) + text
+    return replace(finding, remedy=remedy, commands=tuple(map(rewrite, finding.commands)))
 
 
 def named(names: Sequence[str]) -> str:

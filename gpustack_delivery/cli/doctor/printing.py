@@ -7,7 +7,7 @@ import shutil
 import textwrap
 from typing import Final
 
-from gpustack_delivery.cli.doctor.finding import ALTERNATIVE, Finding
+from gpustack_delivery.cli.doctor.finding import Finding, split_alternatives
 from gpustack_delivery.terminal import plain, say
 
 _INDENT: Final = " " * len("PROBLEM ")
@@ -24,19 +24,31 @@ def print_finding(finding: Finding) -> None:
     but is not indented with them.
     """
     width = min(max(shutil.get_terminal_size((_WIDEST, 0)).columns, _NARROWEST), _WIDEST)
-    mark = "WARNING" if finding.warning else "ok     " if finding.ok else "PROBLEM"
-    lines = _wrap(f"{finding.check}: {finding.message}", f"{mark} ", _INDENT, width)
-    remedy, *rest = ALTERNATIVE.split(finding.remedy + ":" * bool(finding.commands))
-    lines += _wrap(remedy, f"{_INDENT[3:]}-> ", _INDENT, width)
-    for command, text in zip(rest[::2], rest[1::2], strict=True):
+    lines = _wrap(f"{finding.check}: {finding.message}", f"{_mark(finding)} ", _INDENT, width)
+    remedy = finding.remedy
+    if finding.commands:
+        remedy += ":"
+    beginning, alternatives = split_alternatives(remedy)
+    lines += _wrap(beginning, f"{_INDENT[3:]}-> ", _INDENT, width)
+    for command, text in alternatives:
         lines += [_INDENT + plain(command), *_wrap(text, _INDENT, _INDENT, width)]
     lines += [f"{_INDENT}  {plain(command)}" for command in finding.commands]
     say("\n".join(lines))
 
 
+def _mark(finding: Finding) -> str:
+    if finding.warning:
+        return "WARNING"
+    if finding.ok:
+        return "ok     "
+    return "PROBLEM"
+
+
 def _wrap(text: str, first: str, others: str, width: int) -> list[str]:
+    text = plain(" ".join(text.split()))
+    glued = _CODE.sub(lambda code: code[0].replace(" ", _GLUE), text)
     lines = textwrap.wrap(
-        _CODE.sub(lambda code: code[0].replace(" ", _GLUE), plain(" ".join(text.split()))),
+        glued,
         width,
         initial_indent=first,
         subsequent_indent=others,

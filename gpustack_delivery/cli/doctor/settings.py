@@ -12,7 +12,7 @@ from base64 import b64decode
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from gpustack_delivery.cli.doctor.finding import Notice, Problem, named
+from gpustack_delivery.cli.doctor.finding import Notice, Problem, as_alternative, named
 from gpustack_delivery.cli.doctor.installation import Installation
 from gpustack_delivery.cli.doctor.objects import ClusterObjects
 from gpustack_delivery.cli.doctor.workloads import serves_public_api
@@ -165,9 +165,7 @@ def _lost(
     if CA_BUNDLE.name in lost and (problem := _ca_problem(objects.kube, namespace, lost)):
         broken[CA_BUNDLE.name] = problem
     create = [] if has_secret else [command(_CREATE_SECRET, SECRET_NAME, namespace)]
-    ends = {
-        name: "` and then `".join(_end_commands(worker, variables, name, create)) for name in lost
-    }
+    ends = {name: as_alternative(_end_commands(worker, variables, name, create)) for name in lost}
     # If the Secret still exists, someone removed single keys, perhaps to undo a typo. An endpoint,
     # proxy, CA bundle or signer cannot be proved right here, so such a value is not offered again.
     unproven = lost.keys() & PROTECTIONS.keys() if has_secret else set()
@@ -176,7 +174,7 @@ def _lost(
     if sound := {name: lost[name] for name in sorted(lost.keys() - broken.keys() - unproven)}:
         yield Problem(
             loss_message(sound),
-            f"to end a Setting, run a command like `{ends[min(sound)]}` "
+            f"to end a Setting, run a command like {ends[min(sound)]} "
             "To store the values that are in force",
             *create,
             _store_command(namespace, sound),
@@ -188,7 +186,7 @@ def _lost(
             message = f"{loss_message([name])}; it may be a mistake: {broken[name]}"
             yield Problem(message, advice, *_end_commands(worker, variables, name, create))
         else:
-            yield Problem(loss_message([name]), f"{advice}, run `{ends[name]}`")
+            yield Problem(loss_message([name]), f"{advice}, run {ends[name]}")
 
 
 def _fails(objects: ClusterObjects, name: str) -> bool:

@@ -26,11 +26,11 @@ from gpustack_delivery.errors import ResolutionReason
 from gpustack_delivery.signatures.policy import SignatureRequirement, TrustedSigner
 from gpustack_delivery.vocabulary.artifact import (
     SIGNED,
-    SIGNER_SEPARATOR,
     ArtifactStatus,
     ModelArtifact,
+    signed_condition,
 )
-from gpustack_delivery.vocabulary.conditions import TRUE, Condition, assign, holds
+from gpustack_delivery.vocabulary.conditions import assign, holds
 from gpustack_delivery.vocabulary.settings import SIGNATURE_POLICY
 from gpustack_delivery.vocabulary.sources import HubSource
 
@@ -160,7 +160,7 @@ def _signers(status: ArtifactStatus) -> list[str]:
 def _with_signers(status: ArtifactStatus, signers: list[str], now: float) -> ArtifactStatus:
     status = replace(status, signers=tuple(signers))
     if not signers:
-        return replace(status, conditions=tuple(c for c in status.conditions if c.type != SIGNED))
-    signed = Condition(SIGNED, TRUE, "Verified", SIGNER_SEPARATOR.join(signers))
-    signed = replace(signed, observed_generation=status.observed_generation)
+        others = tuple(one for one in status.conditions if one.type != SIGNED)
+        return replace(status, conditions=others)
+    signed = replace(signed_condition(signers), observed_generation=status.observed_generation)
     return replace(status, conditions=assign(status.conditions, signed, now=now))

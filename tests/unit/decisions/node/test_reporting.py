@@ -15,6 +15,9 @@ from gpustack_delivery.decisions.node.reporting import (
     content,
     failure_message,
     progress_message,
+    reported_closed_ports,
+    reported_foreign_trees,
+    reports_cache_failure,
     should_write,
 )
 from gpustack_delivery.errors import FailureReason
@@ -203,3 +206,24 @@ def test_a_crd_that_drops_zone_aware_causes_no_writes():
     status = content(facts(), (), now=NOW)
     assert status.to_wire()["zoneAware"] is True
     assert not should_write(replace(status, zone_aware=False), status, seconds_since_write=inf)
+
+
+def test_the_notes_of_the_ready_message_keep_their_wording_and_are_read_back() -> None:
+    """Plugins and readers of different releases meet during an upgrade."""
+    ports = ("10.0.0.1:32445", "[fd00::1]:32445")
+    status = content(facts(closed_ports=ports, foreign=("sha256:ab",)), (), now=NOW)
+    assert message(status) == (
+        "trees of an unknown kind are kept and not used: sha256:ab; "
+        "no connection to the peers at 10.0.0.1:32445 [fd00::1]:32445"
+    )
+    assert reported_closed_ports(status) == list(ports)
+    assert reported_foreign_trees(status) == "sha256:ab"
+
+
+def test_a_failed_cache_is_distinguished_from_an_invalid_configuration() -> None:
+    both = content(facts(cache_error="read-only", invalid="bad proxy"), (), now=NOW)
+    only_invalid = content(facts(invalid="bad proxy"), (), now=NOW)
+    assert message(both).startswith("nothing new is mounted or downloaded: read-only; ")
+    assert reports_cache_failure(both)
+    assert not reports_cache_failure(only_invalid)
+    assert not reports_cache_failure(NodeStoreStatus())
