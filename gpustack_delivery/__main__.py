@@ -20,7 +20,9 @@ from gpustack_delivery.version import build_version
 def main(argv: Sequence[str] | None = None, program: str = PROGRAM) -> int:
     """Run one command; return 0, or 1 for a failure while running, or 2 for wrong input."""
     guard_streams()
-    arguments = list(sys.argv[1:] if argv is None else argv)
+    if argv is None:
+        argv = sys.argv[1:]
+    arguments = list(argv)
     name = arguments[0] if arguments else ""
     if name not in COMMANDS:
         overview = _overview(program)

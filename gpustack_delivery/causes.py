@@ -118,7 +118,11 @@ def cause_of_status(status: int) -> Cause | None:
     """Return the cause that a status code stands for, whoever sent it."""
     if status == 407:
         return Cause.PROXY_LOGIN
-    return _STATUS_CAUSES.get(status, Cause.SERVER_ERROR if status >= 500 else None)
+    if status in _STATUS_CAUSES:
+        return _STATUS_CAUSES[status]
+    if status >= 500:
+        return Cause.SERVER_ERROR
+    return None
 
 
 def with_status_hint(status: int, message: str) -> str:

@@ -141,7 +141,8 @@ class AttemptFault(Fault):
 
     def of_file(self, path: str) -> Self:
         """Name the file, for the log and the source's owner, and return the fault."""
-        self.path, self.detail = path, f"path={path!r} {self.detail}".rstrip()
+        self.path = path
+        self.detail = f"path={path!r} {self.detail}".rstrip()
         return self
 
 
@@ -200,7 +201,7 @@ class HostFault(Fault):
 
 
 class RestartNeeded(HostFault):
-    """The container's mount of a directory is stale, and only a new container can fix that."""
+    """The container's mount of a folder is stale, and only a new container can fix that."""
 
 
 class ConfigurationFault(Fault):

@@ -289,7 +289,7 @@ class Mounts(Protocol):
         """Return every live mount, stacked ones repeated, in mount order."""
 
     def bind_read_only(self, source: Path, target: Path) -> None:
-        """Bind a directory read-only, nosuid and nodev; on failure nothing stays mounted."""
+        """Bind a folder read-only, nosuid and nodev; on failure nothing stays mounted."""
 
     def unmount(self, target: Path) -> None:
         """Unmount the topmost mount of a target; do nothing if there is none."""
@@ -323,4 +323,4 @@ class Disk(Protocol):
         """Make a regular file's bytes and size durable."""
 
     def sync_directory(self, path: Path) -> None:
-        """Make a directory's entries durable."""
+        """Make a folder's entries durable."""

@@ -33,8 +33,9 @@ class Parser(argparse.ArgumentParser):
         """Parse the arguments; unlike `parse_args`, allow flags between positional values."""
         has_list = any(action.nargs == "*" for action in self._get_positional_actions())
         flags = {argument for argument in arguments if argument.startswith("-")}
-        intermixed = has_list and flags and "--" not in flags
-        return (self.parse_intermixed_args if intermixed else self.parse_args)(arguments)
+        if has_list and flags and "--" not in flags:
+            return self.parse_intermixed_args(arguments)
+        return self.parse_args(arguments)
 
     def error(self, message: str) -> NoReturn:
         """Print the error and exit with status 2."""
@@ -45,12 +46,10 @@ def whole_number(least: int, most: int) -> Callable[[str], int]:
     """Return an argparse `type` for an integer within inclusive bounds."""
 
     def read(text: str) -> int:
-        number = int(text) if text.isascii() and text.isdigit() and len(text) <= 18 else -1
-        if not least <= number <= most:
-            raise argparse.ArgumentTypeError(
-                f"must be a whole number from {least} to {most}: {text!r}"
-            )
-        return number
+        is_number = text.isascii() and text.isdigit() and len(text) <= 18
+        if is_number and least <= int(text) <= most:
+            return int(text)
+        raise argparse.ArgumentTypeError(f"must be a whole number from {least} to {most}: {text!r}")
 
     return read
 
@@ -83,7 +82,8 @@ def start_log(level: str) -> None:
     form = "%(asctime)s %(levelname)s %(name)s %(message)s"
     # Libraries log only warnings and errors, because at lower levels they log requests with their
     # credentials.
-    logging.basicConfig(level="ERROR" if level == "error" else "WARNING", format=form)
+    library_level = "ERROR" if level == "error" else "WARNING"
+    logging.basicConfig(level=library_level, format=form)
     logging.getLogger("gpustack_delivery").setLevel(level.upper())
 
 
@@ -122,8 +122,10 @@ def table_lines(
     keys = [key for key in keys if key not in apart]
     cells = [keys, *([plain(row[key]) for key in keys] for row in rows)]
     widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
-    first = "  " * bool(heading)
-    indent, other = (f"{first}  ", first) if leads else (first, f"{first}  ")
+    margin = "  " if heading else ""
+    indent = margin
+    if leads:
+        indent += "  "
     header, *texts = (indent + "   ".join(map(str.ljust, one, widths)).rstrip() for one in cells)
     lines = [header]
     last = None
@@ -132,8 +134,12 @@ def table_lines(
             last = row[heading]
             lines.append(f"{heading.lower()} {plain(last)}")
         own = " ".join(row[key] for key in apart if row[key] != "-")
-        more = [other + plain(own)] * bool(own)
-        lines += [*more, text] if leads else [text, *more]
+        if not own:
+            lines.append(text)
+        elif leads:
+            lines += [margin + plain(own), text]
+        else:
+            lines += [text, f"{margin}  {plain(own)}"]
     return lines
 
 
@@ -157,7 +163,10 @@ class Progress:
 
     def _write(self, text: str) -> None:
         if text != self._shown and sys.stderr.isatty():
-            sys.stderr.write(f"\r{text.ljust(len(self._shown))}" + ("" if text else "\r"))
+            line = "\r" + text.ljust(len(self._shown))
+            if not text:
+                line += "\r"
+            sys.stderr.write(line)
             sys.stderr.flush()
             self._shown = text
 
@@ -178,10 +187,13 @@ def absolute_path(text: str) -> str:
 
 def plain(text: str) -> str:
     """Escape unprintable characters, keeping the letters of every script."""
-    return "".join(
-        character if character.isprintable() else character.encode("unicode_escape").decode("ascii")
-        for character in text
-    )
+    return "".join(map(_escaped, text))
+
+
+def _escaped(character: str) -> str:
+    if character.isprintable():
+        return character
+    return character.encode("unicode_escape").decode("ascii")
 
 
 def one_line(message: str) -> str:

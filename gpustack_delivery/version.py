@@ -29,8 +29,9 @@ def commit_suffix(package: Path, release: str) -> str:
     if git.is_file():  # a worktree or a submodule
         git = package.parent / _read(git).removeprefix("gitdir: ")
     common = git / _read(git / "commondir")
-    head = _read(git / "HEAD")
-    commit = _resolve(common, head.removeprefix("ref: ")) if head.startswith("ref: ") else head
+    commit = _read(git / "HEAD")
+    if commit.startswith("ref: "):
+        commit = _resolve(common, commit.removeprefix("ref: "))
     if not re.fullmatch("[0-9a-f]{40,}", commit):
         return "+unknown"
     return "" if commit == _resolve(common, f"refs/tags/v{release}") else f"+g{commit[:7]}"
@@ -38,9 +39,14 @@ def commit_suffix(package: Path, release: str) -> str:
 
 def _resolve(git: Path, reference: str) -> str:
     """Return a reference's commit; for a packed annotated tag, the line `^COMMIT` has it."""
+    loose = _read(git / reference)
+    if loose:
+        return loose
     pattern = rf"(?m)^(\w+) {re.escape(reference)}$(?:\n\^(\w+))?"
     packed = re.search(pattern, _read(git / "packed-refs"))
-    return _read(git / reference) or ((packed[2] or packed[1]) if packed else "")
+    if packed is None:
+        return ""
+    return packed[2] or packed[1]
 
 
 def _read(file: Path) -> str:

@@ -18,7 +18,8 @@ def wait_until(
         left = deadline - clock.monotonic()
         if left <= 0:
             return False
-        clock.wait(condition, None if left == inf else left)
+        timeout = None if left == inf else left
+        clock.wait(condition, timeout)
     return True
 
 

@@ -73,8 +73,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(args: argparse.Namespace) -> int:
     """Print a line for each file."""
     found = read_source_url(args.source, args.endpoint, os.environ)
-    if found is None and "://" in args.source and (problem := unserved_problem(args.source)):
-        raise ConfigurationFault(f"the source {problem}")
+    if found is None and "://" in args.source:
+        problem = unserved_problem(args.source)
+        if problem:
+            raise ConfigurationFault(f"the source {problem}")
     if found is None and (args.endpoint or args.ca_file):
         flag = "--endpoint" if args.endpoint else "--ca-file"
         raise ConfigurationFault(f"{flag} is for s3://BUCKET/PREFIX, not for a folder")
@@ -87,10 +89,10 @@ def run(args: argparse.Namespace) -> int:
     else:
         raise ConfigurationFault(f"{args.source!r} needs no checksums: a registry has them")
     if not digests:
-        raise ConfigurationFault(
-            f"{args.source!r} holds no file"
-            + (" that the patterns keep" if patterns != Patterns() else "")
-        )
+        message = f"{args.source!r} holds no file"
+        if patterns != Patterns():
+            message += " that the patterns keep"
+        raise ConfigurationFault(message)
     sys.stdout.buffer.write(write_checksums(digests).encode())
     return 0
 
@@ -148,9 +150,8 @@ def _of_bucket(found: UrlSource, ca_pem: str, patterns: Patterns) -> dict[str, s
         sizes = {path: objects[path].size_bytes for path in paths}
         digests = _hash_all(sizes, lambda path: bucket.read(path, objects[path]), patterns)
         # Compare only the selected files, because a training job may still be writing the others.
-        if bucket.objects(patterns.keeps) != {
-            p: o for p, o in objects.items() if patterns.keeps(p)
-        }:
+        before = {path: one for path, one in objects.items() if patterns.keeps(path)}
+        if bucket.objects(patterns.keeps) != before:
             raise HostFault("the folder changed while it was read; wait until its upload has ended")
     return digests
 
@@ -170,10 +171,12 @@ def _hash_all(
     entries = [ManifestEntry(path, size, f"sha256:{0:064}") for path, size in sizes.items()]
     total_bytes = Manifest.of(entries).size_bytes  # checks the names too
     warn(describe_contents(entries, ()))
-    # Each piece is copied at once, because the next one may reuse its buffer.
-    warn(
-        describe_missing_shards(entries, patterns, lambda one: b"".join(map(bytes, read(one.path))))
-    )
+
+    def read_whole(entry: ManifestEntry) -> bytes:
+        # Each piece is copied at once, because the next one may reuse its buffer.
+        return b"".join(map(bytes, read(entry.path)))
+
+    warn(describe_missing_shards(entries, patterns, read_whole))
     lock = threading.Lock()
     ended = threading.Event()
     done_bytes = 0
@@ -198,6 +201,5 @@ def _hash_all(
             raise
 
     with Progress("hashing") as progress:
-        return dict(
-            zip(sizes, in_parallel(hash_or_end, sizes, threads=_FILES_AT_ONCE), strict=True)
-        )
+        digests = in_parallel(hash_or_end, sizes, threads=_FILES_AT_ONCE)
+        return dict(zip(sizes, digests, strict=True))

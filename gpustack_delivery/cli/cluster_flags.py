@@ -38,8 +38,10 @@ def open_cluster(args: argparse.Namespace) -> tuple[KubeClient, str]:
     Raises:
         ConfigurationFault: a flag or the kubeconfig cannot be used.
     """
-    if args.namespace is not None and (problem := object_name_problem(args.namespace)):
-        raise ConfigurationFault(f"--namespace {problem}")
+    if args.namespace is not None:
+        problem = object_name_problem(args.namespace)
+        if problem:
+            raise ConfigurationFault(f"--namespace {problem}")
     kubeconfig = kubeconfig_of(args)
     if args.context and not kubeconfig:
         raise ConfigurationFault("--context needs a kubeconfig: name one with --kubeconfig")

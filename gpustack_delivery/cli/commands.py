@@ -136,8 +136,9 @@ def load(name: str, program: str = PROGRAM) -> tuple[Command, Parser]:
     parser = Parser(
         prog=f"{program} {name}",
         description=f"{summary[0].upper()}{summary[1:]}.",
-        epilog=f"examples:\n{examples}" if examples else None,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
+    if examples:
+        parser.epilog = f"examples:\n{examples}"
     command.add_arguments(parser)
     return command, parser

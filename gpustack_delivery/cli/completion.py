@@ -44,7 +44,9 @@ def run(args: argparse.Namespace) -> int:
             if action.nargs != 0 and not action.choices and _takes_path(action):
                 action.complete = shtab.FILE  # type: ignore[attr-defined]  # shtab's convention
     script = shtab.complete(whole, args.shell)
-    say(_ZSH + shlex.quote(script) if args.shell == "zsh" else script)
+    if args.shell == "zsh":
+        script = _ZSH + shlex.quote(script)
+    say(script)
     return 0
 
 

@@ -81,7 +81,8 @@ def run(args: argparse.Namespace) -> int:
     Raises:
         ConfigurationFault: a flag is missing, or the cache or the node's store cannot be read.
     """
-    if args.dry_run + bool(args.remove) + (args.remove_partials is not None) != 1:
+    actions = [args.dry_run, bool(args.remove), args.remove_partials is not None]
+    if actions.count(True) != 1:
         raise ConfigurationFault(
             "give either --dry-run, to preview the plugin's collection, or --remove DIGEST, or "
             "--remove-partials"
@@ -177,8 +178,12 @@ def _checked(high: int, low: int) -> Watermarks:
 
 def _show_verdicts(verdicts: Sequence[Verdict]) -> None:
     for verdict in verdicts:
-        action = "remove" if verdict.removed else "keep  "
-        size = format_size(verdict.freed_bytes if verdict.removed else verdict.size_bytes)
+        if verdict.removed:
+            action = "remove"
+            size = format_size(verdict.freed_bytes)
+        else:
+            action = "keep  "
+            size = format_size(verdict.size_bytes)
         say(f"{action} {verdict.digest} {verdict.kind}, {size}: {verdict.reason}")
 
 

@@ -84,34 +84,55 @@ def run(args: argparse.Namespace) -> int:
     namespace = "" if args.all_namespaces else namespace
     with closing(kube):
         artifacts = _artifacts(kube, namespace)
-        stores, prefetches, pods = (_visible(kube, kind, namespace) for kind in _CONSEQUENCES)
+        stores = _visible(kube, NODE_MODEL_STORES, namespace)
+        prefetches = _visible(kube, MODEL_PREFETCHES, namespace)
+        pods = _visible(kube, PODS, namespace)
         nodes = None if stores is None else [NodeModelStore.from_wire(one) for one in stores]
         out = _out_of_service(kube, nodes) if nodes else set()
         others = OtherVolumes(kube)
-        pods = pods and [_with_misfits(pod, others) for pod in pods]
+        if pods:
+            pods = [_with_misfits(pod, others) for pod in pods]
     pins = None if prefetches is None else [ModelPrefetch.from_wire(one) for one in prefetches]
     models = by_model(artifacts, nodes, pins, pods, whole_cluster=not namespace, out_of_service=out)
-    tables = _Tables(whole_cluster=not namespace, wide=args.output == "wide")
-    if args.output in {"json", "yaml"}:
-        data = _nodes_data(models, nodes) if args.by == "node" else list(map(_model_data, models))
-        write_data(data, args.output)
-    elif args.by == "node" and (copies := by_node(models)):
-        tables.write_copies(copies, pods_hidden=pods is None)
-        tables.write_disks(nodes or ())
-    elif args.by == "model" and models:
-        tables.write_models(models)
+    if args.output not in {"json", "yaml"}:
+        _write_tables(args, namespace, models, nodes or (), pods_hidden=pods is None)
+    elif args.by == "node":
+        write_data(_nodes_data(models, nodes), args.output)
     else:
-        where = f" of the namespace {namespace}" if namespace else ""
-        _note(f"No models{where}{' on any node that you can see' if args.by == 'node' else ''}.")
-    if args.output in {None, "wide"} and any(map(_is_unused, by_node(models))):
-        _note(_HOW_TO_REMOVE)
+        write_data([_model_data(model) for model in models], args.output)
     if stale := sorted({copy.node for one in models for copy in one.copies or () if copy.stale}):
         _note(f"Not counted, because the node or its plugin is not ready: {abbreviate(stale)}.")
     return 0
 
 
+def _write_tables(
+    args: argparse.Namespace,
+    namespace: str,
+    models: Sequence[ListedModel],
+    nodes: Sequence[NodeModelStore],
+    *,
+    pods_hidden: bool,
+) -> None:
+    tables = _Tables(whole_cluster=not namespace, wide=args.output == "wide")
+    copies = by_node(models)
+    if args.by == "node" and copies:
+        tables.write_copies(copies, pods_hidden=pods_hidden)
+        tables.write_disks(nodes)
+    elif args.by == "model" and models:
+        tables.write_models(models)
+    else:
+        message = "No models"
+        if namespace:
+            message += f" of the namespace {namespace}"
+        if args.by == "node":
+            message += " on any node that you can see"
+        _note(f"{message}.")
+    if any(map(_is_unused, copies)):
+        _note(_HOW_TO_REMOVE)
+
+
 def _out_of_service(kube: Kube, stores: Iterable[NodeModelStore]) -> set[str]:
-    """Return the nodes that do not count, judged from what the caller may see."""
+    """Return the nodes that are out of service, as far as the caller's permissions show."""
     objects = ClusterObjects(kube)
     registered = down = plugins = None
     with suppress(Forbidden):
@@ -214,17 +235,26 @@ class _Tables:
     def _model_rows(self, models: Iterable[ListedModel]) -> list[_Row]:
         rows = []
         for model in models:
-            metadata = model.artifact.metadata if model.artifact else None
-            row = {"NAMESPACE": metadata.namespace if metadata else _NONE}
-            row = row if self.whole_cluster else {}
-            row |= {"NAME": metadata.name if metadata else _NONE, **self._identity(model)}
-            row |= {"STATUS": model.status, "NODES": self._nodes(model)}
-            names = [
-                p.name if metadata else self._name(p.namespace, p.name) for p in model.pods or ()
-            ]
-            pods = None if model.pods is None else names
-            rows.append(row | {"PINS": self._list(model.pins), "PODS": self._list(pods)})
+            row = {"NAMESPACE": _NONE, "NAME": _NONE}
+            if model.artifact:
+                row["NAMESPACE"] = model.artifact.metadata.namespace
+                row["NAME"] = model.artifact.metadata.name
+            if not self.whole_cluster:
+                del row["NAMESPACE"]
+            row |= self._identity(model)
+            row["STATUS"] = model.status
+            row["NODES"] = self._nodes(model)
+            row["PINS"] = self._list(model.pins)
+            row["PODS"] = self._list(self._pod_names(model))
+            rows.append(row)
         return rows
+
+    def _pod_names(self, model: ListedModel) -> list[str] | None:
+        if model.pods is None:
+            return None
+        if model.artifact:  # the Pods are in the artifact's namespace
+            return [pod.name for pod in model.pods]
+        return [self._name(pod.namespace, pod.name) for pod in model.pods]
 
     def _copy_rows(self, copies: Iterable[ListedCopy], *, pods_hidden: bool) -> list[_Row]:
         rows = []
@@ -232,7 +262,7 @@ class _Tables:
             names = [model.artifact.metadata for model in one.models if model.artifact]
             artifacts = [self._name(each.namespace, each.name) for each in names]
             pods = None if pods_hidden else [self._name(p.namespace, p.name) for p in one.pods]
-            pinned = _HIDDEN if one.copy is None else "yes" if one.copy.pinned else _NONE
+            pinned = _pinned(one.copy)
             row = {"NODE": one.node, **self._identity(one.models[0]), "STATE": _state(one)}
             row |= {"PINNED": pinned, "ARTIFACTS": self._list(artifacts), "PODS": self._list(pods)}
             rows.append(row)
@@ -256,15 +286,20 @@ class _Tables:
 
     def _identity(self, model: ListedModel) -> dict[str, str]:
         source, revision = describe_source(model.artifact)
-        if commit := _commit(model):
-            asked = "" if revision == commit else revision
-            revision = "@".join(filter(None, (asked, commit.removeprefix("sha256:")[:7])))
-        return {
-            "MODEL": source or model.digest[:19] or _NONE,
-            "REVISION": (revision[:19] if revision.startswith("sha256:") else revision) or _NONE,
-            **({"DIGEST": model.digest or _NONE} if self.wide else {}),
-            "SIZE": format_size(model.size_bytes) if model.size_bytes else _NONE,
-        }
+        commit = _commit(model)
+        if commit:
+            short_commit = commit.removeprefix("sha256:")[:7]
+            if revision in {"", commit}:
+                revision = short_commit
+            else:
+                revision = f"{revision}@{short_commit}"
+        if revision.startswith("sha256:"):
+            revision = revision[:19]
+        row = {"MODEL": source or model.digest[:19] or _NONE, "REVISION": revision or _NONE}
+        if self.wide:
+            row["DIGEST"] = model.digest or _NONE
+        row["SIZE"] = format_size(model.size_bytes) if model.size_bytes else _NONE
+        return row
 
     def _nodes(self, model: ListedModel) -> str:
         if model.copies is None:
@@ -283,16 +318,25 @@ class _Tables:
         return abbreviate(items, limit=limit, separator=",", rest=",+{}") or _NONE
 
 
+def _pinned(copy: NodeCopy | None) -> str:
+    if copy is None:
+        return _HIDDEN
+    return "yes" if copy.pinned else _NONE
+
+
 def _state(row: ListedCopy) -> str:
-    entry = row.copy.entry if row.copy and not row.copy.stale else None
-    if entry and entry.state is ModelState.DOWNLOADING and entry.size_bytes:
+    if row.copy is None or row.copy.stale:
+        return row.state
+    entry = row.copy.entry
+    if entry.state is ModelState.DOWNLOADING and entry.size_bytes:
         return f"{row.state} {100 * entry.downloaded_bytes // entry.size_bytes}%"
-    return f"{row.state}: {entry.reason}" if entry and entry.reason else row.state
+    return f"{row.state}: {entry.reason}" if entry.reason else row.state
 
 
 def _commit(model: ListedModel) -> str:
-    resolved = model.artifact.status.resolved if model.artifact else None
-    return resolved.revision if resolved else ""
+    if model.artifact is None or model.artifact.status.resolved is None:
+        return ""
+    return model.artifact.status.resolved.revision
 
 
 def _identity_data(model: ListedModel) -> Json:
@@ -312,19 +356,22 @@ def _pods_data(pods: Sequence[PodUse] | None) -> list[Json] | None:
 
 
 def _name_data(model: ListedModel) -> Json:
-    metadata = model.artifact.metadata if model.artifact else None
-    return {"namespace": metadata and metadata.namespace, "name": metadata and metadata.name}
+    if model.artifact is None:
+        return {"namespace": None, "name": None}
+    return {"namespace": model.artifact.metadata.namespace, "name": model.artifact.metadata.name}
 
 
 def _model_data(model: ListedModel) -> Json:
     counts = model.counts
-    copies = [{"node": copy.node} | _copy_data(copy) for copy in model.copies or ()]
+    copies = None
+    if model.copies is not None:
+        copies = [{"node": copy.node} | _copy_data(copy) for copy in model.copies]
     return {
         **_name_data(model),
         **_identity_data(model),
         "status": model.status,
         "nodeCounts": {key: getattr(counts, key) for key in ("ready", "downloading", "failed")},
-        "nodes": None if model.copies is None else copies,
+        "nodes": copies,
         "pins": model.pins,
         "pods": _pods_data(model.pods),
     }
@@ -340,8 +387,9 @@ def _nodes_data(
     for row in by_node(models):
         first = row.models[0]
         data = _identity_data(first) | {"state": row.state, "pinned": None}
-        data |= _copy_data(row.copy) if row.copy else {}
+        if row.copy:
+            data |= _copy_data(row.copy)
         data["artifacts"] = [_name_data(model) for model in row.models if model.artifact]
-        data["pods"] = _pods_data(None if first.pods is None else row.pods)
+        data["pods"] = None if first.pods is None else _pods_data(row.pods)
         nodes.setdefault(row.node, {"capacity": None, "models": []})["models"].append(data)
     return [{"node": name} | nodes[name] for name in sorted(nodes)]

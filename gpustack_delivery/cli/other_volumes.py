@@ -45,7 +45,7 @@ class Misfit:
 
 
 class OtherVolumes:
-    """Finds misfits, reading each object once; objects that the caller may not read are skipped."""
+    """Finds volumes that cannot mount. It caches objects, and skips those that it may not read."""
 
     def __init__(self, kube: Kube) -> None:
         self._kube = kube
@@ -56,7 +56,7 @@ class OtherVolumes:
         self._claim.cache_clear()
 
     def of(self, pod: Json) -> Iterator[Misfit]:
-        """Yield the misfits among the volumes of a Pod that is still waiting for them."""
+        """Yield the volumes that cannot mount, for a Pod that is still waiting for them."""
         for volume in pod["spec"].get("volumes") or ():
             with suppress(Forbidden):
                 if misfit := _other_driver(volume) or self._of_claim(pod["metadata"], volume):

@@ -138,8 +138,11 @@ def run(args: argparse.Namespace) -> int:
             waiting = partial(download.show, Stage.WAITING, "waiting for another pull")
             fill = partial(download.fill, manifest)
             filler = Filler(workers, fill, waiting, request, args.overwrite)
-            (fill_medium if args.medium else fill_folder)(folder, manifest, filler)
-            if commit and (args.expected_digest or args.source.lower().endswith(f"@{commit}")):
+            if args.medium:
+                fill_medium(folder, manifest, filler)
+            else:
+                fill_folder(folder, manifest, filler)
+            if commit and (args.expected_digest or _names_commit(args.source, commit)):
                 remember(folder, request, commit, manifest, workers)
             download.show(Stage.READY, download.summary(manifest))
     except HubFault:
@@ -149,10 +152,7 @@ def run(args: argparse.Namespace) -> int:
     except DiskFault as fault:
         raise _unwritable(folder, fault) from fault
     except AttemptFault as fault:
-        detail = f" ({fault.detail})" if fault.detail else ""
-        sent = source.sent if fault.reason is FailureReason.ACCESS_DENIED else ""
-        why = with_remedy(f"{fault}{detail}{sent}", fault.cause, OF_COMMAND)
-        raise HostFault(f"{why}; what has arrived is kept for the next run") from fault
+        raise _download_failed(fault, source.sent) from fault
     except HostFault as fault:
         if isinstance(fault.__cause__, OSError):  # a failed sync, whose message speaks of a node
             raise _unwritable(folder, fault) from fault
@@ -163,6 +163,20 @@ def run(args: argparse.Namespace) -> int:
         warn(f"downloaded {download.not_reused}")
     print_manifest(manifest, args, revision=commit)
     return 0
+
+
+def _names_commit(source: str, commit: str) -> bool:
+    return source.lower().endswith(f"@{commit}")
+
+
+def _download_failed(fault: AttemptFault, credential_note: str) -> HostFault:
+    why = str(fault)
+    if fault.detail:
+        why += f" ({fault.detail})"
+    if fault.reason is FailureReason.ACCESS_DENIED:
+        why += credential_note
+    why = with_remedy(why, fault.cause, OF_COMMAND)
+    return HostFault(f"{why}; what has arrived is kept for the next run")
 
 
 class _RequestedSource:
@@ -188,7 +202,9 @@ class _RequestedSource:
                 raise
             self._listed = revision, select(self._args, revision.entries, revision.paths)
             self.sent = revision.sent
-        if digest not in {None, (found := self._listed[1].digest)}:
+        _, manifest = self._listed
+        found = manifest.digest
+        if digest is not None and digest != found:
             raise HostFault(f"the files of {self._args.source} have an unexpected digest, {found}")
         return self._listed
 
@@ -205,18 +221,22 @@ def _choose_files(
     digest = args.expected_digest
     if known := recall(folder, request):
         commit, manifest = known
-        if digest == manifest.digest or (not digest and args.source.lower().endswith(f"@{commit}")):
+        if digest == manifest.digest or (not digest and _names_commit(args.source, commit)):
             return known
     try:
         revision, manifest = source.listing(digest)
     except HubFault as fault:
-        unavailable = fault.reason is ResolutionReason.SOURCE_UNAVAILABLE
-        if digest and unavailable and (found := _folder_manifest(folder, digest, args)):
-            return "", found
-        # Whatever the failure: inside an air gap, a mirror that lacks the model may answer.
-        if digest and args.reuse and (found := _reused_manifest(Path(args.reuse), digest, args)):
-            return "", found
-        raise
+        if not digest:
+            raise
+        found = None
+        if fault.reason is ResolutionReason.SOURCE_UNAVAILABLE:
+            found = _folder_manifest(folder, digest, args)
+        # `--reuse` applies after any failure, because an air gap's mirror may refuse the model.
+        if found is None and args.reuse:
+            found = _reused_manifest(Path(args.reuse), digest, args)
+        if found is None:
+            raise
+        return "", found
     return revision.commit, manifest
 
 
@@ -226,7 +246,8 @@ def _folder_manifest(folder: Path, digest: str, args: argparse.Namespace) -> Man
         return read_listing(folder / hex_of(digest), digest)
     with suppress(DeliveryError):
         manifest = Manifest.of(read_folder(folder, patterns_of(args), hub_kind(args)))
-        return manifest if manifest.digest == digest else None
+        if manifest.digest == digest:
+            return manifest
     return None
 
 
@@ -313,7 +334,10 @@ class _Download:
                         show_at = now + _SHOW_SECONDS
                         self.show(Stage.WAITING, text, ingest.held_bytes(), total_bytes)
                     copy_if_matching(folder / entry.path, entry, ingest, self._hashing)
-        if self._args.reuse and (names := name_some(entry.path for entry in ingest.missing())):
+        if not self._args.reuse:
+            return
+        names = name_some(entry.path for entry in ingest.missing())
+        if names:
             self.not_reused = f"what is missing, unreadable or different in {folder}: {names}"
 
     def show(self, stage: Stage, text: str, done_bytes: int = 0, total_bytes: int = 0) -> None:

@@ -129,12 +129,10 @@ def patterns_of(args: argparse.Namespace) -> Patterns:
 
 def is_folder(args: argparse.Namespace) -> bool:
     """Return whether the source is a folder; with --hub, a valid repository name is not."""
-    if (
-        args.checksums
-        or args.endpoint
-        or args.ca_file
-        or (args.hub and is_repository(args.source.partition("@")[0]))
-    ):
+    if args.checksums or args.endpoint or args.ca_file:
+        return False
+    repository, _, _ = args.source.partition("@")
+    if args.hub and is_repository(repository):
         return False
     return _exists(args.source)
 
@@ -201,7 +199,9 @@ def print_manifest(
 ) -> None:
     """Print the digest, the number of files and the size, as `--output` and `--quiet` ask."""
     if args.output:
-        summary: dict[str, object] = {"revision": revision} if revision else {}
+        summary: dict[str, object] = {}
+        if revision:
+            summary["revision"] = revision
         summary |= {
             "manifestDigest": manifest.digest,
             "fileCount": manifest.file_count,
@@ -263,47 +263,60 @@ def _list_repository(args: argparse.Namespace, *, folders: bool) -> Revision:
                 f"{hub_flag} is for hubs, but {args.source!r} is a local folder: omit {hub_flag} "
                 "to read the folder, or name a repository such as OWNER/NAME"
             )
-        pasted = read_pasted(args.source)
-        is_path = args.source.startswith(("/", ".", "~")) or args.source.endswith("/")
-        if ("://" in args.source or not is_path) and (fault := unserved_problem(args.source)):
-            raise ConfigurationFault(f"the source {fault}")
-        if pasted and ("://" in args.source or not is_path):
-            raise ConfigurationFault(
-                f"the address of a repository is not its name: perhaps {pasted.for_command(kind)}"
-            )
-        if "://" in args.source:
-            raise ConfigurationFault(
-                "the address of a repository is not its name: write OWNER/NAME or "
-                "OWNER/NAME@REVISION, a mirror in --endpoint, and a file's name in --allow"
-            )
-        known = "neither a folder that exists nor " if could_be_folder else ""
         raise ConfigurationFault(
-            f"{args.source!r} is {known or 'not '}a repository such as OWNER/NAME or "
-            "OWNER/NAME@REVISION"
+            _why_no_repository(args.source, kind, could_be_folder=could_be_folder)
         )
     if at and not revision:
         raise ConfigurationFault(f"{args.source!r} names no revision after its @")
-    _validate(repository, revision or kind.default_revision, args)
+    revision = revision or kind.default_revision
+    _validate(repository, revision, args)
     login = read_login(kind, os.environ)
     sent = f"; {login.sent}"
     access = _access(kind, args.endpoint)
     try:
-        found = _list(
-            kind, access, repository, revision or kind.default_revision, login.token, args
-        )
+        found = _list(kind, access, repository, revision, login.token, args)
     except HubFault as fault:
-        why = f" ({fault.detail.rpartition('>')[2]})" if fault.detail else ""
-        endpoint = redacted_url(access.endpoint(kind))
-        location = f"{endpoint if fault.host in endpoint else fault.host} {repository}"
+        message = _describe_failure(fault, access.endpoint(kind), repository)
+        if fault.reason is ResolutionReason.ACCESS_DENIED:
+            message += sent
         # A mistyped folder looks like a repository without an owner, such as gpt2.
-        hint = (
-            _NOT_A_FOLDER.format(args.source) if could_be_folder and "/" not in repository else ""
-        )
-        why += sent if fault.reason is ResolutionReason.ACCESS_DENIED else ""
-        raise HubFault(fault.reason, f"{location}: {fault}{why}{hint}").because(
-            fault.cause
-        ) from None
+        if could_be_folder and "/" not in repository:
+            message += _NOT_A_FOLDER.format(args.source)
+        raise HubFault(fault.reason, message).because(fault.cause) from None
     return replace(found, sent=sent)
+
+
+def _describe_failure(fault: HubFault, endpoint: str, repository: str) -> str:
+    server = redacted_url(endpoint)
+    if fault.host not in server:  # a redirect has led to another host
+        server = fault.host
+    message = f"{server} {repository}: {fault}"
+    if fault.detail:
+        message += f" ({fault.detail.rpartition('>')[2]})"
+    return message
+
+
+def _why_no_repository(source: str, kind: HubKind, *, could_be_folder: bool) -> str:
+    """Return the error for a source that is not a repository's name, with advice if possible."""
+    is_url = "://" in source
+    is_path = source.startswith(("/", ".", "~")) or source.endswith("/")
+    if is_url or not is_path:
+        problem = unserved_problem(source)
+        if problem:
+            return f"the source {problem}"
+        pasted = read_pasted(source)
+        if pasted:
+            advice = pasted.for_command(kind)
+            return f"the address of a repository is not its name: perhaps {advice}"
+    if is_url:
+        return (
+            "the address of a repository is not its name: write OWNER/NAME or "
+            "OWNER/NAME@REVISION, a mirror in --endpoint, and a file's name in --allow"
+        )
+    expected = "a repository such as OWNER/NAME or OWNER/NAME@REVISION"
+    if could_be_folder:
+        return f"{source!r} is neither a folder that exists nor {expected}"
+    return f"{source!r} is not {expected}"
 
 
 def _validate(repository: str, revision: str, args: argparse.Namespace) -> None:
@@ -317,8 +330,10 @@ def _validate(repository: str, revision: str, args: argparse.Namespace) -> None:
 
 
 def _access(kind: HubKind, endpoint: str) -> HubAccess:
-    if endpoint and (problem := endpoint_problem(endpoint)):
-        raise ConfigurationFault(f"--endpoint {problem}")
+    if endpoint:
+        problem = endpoint_problem(endpoint)
+        if problem:
+            raise ConfigurationFault(f"--endpoint {problem}")
     endpoint = endpoint or read_endpoint(kind, os.environ)
     named = {kind: endpoint} if endpoint else {}
     return HubAccess(

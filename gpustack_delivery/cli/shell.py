@@ -17,5 +17,10 @@ IF_VALUES: Final = "test -s values.yaml && "
 
 def command(template: LiteralString, *values: str | Iterable[str]) -> Command:
     """Replace each `{}` with a quoted argument, or with several for a list."""
-    quoted = (shlex.quote(one) if isinstance(one, str) else shlex.join(one) for one in values)
-    return Command(template.format(*quoted))
+    return Command(template.format(*map(_quote, values)))
+
+
+def _quote(value: str | Iterable[str]) -> str:
+    if isinstance(value, str):
+        return shlex.quote(value)
+    return shlex.join(value)

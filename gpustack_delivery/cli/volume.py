@@ -60,8 +60,10 @@ def run(args: argparse.Namespace) -> int:
         artifact = find_mountable(kube, namespace, args.artifact)
     volume = mounted(artifact, args.name)
     if "csi" in volume and (args.by_name or args.pin):
-        pin = {ATTRIBUTE_DIGEST: artifact.status.digest} if args.pin else {}
-        volume["csi"]["volumeAttributes"] = {ATTRIBUTE_NAME: args.artifact} | pin
+        attributes = {ATTRIBUTE_NAME: args.artifact}
+        if args.pin:
+            attributes[ATTRIBUTE_DIGEST] = artifact.status.digest
+        volume["csi"]["volumeAttributes"] = attributes
     write_data([volume], args.output or "yaml")
     return 0
 
@@ -81,7 +83,8 @@ def find_mountable(kube: Kube, namespace: str, name: str) -> ModelArtifact:
         ) from None
     if not artifact.status.is_resolved:
         condition = find(artifact.status.conditions, RESOLVED)
-        parts = (condition.reason, condition.message) if condition else ("Resolving",)
-        detail = ": ".join(filter(None, parts))
+        detail = "Resolving"
+        if condition:
+            detail = ": ".join(filter(None, (condition.reason, condition.message)))
         raise ConfigurationFault(f"the ModelArtifact {name} is not resolved: {detail}")
     return artifact

@@ -1,7 +1,7 @@
 """Validates hub endpoints, proxies, repositories, images and object names.
 
-Each `…_problem` returns an error message, or "" for a valid value. The message never quotes the
-value, since a URL may hold a password.
+Each `…_problem` returns an error message, or "" for a valid value. A URL may hold a password, so a
+message quotes at most its scheme.
 """
 
 from __future__ import annotations
@@ -84,7 +84,7 @@ _OBJECT_NAME: Final = re.compile(r"[a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?")
 
 
 def endpoint_problem(url: str) -> str:
-    """Validate a hub's endpoint."""
+    """Return why a URL cannot be a hub's endpoint, or ""."""
     problem = _url_problem(url, "https://mirror.example")
     if problem:
         return problem
@@ -94,7 +94,7 @@ def endpoint_problem(url: str) -> str:
 
 
 def proxy_problem(url: str) -> str:
-    """Validate a proxy's URL."""
+    """Return why a URL cannot be a proxy's, or ""."""
     return _url_problem(url, "http://proxy.example:3128")
 
 
@@ -117,14 +117,14 @@ def _url_problem(url: str, example: str) -> str:
 
 
 def object_name_problem(name: str) -> str:
-    """Validate a Kubernetes object name."""
+    """Return why a text is not a valid name for a Kubernetes object, or ""."""
     if _OBJECT_NAME.fullmatch(name) and ".." not in name:
         return ""
     return "must be an object's name: lowercase letters, digits, '-' and '.'"
 
 
 def listening_problem(host: str) -> str:
-    """Validate a listen address."""
+    """Return why a text is not an IP address to listen on, or ""."""
     try:
         ipaddress.ip_address(host)
     except ValueError:
@@ -154,23 +154,33 @@ def unserved_problem(text: str, source: str = "") -> str:
     """
     plain = text[:_MAX_LENGTH].strip(PUNCTUATION).lower()
     for place, problem in _OTHER_PLACES.items():
-        if re.match(place, plain):
-            return "" if place == _OWN_URLS.get(source) else problem
-    if found := _OTHER_KIND.match(plain):
-        return f"names {_OTHER_KINDS[found[1] or found[2]]}, but only models are delivered"
-    if found := _OTHER_SCHEME.match(plain):
+        if not re.match(place, plain):
+            continue
+        if place == _OWN_URLS.get(source):
+            return ""
+        return problem
+    found = _OTHER_KIND.match(plain)
+    if found:
+        kind = found[1] or found[2]
+        return f"names {_OTHER_KINDS[kind]}, but only models are delivered"
+    found = _OTHER_SCHEME.match(plain)
+    if found:
         return f"names storage by {found[0]}, {_COPY}"
     return ""
 
 
 def is_image(reference: str, *, pinned: bool = False) -> bool:
     """Return whether a text is an image reference; `pinned` requires a digest."""
-    found = _IMAGE.fullmatch(reference) if len(reference) <= _MAX_LENGTH else None
-    return found is not None and (found["digest"] is not None or not pinned)
+    if len(reference) > _MAX_LENGTH:
+        return False
+    found = _IMAGE.fullmatch(reference)
+    if found is None:
+        return False
+    return found["digest"] is not None or not pinned
 
 
 def plain_text_problem(text: str) -> str:
-    """Validate that a text is one printable line."""
+    """Return why a text is not one printable line, or ""."""
     if len(text) > _MAX_LENGTH or not text.isprintable() or "\N{REPLACEMENT CHARACTER}" in text:
         return "must be one line of plain text"
     return ""

@@ -20,7 +20,7 @@ from gpustack_delivery.vocabulary.sources.buckets import ENDPOINT_NAME
 
 @dataclass(frozen=True, slots=True)
 class NamedEndpoint:
-    """An entry; `url` has no path."""
+    """One entry of the Setting: a server's name, its URL without a path, and its options."""
 
     name: str
     url: str
@@ -45,19 +45,23 @@ def read_endpoints(text: str, options: Mapping[str, str]) -> dict[str, NamedEndp
             it, since a URL may hold a password.
     """
     found: dict[str, NamedEndpoint] = {}
-    for number, entry in enumerate(filter(str.strip, re.split("[,\n]", text)), 1):
+    entries = [entry for entry in re.split("[,\n]", text) if entry.strip()]
+    for number, entry in enumerate(entries, 1):
         try:
             endpoint = _read_entry(entry, options)
-            if found.setdefault(endpoint.name, endpoint) is not endpoint:
+            if endpoint.name in found:
                 raise ValueError("has the name of an earlier one")
+            found[endpoint.name] = endpoint
         except ValueError as fault:
             raise ValueError(f"must list [NAME=]URL entries, but number {number} {fault}") from None
     return found
 
 
 def _read_entry(entry: str, options: Mapping[str, str]) -> NamedEndpoint:
-    first, *words = entry.split()
-    name, _, url = first.rpartition("=") if first.count("=") == 1 else ("", "", first)
+    url, *words = entry.split()
+    name = ""
+    if url.count("=") == 1:
+        name, url = url.split("=")
     if problem := endpoint_problem(url):
         raise ValueError(problem)
     parts = urlsplit(url)
@@ -66,10 +70,13 @@ def _read_entry(entry: str, options: Mapping[str, str]) -> NamedEndpoint:
     name = name or parts.netloc.lower()
     if not ENDPOINT_NAME.fullmatch(name):
         raise ValueError("must have a name of letters, digits, '.', ':', '_' and '-'")
-    given = tuple((key, value) for key, _, value in (word.partition("=") for word in words))
-    for key, value in given:
+    given = []
+    for word in words:
+        key, _, value = word.partition("=")
         if key not in options:
-            raise ValueError(f"may be followed only by {' and '.join(f'{o}=' for o in options)}")
+            allowed = " and ".join(f"{option}=" for option in options)
+            raise ValueError(f"may be followed only by {allowed}")
         if not re.fullmatch(options[key], value):
             raise ValueError(f"has a value for {key} that does not match {options[key]}")
-    return NamedEndpoint(name, f"{parts.scheme}://{parts.netloc.lower()}", given)
+        given.append((key, value))
+    return NamedEndpoint(name, f"{parts.scheme}://{parts.netloc.lower()}", tuple(given))

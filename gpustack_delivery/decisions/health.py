@@ -1,7 +1,7 @@
 """Decides whether nodes and artifacts are healthy.
 
-`judge_node` alone says whether a node counts. Artifacts' statuses, progress, prefetches, `models`,
-`doctor` and the metrics all ask it, so they agree.
+A node *counts* if the models that it reports are treated as available. Only `judge_node` decides
+that, so artifacts' statuses, progress, prefetches, `models`, `doctor` and the metrics all agree.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ class NodeState(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class NodeHealth:
-    """A node's state, and whether it counts.
+    """A node's state, and whether the models that it reports are treated as available.
 
     Attributes:
         why: why the state is not Ready. It may quote the plugin, so it is not for tenants.
@@ -82,10 +82,12 @@ class NodeHealth:
 
     @property
     def record(self) -> OutageRecord:
-        """Return what the leader notes on the node's NodeModelStore."""
+        """Return the record of the outage that the leader stores on the NodeModelStore."""
         if not self.outage:
             return OutageRecord()
-        return OutageRecord(int(self.counts_until), "" if self.counts else self.outage)
+        if self.counts:
+            return OutageRecord(int(self.counts_until))
+        return OutageRecord(int(self.counts_until), self.outage)
 
 
 @dataclass(frozen=True, slots=True)
@@ -177,7 +179,9 @@ def judge_nodes(
     plugins: Collection[PluginPod] | None,
     now: float,
 ) -> dict[str, NodeHealth]:
-    """Judge every node that runs the plugin or once did; None is a list that may not be read.
+    """Return the health of every node that runs the plugin or once did.
+
+    An argument is None if the caller lacks the permission to list that kind.
 
     Args:
         registered: the nodes whose CSINode lists the driver.
@@ -188,12 +192,13 @@ def judge_nodes(
         pods.setdefault(pod.node, []).append(pod)
     judged = {}
     for name in {*stores, *(registered or ())}:
-        evidence = NodeEvidence(
-            stores.get(name),
-            node_ready=None if down is None else name not in down,
-            registered=None if registered is None else name in registered,
-            plugins=None if plugins is None else pods.get(name, ()),
-        )
+        evidence = NodeEvidence(stores.get(name))
+        if down is not None:
+            evidence = replace(evidence, node_ready=name not in down)
+        if registered is not None:
+            evidence = replace(evidence, registered=name in registered)
+        if plugins is not None:
+            evidence = replace(evidence, plugins=pods.get(name, ()))
         judged[name] = judge_node(evidence, now)
     return judged
 
@@ -220,9 +225,9 @@ def _stored_outage(store: NodeModelStore, *, sees_all: bool) -> str:
 
 
 def _end_of_grace(evidence: NodeEvidence, outage: str, now: float) -> float:
-    """Return the earliest end that an object gives, or `now` if none gives one.
+    """Return when the grace period ends: the earliest deadline in the evidence, or else `now`.
 
-    The leader's record is among them, so a Pod that is replaced again and again gains no time.
+    The leader's record is one of them, so a Pod that is replaced again and again gains no time.
     """
     store = evidence.store
     joining_until = (evidence.joined_at or -inf) + RESTART_SECONDS

@@ -42,7 +42,7 @@ class PodUse:
 
 @dataclass(frozen=True, slots=True)
 class NodeCopy:
-    """A model on one node, in any state. It is `stale` if the node does not count."""
+    """A model on one node, in any state. It is `stale` if the node is out of service."""
 
     node: str
     entry: ModelEntry
@@ -72,8 +72,9 @@ class ListedModel:
     def size_bytes(self) -> int:
         """Return the size, 0 if unknown. For an unconfirmed expected digest, only nodes know it."""
         resolved = self.artifact.status.resolved if self.artifact else None
-        on_nodes = (copy.entry.size_bytes for copy in self.copies or ())
-        return (resolved.size_bytes if resolved else 0) or max(on_nodes, default=0)
+        if resolved and resolved.size_bytes:
+            return resolved.size_bytes
+        return max((copy.entry.size_bytes for copy in self.copies or ()), default=0)
 
     @property
     def counts(self) -> NodeCounts:
@@ -81,8 +82,11 @@ class ListedModel:
         if self.copies is None:
             return self.artifact.status.nodes if self.artifact else NodeCounts()
         states = [copy.state for copy in self.copies]
-        kinds = (ModelState.READY, ModelState.DOWNLOADING, ModelState.FAILED)
-        return NodeCounts(*map(states.count, kinds))
+        return NodeCounts(
+            ready=states.count(ModelState.READY),
+            downloading=states.count(ModelState.DOWNLOADING),
+            failed=states.count(ModelState.FAILED),
+        )
 
     @property
     def status(self) -> str:
@@ -95,9 +99,17 @@ class ListedModel:
             return condition.reason if condition else "Resolving"
         if holds(status.conditions, DEGRADED):
             return DEGRADED
-        if self.counts.failed or self.counts.downloading:
-            return ModelState.FAILED.value if self.counts.failed else ModelState.DOWNLOADING.value
-        return ModelState.READY.value if self.counts.ready else RESOLVED
+        return _summarize(self.counts)
+
+
+def _summarize(counts: NodeCounts) -> str:
+    if counts.failed:
+        return ModelState.FAILED.value
+    if counts.downloading:
+        return ModelState.DOWNLOADING.value
+    if counts.ready:
+        return ModelState.READY.value
+    return RESOLVED
 
 
 @dataclass(slots=True)
@@ -136,17 +148,17 @@ def by_model(
     Args:
         out_of_service: the nodes that do not count.
     """
-    copies: dict[str, list[NodeCopy]] = defaultdict(list)
-    for store in stores or ():
-        node = store.metadata.name
-        for entry in store.status.models:
-            pinned = entry.digest in store.spec.pinned
-            copies[entry.digest].append(NodeCopy(node, entry, pinned, node in out_of_service))
+    copies = _copies_by_digest(stores or (), out_of_service)
 
     def listed(artifact: ModelArtifact | None, digest: str) -> ListedModel:
-        held = None if stores is None else copies.get(digest, ())
-        pins: list[str] | None = None if prefetches is None else []
-        return ListedModel(artifact, digest, held, pins, None if pods is None else [])
+        model = ListedModel(artifact, digest, copies=None, pins=None, pods=None)
+        if stores is not None:
+            model.copies = copies.get(digest, ())
+        if prefetches is not None:
+            model.pins = []
+        if pods is not None:
+            model.pods = []
+        return model
 
     named = {_key(one): listed(one, one.status.digest) for one in artifacts}
     unnamed: dict[str, ListedModel] = {}
@@ -168,7 +180,21 @@ def by_model(
     if whole_cluster:
         for digest in copies.keys() - {model.digest for model in named.values()}:
             unnamed.setdefault(digest, listed(None, digest))
-    return [*(named[key] for key in sorted(named)), *(unnamed[key] for key in sorted(unnamed))]
+    with_artifact = [named[key] for key in sorted(named)]
+    without_artifact = [unnamed[digest] for digest in sorted(unnamed)]
+    return with_artifact + without_artifact
+
+
+def _copies_by_digest(
+    stores: Iterable[NodeModelStore], out_of_service: Collection[str]
+) -> dict[str, list[NodeCopy]]:
+    copies: dict[str, list[NodeCopy]] = defaultdict(list)
+    for store in stores:
+        node = store.metadata.name
+        for entry in store.status.models:
+            pinned = entry.digest in store.spec.pinned
+            copies[entry.digest].append(NodeCopy(node, entry, pinned, node in out_of_service))
+    return copies
 
 
 def by_node(models: Iterable[ListedModel]) -> list[ListedCopy]:
@@ -177,7 +203,9 @@ def by_node(models: Iterable[ListedModel]) -> list[ListedCopy]:
     A node is included if a Pod there uses a model, even if its NodeModelStore is not visible.
     """
     found: dict[tuple[str, str], ListedCopy] = {}
-    for model in (model for model in models if model.digest):
+    for model in models:
+        if not model.digest:
+            continue
         copies = {copy.node: copy for copy in model.copies or ()}
         pods: dict[str, list[PodUse]] = defaultdict(list)
         for pod in model.pods or ():
@@ -190,10 +218,14 @@ def by_node(models: Iterable[ListedModel]) -> list[ListedCopy]:
 
 
 def describe_source(artifact: ModelArtifact | None) -> tuple[str, str]:
-    """Return what an artifact names, and the revision that it asks for."""
-    match artifact.spec.source if artifact else None:
+    """Return an artifact's repository, claim or image for display, and its requested revision."""
+    if artifact is None:
+        return "", ""
+    match artifact.spec.source:
         case HubSource(hub=hub, repository=repository, revision=revision):
-            return repository if hub.record.is_model_hub else f"{hub}:{repository}", revision
+            if hub.record.is_model_hub:
+                return repository, revision
+            return f"{hub}:{repository}", revision
         case ClaimSource(claim_name=claim, path=path):
             return f"claim:{claim}/{path}".rstrip("/"), ""
         case ImageSource(reference=reference):

@@ -72,7 +72,7 @@ class StoredSettings:
 
     @classmethod
     def from_wire(cls, secret: Mapping[str, Any] | None) -> Self:
-        """Read the Secret, or its absence."""
+        """Read the Secret, which is None if it does not exist."""
         uid = secret["metadata"].get("uid", "") if secret else ""
         return cls(uid, settings.read_secret(secret), frozenset(_annotations(secret, _RESET)))
 
@@ -100,7 +100,8 @@ class KeptSettings:
         """Read the annotations of the webhook configuration."""
         found = _annotations(configuration, _KEPT)
         values = {one.name: found[one.name] for one in settings.SETTINGS if one.name in found}
-        lost, protecting = (frozenset(found.get(key, "").split()) for key in ("lost", "protecting"))
+        lost = frozenset(found.get("lost", "").split())
+        protecting = frozenset(found.get("protecting", "").split())
         return cls(values, found.get("secret-uid", ""), lost, protecting, bool(found))
 
     def to_wire(self, unchanged: str = "") -> dict[str, str | None]:
@@ -122,11 +123,13 @@ class KeptSettings:
 
     def ended(self, later: KeptSettings, environment: Mapping[str, str]) -> list[str]:
         """Return the Settings that have returned to their seed or default in the `later` copy."""
+        if not self.exists:
+            return []
         was = effective(self.values, environment)
         now = effective(later.values, environment)
         dropped = {name for name in self.values.keys() - later.values if was[name] != now[name]}
         dropped -= later.protecting - self.protecting
-        return sorted(dropped | (self.protecting - later.protecting)) if self.exists else []
+        return sorted(dropped | (self.protecting - later.protecting))
 
     def returned(self, later: KeptSettings) -> dict[str, str]:
         """Return the Settings that have a value again in the `later` copy, each with its origin.
@@ -134,11 +137,13 @@ class KeptSettings:
         These are lost Settings that the Secret now stores, and protections that a seed has switched
         on.
         """
-        seeded = later.protecting - self.protecting - later.values.keys() if self.exists else ()
-        stored = (
-            self.lost - later.lost - (self.protecting - later.protecting)
-        ) & later.values.keys()
-        return dict.fromkeys(seeded, "worker.env") | dict.fromkeys(stored, "the Secret")
+        origins = {}
+        if self.exists:
+            switched_on = later.protecting - self.protecting
+            origins = dict.fromkeys(switched_on - later.values.keys(), "worker.env")
+        switched_off = self.protecting - later.protecting
+        no_longer_lost = self.lost - later.lost - switched_off
+        return origins | dict.fromkeys(no_longer_lost & later.values.keys(), "the Secret")
 
 
 @dataclass(frozen=True, slots=True)
@@ -188,7 +193,8 @@ def in_force(
         effect = f"the last valid value stays in force: {shown}"
         exposed = _exposed_sources(name, effective(wanted, environment), protecting)
         if name == _POLICY:
-            values[name], effect = wanted[name], "no artifact is resolved until it is corrected"
+            values[name] = wanted[name]
+            effect = "no artifact is resolved until it is corrected"
         elif exposed:
             effect = (
                 "the worker contacts no source that it applies to until it is corrected, and nodes "
@@ -213,7 +219,7 @@ def falls_back_with(name: str) -> tuple[str, ...]:
 def _exposed_sources(
     invalid: str, wanted: Mapping[str, str], protecting: frozenset[str]
 ) -> list[HubKind]:
-    """Return the kinds of sources that an invalid Setting leaves without a wanted protection."""
+    """Return the kinds of source that would bypass a mirror, proxy or CA due to a bad Setting."""
     missing = {
         name
         for name in falls_back_with(invalid)
@@ -266,7 +272,8 @@ def _rolled_back(
 
 def reset_notes(names: Iterable[str], *, noted: bool) -> dict[str, str | None]:
     """Return a merge patch of the Secret's annotations that say which Settings were reset."""
-    return {_RESET + name: "true" if noted else None for name in names}
+    value = "true" if noted else None
+    return {_RESET + name: value for name in names}
 
 
 def loss_message(names: Iterable[str]) -> str:
@@ -278,5 +285,7 @@ def loss_message(names: Iterable[str]) -> str:
 
 
 def _annotations(body: Mapping[str, Any] | None, prefix: str) -> dict[str, str]:
-    found = (body["metadata"].get("annotations") if body else None) or {}
+    if not body:
+        return {}
+    found = body["metadata"].get("annotations") or {}
     return {key.removeprefix(prefix): text for key, text in found.items() if key.startswith(prefix)}

@@ -27,4 +27,6 @@ def quoted(text: str) -> str:
 
 def count(number: int, noun: str) -> str:
     """Return `1 node` or `2 nodes`."""
-    return f"{number} {noun}{'' if number == 1 else 's'}"
+    if number == 1:
+        return f"1 {noun}"
+    return f"{number} {noun}s"

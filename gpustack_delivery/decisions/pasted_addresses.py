@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 import shlex
 from dataclasses import dataclass, field
+from itertools import takewhile
 from typing import Final
 from unicodedata import normalize
 from urllib.parse import parse_qsl, unquote
@@ -81,12 +82,17 @@ class PastedAddress:
         if self.pattern:
             advice += f", with a pattern for the {self.selected}, "
             advice += f"allowPatterns: [{quoted(self.pattern)}]"
-        server = ["the server, which a Setting chooses"] if self.server else []
-        return advice + _describe_left_out([*server, *self.left_out])
+        left_out = self.left_out
+        if self.server:
+            left_out = ["the server, which a Setting chooses", *left_out]
+        return advice + _describe_left_out(left_out)
 
     def for_command(self, written_in: HubKind) -> str:
         """Say what to write on a command line that now names a hub of the kind `written_in`."""
-        words = [f"{self.repository}@{self.revision}" if self.revision else self.repository]
+        source = self.repository
+        if self.revision:
+            source += f"@{self.revision}"
+        words = [source]
         if self.hub is not None and self.hub is not written_in:
             words += ["--hub", self.hub.lower()]
         if self.server:
@@ -125,7 +131,7 @@ def _read_words(address: PastedAddress, text: str) -> str:
         text = text.replace(flag[0], "")
     words = text.split()
     if _COMMAND.match(text):
-        before = next((at for at, word in enumerate(words) if "/" in word), len(words))
+        before = len(list(takewhile(lambda word: "/" not in word, words)))
         if words[before - 1].endswith("-dir"):  # a local folder, as after --local-dir
             return ""
         has_more = len(words) > before + 1 or any(word[0] == "-" for word in words[:before])
@@ -147,7 +153,7 @@ def _read_url(address: PastedAddress, text: str) -> None:
     parts = text.split("/")
     if parts[0] in _NON_MODELS:
         return
-    has_owner = not (parts[1:2] and parts[1] in _FILE_PAGES | {"tree", "commit"})
+    has_owner = len(parts) < 2 or parts[1] not in _FILE_PAGES | {"tree", "commit"}
     end = 2 if has_owner and not re.search("[@:]", parts[0]) else 1
     name, at, revision = "/".join(parts[:end]).partition("@")
     name, _, tag = name.partition(":")

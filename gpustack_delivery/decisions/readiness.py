@@ -18,7 +18,7 @@ from gpustack_delivery.decisions.messages import count
 from gpustack_delivery.decisions.pods.volumes import VolumeAttributes
 from gpustack_delivery.errors import Refused, ResolutionReason
 from gpustack_delivery.vocabulary import prefetch as prefetches
-from gpustack_delivery.vocabulary.artifact import DEGRADED, RESOLVED, ModelArtifact
+from gpustack_delivery.vocabulary.artifact import DEGRADED, RESOLVED, ModelArtifact, NodeCounts
 from gpustack_delivery.vocabulary.conditions import TRUE, Condition, find, holds
 
 # Waiting does not help with these reasons: the spec is immutable, so only a change at the hub could
@@ -52,7 +52,10 @@ class Readiness:
 
 
 def refusal(volume: VolumeAttributes, artifact: ModelArtifact | None) -> str:
-    """Return the message with which a plugin would refuse a volume now, or "" if it would not."""
+    """Return the message with which a plugin would refuse a volume now, or "" if it would not.
+
+    This is only for display. The plugin itself calls `authorize`, which raises.
+    """
     request = MountRequest(
         volume_id="any",
         target="/kubelet/any",
@@ -79,8 +82,13 @@ def never_mounts(volume: VolumeAttributes, artifact: ModelArtifact | None) -> bo
 
     A Pod's volumes are immutable, and a recreated artifact never gets the old UID back.
     """
-    other_uid = artifact is not None and artifact.metadata.uid != volume.uid
-    return bool(volume.fault) or (not volume.by_name and (other_uid or not volume.uid))
+    if volume.fault:
+        return True
+    if volume.by_name:
+        return False
+    if not volume.uid:
+        return True
+    return artifact is not None and artifact.metadata.uid != volume.uid
 
 
 def of_artifact(artifact: ModelArtifact, nodes: int = 0) -> Readiness:
@@ -94,18 +102,35 @@ def of_artifact(artifact: ModelArtifact, nodes: int = 0) -> Readiness:
         condition = find(status.conditions, RESOLVED)
         if condition is None:
             return Readiness(Stage.WAITING, "resolving")
-        final = condition.reason in _FINAL_REASONS
-        return Readiness(Stage.HOPELESS if final else Stage.WAITING, _words(condition))
+        if condition.reason in _FINAL_REASONS:
+            return Readiness(Stage.HOPELESS, _words(condition))
+        return Readiness(Stage.WAITING, _words(condition))
     counts = status.nodes
     degraded = find(status.conditions, DEGRADED)
     if degraded is not None and degraded.status == TRUE and not counts.ready:
         return Readiness(Stage.WAITING, _words(degraded))
-    parts = [f"ready on {count(counts.ready, 'node')}" if counts.ready else "on no node yet"]
-    parts += [f"downloading on {counts.downloading}"] * bool(counts.downloading)
-    parts += [f"failed on {counts.failed}"] * bool(counts.failed)
-    settled = not counts.downloading and (counts.ready or not counts.failed)
-    done = counts.ready >= nodes if nodes else settled
-    return Readiness(Stage.READY if done else Stage.WAITING, f"resolved, {', '.join(parts)}")
+    text = f"resolved, {_describe_counts(counts)}"
+    if _is_delivered(counts, nodes):
+        return Readiness(Stage.READY, text)
+    return Readiness(Stage.WAITING, text)
+
+
+def _is_delivered(counts: NodeCounts, nodes: int) -> bool:
+    if nodes:
+        return counts.ready >= nodes
+    all_have_failed = counts.failed and not counts.ready
+    return not (counts.downloading or all_have_failed)
+
+
+def _describe_counts(counts: NodeCounts) -> str:
+    text = "on no node yet"
+    if counts.ready:
+        text = f"ready on {count(counts.ready, 'node')}"
+    if counts.downloading:
+        text += f", downloading on {counts.downloading}"
+    if counts.failed:
+        text += f", failed on {counts.failed}"
+    return text
 
 
 def of_prefetch(prefetch: prefetches.ModelPrefetch) -> Readiness:
@@ -139,12 +164,21 @@ def of_pod(pod: Mapping[str, Any]) -> Readiness:
         return Readiness(Stage.READY, f"ready on {node}")
     if not node:
         why = conditions.get("PodScheduled", {}).get("message")
-        return Readiness(Stage.WAITING, f"not scheduled: {why}" if why else "not scheduled")
+        if why:
+            return Readiness(Stage.WAITING, f"not scheduled: {why}")
+        return Readiness(Stage.WAITING, "not scheduled")
+    return Readiness(Stage.WAITING, f"{_waiting_reason(status)} on {node}")
+
+
+def _waiting_reason(status: Mapping[str, Any]) -> str:
     containers = (*status.get("initContainerStatuses", ()), *status.get("containerStatuses", ()))
-    waiting = [(one.get("state") or {}).get("waiting") or {} for one in containers]
-    running = "running but not ready" if status.get("phase") == "Running" else "starting"
-    reason = next(filter(None, (one.get("reason") for one in waiting)), running)
-    return Readiness(Stage.WAITING, f"{reason} on {node}")
+    for container in containers:
+        waiting = (container.get("state") or {}).get("waiting") or {}
+        if waiting.get("reason"):
+            return str(waiting["reason"])
+    if status.get("phase") == "Running":
+        return "running but not ready"
+    return "starting"
 
 
 def _words(condition: Condition) -> str:

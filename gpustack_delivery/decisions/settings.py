@@ -83,7 +83,8 @@ def parse_proxy(text: str) -> str:
 
 def parse_no_proxy(text: str) -> str:
     """Return the normalized, comma-separated hosts that bypass the proxy."""
-    return ",".join(filter(None, read_hosts(_checked(" ".join(text.split()), plain_text_problem))))
+    line = _checked(" ".join(text.split()), plain_text_problem)
+    return ",".join(host for host in read_hosts(line) if host)
 
 
 def parse_config_map(text: str) -> str:
@@ -125,13 +126,15 @@ def parse_bandwidth(text: str) -> int:
         raise ValueError("must be a quantity of bytes per second such as 200Mi, or 0") from None
     whole = amount.denominator == 1 or amount > MIN_PLAUSIBLE_BANDWIDTH  # allows 0.1Gi
     if amount < 0 or not whole or amount > _MAX_BYTES:
-        thousandth = "; m is a thousandth, M a million" if text.endswith("m") else ""
-        raise ValueError(f"must be a whole number of bytes per second, not negative{thousandth}")
+        message = "must be a whole number of bytes per second, not negative"
+        if text.endswith("m"):
+            message += "; m is a thousandth, M a million"
+        raise ValueError(message)
     return int(amount)
 
 
 def parse_switch(text: str) -> bool:
-    """Return a boolean."""
+    """Parse `true` or `false`."""
     if text not in _BOOLEANS:
         raise ValueError("must be true or false")
     return _BOOLEANS[text]
@@ -180,7 +183,9 @@ def _check_url(text: str) -> str:
 
 
 def _check_proxy(text: str) -> str:
-    fault = _check_url(text) if text else ""
+    if not text:
+        return ""
+    fault = _check_url(text)
     if not fault and (urlsplit(text).path.strip("/") or re.search("[?#]", text)):
         return "must be the proxy alone, as in http://proxy.example:3128, not a page or PAC file"
     return fault
@@ -232,12 +237,11 @@ def effective(stored: Mapping[str, str], environment: Mapping[str, str]) -> dict
 
     Rules: OP-SET-01, OP-SET-02.
     """
-    return {
-        setting.name: stored.get(
-            setting.name, environment.get(setting.seed_variable, "").strip() or setting.default
-        )
-        for setting in settings.SETTINGS
-    }
+    values = {}
+    for setting in settings.SETTINGS:
+        seed = environment.get(setting.seed_variable, "").strip()
+        values[setting.name] = stored.get(setting.name, seed or setting.default)
+    return values
 
 
 def check(values: Mapping[str, str]) -> dict[str, str]:
@@ -288,8 +292,10 @@ def edit_problem(
     after = check(values)
     if name in after:
         return f"{name} {after[name]}"
-    if value is not None and name in (implausible := implausible_values(values)):
-        return f"{name} {implausible[name]}"
+    if value is not None:
+        implausible = implausible_values(values)
+        if name in implausible:
+            return f"{name} {implausible[name]}"
     return next((f"{key} {text}" for key, text in after.items() if before.get(key) != text), "")
 
 
@@ -312,11 +318,13 @@ def check_seeds(environment: Mapping[str, str]) -> None:
 
 def unknown_seeds(variables: Iterable[str]) -> list[str]:
     """Return a warning for each unknown variable that looks like a seed."""
-    return [
-        f"the variable {variable} seeds no Setting and is ignored"
-        + (f"; the most similar valid name is {near.seed_variable}" if near else "")
-        for variable, near in settings.read_unknown_seeds(variables).items()
-    ]
+    warnings = []
+    for variable, nearest in settings.read_unknown_seeds(variables).items():
+        warning = f"the variable {variable} seeds no Setting and is ignored"
+        if nearest:
+            warning += f"; the most similar valid name is {nearest.seed_variable}"
+        warnings.append(warning)
+    return warnings
 
 
 def keeps_refused(values: Mapping[str, str]) -> bool:

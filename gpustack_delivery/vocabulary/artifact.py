@@ -124,11 +124,15 @@ class Resolved:
     def from_wire(cls, wire: Mapping[str, Any]) -> Self:
         """Read `status.resolved`; `digestSource` defaults to Hub if there is a digest."""
         digest = wire.get("manifestDigest", "")
-        source = wire.get("digestSource") or (DigestSource.HUB if digest else "")
+        source = None
+        if wire.get("digestSource"):
+            source = DigestSource(wire["digestSource"])
+        elif digest:
+            source = DigestSource.HUB
         return cls(
             resolved_time=optional_time(wire.get("resolvedTime")) or 0.0,
             manifest_digest=digest,
-            digest_source=DigestSource(source) if source else None,
+            digest_source=source,
             revision=wire.get("revision", ""),
             file_count=wire.get("fileCount", 0),
             size_bytes=wire.get("sizeBytes", 0),
@@ -173,8 +177,9 @@ class NodeCounts:
         if self == NodeCounts():
             return {}
         counts = {"ready": self.ready, "downloading": self.downloading, "failed": self.failed}
-        percent = self.downloading_percent
-        return counts | ({} if percent is None else {"downloadingPercent": percent})
+        if self.downloading_percent is not None:
+            counts["downloadingPercent"] = self.downloading_percent
+        return counts
 
 
 @dataclass(frozen=True, slots=True)
@@ -195,10 +200,12 @@ class ArtifactStatus:
     @classmethod
     def from_wire(cls, wire: Mapping[str, Any]) -> Self:
         """Read a status."""
-        resolved = wire.get("resolved")
+        resolved = None
+        if wire.get("resolved"):
+            resolved = Resolved.from_wire(wire["resolved"])
         return cls(
             observed_generation=wire.get("observedGeneration", 0),
-            resolved=Resolved.from_wire(resolved) if resolved else None,
+            resolved=resolved,
             nodes=NodeCounts.from_wire(wire.get("nodes") or {}),
             conditions=read_conditions(wire),
             signers=read_signers(wire),
@@ -208,9 +215,12 @@ class ArtifactStatus:
     def to_wire(self, stored: Mapping[str, Any] | None = None) -> Json:
         """Write a status over the stored one, whose unknown members survive."""
         stored = stored or {}
+        resolved = None
+        if self.resolved:
+            resolved = self.resolved.to_wire(stored.get("resolved"))
         fields = {
             "observedGeneration": self.observed_generation,
-            "resolved": self.resolved.to_wire(stored.get("resolved")) if self.resolved else None,
+            "resolved": resolved,
             "nodes": self.nodes.to_wire(),
             "conditions": write_conditions(self.conditions),
             "signers": list(self.signers),
@@ -222,6 +232,11 @@ class ArtifactStatus:
     def digest(self) -> str:
         """The resolved manifest digest, or "" if there is none."""
         return self.resolved.manifest_digest if self.resolved else ""
+
+    @property
+    def last_validated_time(self) -> float | None:
+        """When the source last confirmed access, or None if it never has."""
+        return self.resolved.last_validated_time if self.resolved else None
 
     @property
     def is_resolved(self) -> bool:

@@ -96,4 +96,8 @@ def assign(
         stamped = replace(wanted, transition_time=stored.transition_time)
     if stored is None:
         return (*conditions, stamped)
-    return tuple(stamped if item.type == wanted.type else item for item in conditions)
+    updated = list(conditions)
+    for index, condition in enumerate(conditions):
+        if condition.type == wanted.type:
+            updated[index] = stamped
+    return tuple(updated)

@@ -88,15 +88,14 @@ class Instance:
     def from_wire(cls, body: Mapping[str, Any]) -> Self:
         """Read a whole object."""
         spec = body.get("spec") or {}
-        volumes = tuple(
-            ModelVolume(
-                volume.get("name", ""), volume.get("mountPath") or DEFAULT_MOUNT_PATH, artifact
-            )
-            for volume in spec.get("additionalVolumes") or ()
-            if (artifact := _artifact_name(volume.get("model")))
-        )
+        volumes = []
+        for volume in spec.get("additionalVolumes") or ():
+            artifact = _artifact_name(volume.get("model"))
+            if artifact:
+                mount_path = volume.get("mountPath") or DEFAULT_MOUNT_PATH
+                volumes.append(ModelVolume(volume.get("name", ""), mount_path, artifact))
         names = tuple(volume.artifact_name for volume in volumes)
-        return cls(Metadata.from_wire(body), names, volumes, spec.get("template") or {})
+        return cls(Metadata.from_wire(body), names, tuple(volumes), spec.get("template") or {})
 
 
 @dataclass(frozen=True, slots=True)

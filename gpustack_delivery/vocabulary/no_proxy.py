@@ -50,7 +50,8 @@ def _read(entry: str) -> str:
     entry = entry.rstrip("/")
     if wild := _WILD_ADDRESS.fullmatch(entry):
         known = wild[1].rstrip(".").split(".")
-        entry = f"{'.'.join(known + ['0'] * (4 - len(known)))}/{8 * len(known)}"
+        octets = known + ["0"] * (4 - len(known))
+        entry = f"{'.'.join(octets)}/{8 * len(known)}"
     if "/" in entry:
         return _network(entry.replace("[", "").replace("]", ""))
     return entry if entry == EVERY_HOST else _host(entry)

@@ -70,12 +70,18 @@ def matches(pattern: str, path: str) -> bool:
 
     Rule: AR-RES-05.
     """
-    return fnmatchcase(path, pattern + "*" if pattern.endswith("/") else pattern)
+    if pattern.endswith("/"):
+        pattern += "*"
+    return fnmatchcase(path, pattern)
 
 
 def pattern_for(path: str) -> str:
     """Return a pattern for this path that is safe to print: `?` replaces what is unprintable."""
-    return "".join(one if one.isprintable() else "?" for one in glob.escape(path))
+    pattern = glob.escape(path)
+    for character in set(pattern):
+        if not character.isprintable():
+            pattern = pattern.replace(character, "?")
+    return pattern
 
 
 def _may_match(pattern: str, below: str) -> bool:
@@ -155,7 +161,9 @@ class FileSelection:
         self._named[level] += 1
         if self._named[level] <= _NAMES_PER_LEVEL:
             self.paths.append(path)
-        elif matching := {pattern for pattern in self._unmatched if matches(pattern, path)}:
+            return
+        matching = {pattern for pattern in self._unmatched if matches(pattern, path)}
+        if matching:
             self._unmatched -= matching
             self.paths.append(path)
 

@@ -48,13 +48,14 @@ class PluginPod:
             for port in container.get("ports") or ()
             if port.get("name") == PEER_PORT_NAME
         ]
+        peer_port = ports[0] if ports else 0
         conditions = {one["type"]: one for one in status.get("conditions") or ()}
         readiness = conditions.get("Ready", {})
         terminating = bool(body["metadata"].get("deletionTimestamp"))
         return cls(
             node=spec.get("nodeName", ""),
             address=status.get("podIP", ""),
-            peer_port=ports[0] if ports else 0,
+            peer_port=peer_port,
             ready=readiness.get("status") == "True" and not terminating,
             terminating=terminating,
             created_at=optional_time(body["metadata"].get("creationTimestamp")),

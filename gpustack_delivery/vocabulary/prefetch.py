@@ -11,7 +11,7 @@ from gpustack_delivery.vocabulary.duration import parse_duration
 from gpustack_delivery.vocabulary.metadata import Metadata
 from gpustack_delivery.vocabulary.resources import Json
 from gpustack_delivery.vocabulary.selector import Selector
-from gpustack_delivery.vocabulary.wire import overlay
+from gpustack_delivery.vocabulary.wire import optional, overlay
 
 PROGRESSING: Final = "Progressing"
 AVAILABLE: Final = "Available"
@@ -35,10 +35,9 @@ class Placement:
     @classmethod
     def from_wire(cls, wire: Mapping[str, Any]) -> Self:
         """Read a placement."""
-        selector = wire.get("nodeSelector")
         return cls(
             tuple(wire.get("instanceTypes") or ()),
-            None if selector is None else Selector.from_wire(selector),
+            optional(Selector.from_wire, wire.get("nodeSelector")),
             wire.get("acceleratorTypes") is not None,
         )
 
@@ -58,7 +57,8 @@ class Retention:
             ValueError: the TTL is not a duration.
         """
         ttl = wire.get("ttlAfterLastUse")
-        return cls(bool(wire.get("pinned")), parse_duration(ttl) if ttl else None)
+        ttl_seconds = parse_duration(ttl) if ttl else None
+        return cls(bool(wire.get("pinned")), ttl_seconds)
 
 
 @dataclass(frozen=True, slots=True)

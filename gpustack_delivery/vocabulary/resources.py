@@ -31,7 +31,8 @@ class Resource:
 
     def path(self, namespace: str = "", name: str = "", subresource: str = "") -> str:
         """Return the URL path of the collection, of one object, or of its subresource."""
-        parts = ["/apis/" + self.group if self.group else "/api", self.version]
+        root = f"/apis/{self.group}" if self.group else "/api"
+        parts = [root, self.version]
         if self.namespaced and namespace:
             parts += ["namespaces", quote(namespace, safe="")]
         parts.append(self.plural)

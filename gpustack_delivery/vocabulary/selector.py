@@ -50,20 +50,11 @@ class Selector:
     def from_wire(cls, wire: Mapping[str, Any]) -> Self:
         """Read a selector; `matchLabels` become In expressions."""
         labels = wire.get("matchLabels") or {}
-        expressions = wire.get("matchExpressions") or ()
-        return cls(
-            (
-                *(Requirement(key, IN, (labels[key],)) for key in sorted(labels)),
-                *(
-                    Requirement(
-                        item.get("key", ""),
-                        item.get("operator", ""),
-                        tuple(item.get("values") or ()),
-                    )
-                    for item in expressions
-                ),
-            )
-        )
+        requirements = [Requirement(key, IN, (labels[key],)) for key in sorted(labels)]
+        for item in wire.get("matchExpressions") or ():
+            values = tuple(item.get("values") or ())
+            requirements.append(Requirement(item.get("key", ""), item.get("operator", ""), values))
+        return cls(tuple(requirements))
 
     @property
     def is_valid(self) -> bool:

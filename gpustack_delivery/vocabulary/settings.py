@@ -190,9 +190,12 @@ def read_unknown_seeds(variables: Iterable[str]) -> dict[str, Setting | None]:
         if prefixed and _SERVICE_LINK.fullmatch(variable):
             continue
         name = variable.removeprefix(_SEED_PREFIX).lower().replace("_", "-")
-        near = get_close_matches(name, named, 1, 0.55 if prefixed else 0.95)
-        if prefixed or near:
-            found[variable] = named[near[0]] if near else None
+        cutoff = 0.55 if prefixed else 0.95
+        near = get_close_matches(name, named, 1, cutoff)
+        if near:
+            found[variable] = named[near[0]]
+        elif prefixed:
+            found[variable] = None
     return found
 
 

@@ -9,12 +9,14 @@ Times are seconds since the epoch, UTC, and travel as RFC 3339.
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from gpustack_delivery.vocabulary.resources import Json
 
+_Value = TypeVar("_Value")
+_Result = TypeVar("_Result")
 _MAX_VALUES: Final = 600_000
 """The signature of a model with the most files has about 400,000 values."""
 
@@ -32,6 +34,13 @@ def parse_untrusted(content: bytes) -> Any:
     if values > _MAX_VALUES:
         raise ValueError(f"it has more than {_MAX_VALUES:,} values")
     return json.loads(content)
+
+
+def optional(convert: Callable[[_Value], _Result], value: _Value | None) -> _Result | None:
+    """Convert the value of an optional field, or return None if the field is absent."""
+    if value is None:
+        return None
+    return convert(value)
 
 
 def present(fields: Mapping[str, object]) -> Json:
@@ -80,4 +89,4 @@ def optional_time(text: object) -> float | None:
 
 def write_optional_time(seconds: float | None) -> str | None:
     """Return the wire form of a time that may be absent."""
-    return None if seconds is None else format_time(seconds)
+    return optional(format_time, seconds)

@@ -56,9 +56,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace, clock: Clock | None = None) -> int:
     """Print the findings; return 1 if any is a problem, or with --strict a warning, else 0."""
-    if args.node_name and (problem := object_name_problem(args.node_name)):
-        raise ConfigurationFault(f"--node-name {problem}: {args.node_name!r}")
     if args.node_name:
+        problem = object_name_problem(args.node_name)
+        if problem:
+            raise ConfigurationFault(f"--node-name {problem}: {args.node_name!r}")
         require_linux("checking a node")
     findings = []
     for found in _findings(args, clock or SystemClock()):
@@ -68,7 +69,11 @@ def run(args: argparse.Namespace, clock: Clock | None = None) -> int:
             print_finding(finding)
     if args.output:
         write_data(list(map(_data, findings)), args.output)
-    return int(any(not one.ok or (args.strict and one.warning) for one in findings))
+    has_problem = not all(finding.ok for finding in findings)
+    has_warning = any(finding.warning for finding in findings)
+    if has_problem or (args.strict and has_warning):
+        return 1
+    return 0
 
 
 def _findings(args: argparse.Namespace, clock: Clock) -> Iterator[Finding]:
@@ -106,7 +111,9 @@ def _aimed(command: str, args: argparse.Namespace) -> str:
     )
     given = {"--kubeconfig": args.kubeconfig, context: args.context}
     flags = [f"{flag}={shlex.quote(value)}" for flag, value in given.items() if value]
-    return " ".join([program, *flags, rest] if program == "kubectl" else [command, *flags])
+    if program == "kubectl":
+        return " ".join([program, *flags, rest])
+    return " ".join([command, *flags])
 
 
 def _data(finding: Finding) -> Json:

@@ -60,19 +60,26 @@ def check_definitions(kube: Kube) -> Iterator[Problem | str]:
         installed = get_or_none(kube, _DEFINITIONS, f"{kind.plural}.{kind.group}")
         file = CHART / "crds" / f"{kind.plural}.yaml"
         if installed is None:
-            missing += [kind.kind] * (kind in _REQUIRED)
+            if kind in _REQUIRED:
+                missing.append(kind.kind)
         elif installed["metadata"].get("deletionTimestamp"):
             problems.append(_being_deleted(kube, kind))
         elif exists(file):
             expected = yaml.safe_load(file.read_text(encoding="utf-8"))
             lacking = set(_fields(expected)) - set(_fields(installed))
-            older += [f"{kind.kind} lacks {min(lacking)}"] if lacking else []
+            if lacking:
+                older.append(f"{kind.kind} lacks {min(lacking)}")
     if missing:
         problems.append(Problem(f"not installed: {', '.join(missing)}", _FROM_CHECKOUT, _APPLY))
     if older:
         message = f"older than this version: {', '.join(older)}"
         problems.append(Problem(message, _FROM_CHECKOUT, _APPLY))
-    yield from problems or ["the CRDs are up to date" if exists(CHART) else "the CRDs exist"]
+    if problems:
+        yield from problems
+    elif exists(CHART):
+        yield "the CRDs are up to date"
+    else:
+        yield "the CRDs exist"
 
 
 def _being_deleted(kube: Kube, kind: Resource) -> Problem:
@@ -84,19 +91,25 @@ def _being_deleted(kube: Kube, kind: Resource) -> Problem:
     held = []
     with suppress(NotFound):
         held = [one for one in list_all(kube, kind) if one["metadata"].get("finalizers")]
-    commands = [command("gpustack-delivery free-artifacts")] * (kind == MODEL_ARTIFACTS)
+    commands = []
+    if kind == MODEL_ARTIFACTS:
+        commands.append(command("gpustack-delivery free-artifacts"))
     for one in held:
         if one["metadata"]["finalizers"] != [FINALIZER]:
             commands.append(release_finalizers(stored(kind), one))
-    holders = f"; finalizers hold {named(list(map(full_name, held)))}" * bool(held)
-    back = _FROM_CHECKOUT if kind in _REQUIRED else "upgrade or sync the release"
+    commands.append(command("kubectl wait --for=delete crd/{} --timeout=5m", name))
+    back = "upgrade or sync the release"
+    if kind in _REQUIRED:
+        back = _FROM_CHECKOUT
+        commands.append(_APPLY)
+    message = f"the CRD {name} is being deleted, so no {kind.kind} can be created"
+    if held:
+        message += f"; finalizers hold {named([full_name(one) for one in held])}"
     return Problem(
-        f"the CRD {name} is being deleted, so no {kind.kind} can be created{holders}",
+        message,
         f"save any {kind.kind} for which you have no manifest. Then let the deletion end, which "
         f"skips the cleanup of any finalizer, {back}, and apply your objects again",
         *commands,
-        command("kubectl wait --for=delete crd/{} --timeout=5m", name),
-        *[_APPLY] * (kind in _REQUIRED),
     )
 
 

@@ -29,11 +29,16 @@ _EXAMPLE_BYTES: Final = 100 << 30
 
 def slow_disk(what: str, *commands: Command) -> Notice:
     """Return the warning for a slow disk, with any `commands` that would measure it now."""
+    remedy = (
+        "put modelManager.rootPath on local NVMe, or prefetch the models (`Sizing` in "
+        "docs/installing.md)"
+    )
+    if commands:
+        remedy += "; to measure the disk now"
     return Notice(
         f"{what}; below {format_size(SLOW_BYTES_PER_SECOND)}/s, a first start is slower than an "
         "engine that streams its weights",
-        "put modelManager.rootPath on local NVMe, or prefetch the models (`Sizing` in "
-        f"docs/installing.md){'; to measure the disk now' * bool(commands)}",
+        remedy,
         *commands,
     )
 
@@ -64,7 +69,8 @@ def _write_rate(folder: Path, most_bytes: int) -> int:
 
     The test ends once a write takes a second, so that it does not keep a slow disk busy for long.
     """
-    block, clock = os.urandom(_FIRST_BYTES), SystemClock()  # zeros might be compressed
+    block = os.urandom(_FIRST_BYTES)  # zeros might be compressed
+    clock = SystemClock()
     best = 0.0
     blocks = 1
     seconds = 0.0

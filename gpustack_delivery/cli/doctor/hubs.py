@@ -80,13 +80,10 @@ def _server(kube: Kube, namespace: str, access: HubAccess, url: str) -> str:
     with closing(Http(proxy=access.https_proxy, no_proxy=access.no_proxy, ca_pem=bundle)) as http:
         try:
             status = http.call("GET", f"{url}/", follow=False, limit_bytes=0).status
-            why = f"HTTP {status}" if status > 501 else ""
-            cause = cause_of_status(status)
         except TransportFault as fault:
-            why = str(fault)
-            cause = fault.cause
-    if why:
-        raise _no_answer(url, via, why, cause)
+            raise _no_answer(url, via, str(fault), fault.cause) from None
+    if status > 501:
+        raise _no_answer(url, via, f"HTTP {status}", cause_of_status(status))
     return f"{url} answers {via}"
 
 
@@ -144,19 +141,20 @@ def _first_byte(http: Http, url: str, signer: Signer | None) -> str:
         host = urlsplit(found).netloc
         token = signer if found == url else unsigned(signer)
         response = http.call("GET", found, token=token, headers=_FIRST_BYTE, limit_bytes=0)
-        why = "" if response.status < 300 else f"HTTP {response.status}"
-        cause = cause_of_status(response.status)
-        if not why and is_web_page(response.headers):
-            why = cause = Cause.WEB_PAGE
     except TransportFault as fault:
-        why = str(fault)
-        cause = fault.cause
-    if why:
-        raise Problem(
-            f"the hub answers, but {host}, which has its files, does not send them: {why}",
-            remedy(cause, Reader(host=host)) or f"let the node reach {host} too",
-        )
+        raise _no_files(host, str(fault), fault.cause) from None
+    if response.status >= 300:
+        raise _no_files(host, f"HTTP {response.status}", cause_of_status(response.status))
+    if is_web_page(response.headers):
+        raise _no_files(host, Cause.WEB_PAGE, Cause.WEB_PAGE)
     return f", and {host} sends files"
+
+
+def _no_files(host: str, why: str, cause: Cause | None) -> Problem:
+    return Problem(
+        f"the hub answers, but {host}, which has its files, does not send them: {why}",
+        remedy(cause, Reader(host=host)) or f"let the node reach {host} too",
+    )
 
 
 def _proxy_description(access: HubAccess, endpoint: str) -> str:

@@ -75,14 +75,18 @@ class Installation:
         A ClusterRoleBinding's subject still names the namespace after the namespace has been
         deleted. Objects that Helm manages are preferred to others with the same label.
         """
-        homes = []
+        first = None
         for one in self.objects:
             place = (one.get("subjects") or [one["metadata"]])[0]
             release = _release(one)
             by_helm = "meta.helm.sh/release-name" in _metadata(one, "annotations")
-            if release and place.get("namespace"):
-                homes.append((not by_helm, release, place["namespace"]))
-        return min(homes, key=lambda home: home[0])[1:] if homes else None
+            if not (release and place.get("namespace")):
+                continue
+            if by_helm:
+                return release, place["namespace"]
+            if first is None:
+                first = (release, place["namespace"])
+        return first
 
     @cached_property
     def record(self) -> HelmRecord | None:
@@ -91,9 +95,13 @@ class Installation:
 
     def find(self, kind: Resource) -> Json | None:
         """Return the release's only object of a kind, such as its Deployment, or None."""
-        release = self.home and self.home[0]
-        of_kind = (one for one in self.objects if one["kind"] == kind.kind)
-        return next((one for one in of_kind if _release(one) == release), None)
+        if self.home is None:
+            return None
+        release, _ = self.home
+        for one in self.objects:
+            if one["kind"] == kind.kind and _release(one) == release:
+                return one
+        return None
 
     def lost(self, message: str, *first: Command, kind: type[Problem] = Problem) -> Problem:
         """Return a problem whose remedy is to apply the release again.
@@ -104,7 +112,9 @@ class Installation:
         """
         if self.home and self.record:
             release, namespace = self.home
-            force = ["--force-conflicts"] * self.record.server_side  # Helm 3 has no such flag
+            force = []
+            if self.record.server_side:  # Helm 3 has no such flag
+                force.append("--force-conflicts")
             revision = str(self.record.revision)
             again = command("helm rollback {} {} -n {}", release, revision, [namespace, *force])
             remedy = "have Helm apply the release again, as it is"
@@ -114,8 +124,10 @@ class Installation:
                     "undoes any later upgrade"
                 )
             return kind(message, remedy, *first, again)
-        then = "; before that" * bool(first)
-        return kind(message, f"sync or apply the chart's manifests again{then}", *first)
+        remedy = "sync or apply the chart's manifests again"
+        if first:
+            remedy += "; before that"
+        return kind(message, remedy, *first)
 
     @cached_property
     def homelessness(self) -> Problem | None:
@@ -130,17 +142,23 @@ class Installation:
         if namespace is None or not namespace["metadata"].get("deletionTimestamp"):
             if self.home is None:
                 return Problem("the chart is not installed", _INSTALL, install)
+            if namespace:
+                return None
             message = f"{name} is gone, with the worker, the plugins and the Settings"
             remedy = f"{_INSTALL}; then set the Settings again"
-            return None if namespace else Problem(message, remedy, install)
+            return Problem(message, remedy, install)
         conditions = read_conditions(namespace.get("status") or {})
         held = [one.message for one in conditions if one.status == TRUE]
         apis = [one["metadata"]["name"] for one in self.objects if one["kind"] == "APIService"]
+        remedy = f"once it is gone, {_INSTALL}; then set the Settings again"
+        first = []
+        if apis:
+            remedy = f"unregister the public API, or no namespace's deletion ends; {remedy}"
+            first.append(command("kubectl delete apiservice {}", apis))
         return Problem(
             "; ".join([f"{name} is being deleted, with the worker, plugins and Settings", *held]),
-            "unregister the public API, or no namespace's deletion ends; " * bool(apis)
-            + f"once it is gone, {_INSTALL}; then set the Settings again",
-            *([command("kubectl delete apiservice {}", apis)] if apis else []),
+            remedy,
+            *first,
             command("kubectl wait --for=delete namespace/{} --timeout=10m", name),
             install,
         )
@@ -150,7 +168,8 @@ def check_namespace(installation: Installation) -> str:
     """Check that the release's namespace exists and is not being deleted."""
     if installation.homelessness:
         raise installation.homelessness
-    return "{1}, with the release {0}".format(*installation.home or ())
+    release, namespace = installation.home or ("", "")
+    return f"{namespace}, with the release {release}"
 
 
 def describe_versions(installation: Installation) -> str:
@@ -158,8 +177,10 @@ def describe_versions(installation: Installation) -> str:
     workloads = [one for one in installation.objects if one["kind"] in KINDS["apps/v1"]]
     charts = {_metadata(one, "labels").get("app.kubernetes.io/version", "?") for one in workloads}
     images = {one["spec"]["template"]["spec"]["containers"][0]["image"] for one in workloads}
-    installed = f"; the chart is {', '.join(sorted(charts))}, with {', '.join(sorted(images))}"
-    return f"this command is {build_version()}{installed * bool(workloads)}"
+    text = f"this command is {build_version()}"
+    if workloads:
+        text += f"; the chart is {', '.join(sorted(charts))}, with {', '.join(sorted(images))}"
+    return text
 
 
 def check_objects(installation: Installation) -> Iterator[Problem | str]:
@@ -175,8 +196,9 @@ def check_objects(installation: Installation) -> Iterator[Problem | str]:
             absent.append(_title(wanted))
         elif wanted["kind"] not in _NOT_COMPARED:
             live[_key(wanted)] = found
-            if path := _difference(wanted | {"metadata": {"labels": dict([LABEL])}}, found):
-                changed.append(f"{_title(wanted)} ({path.lstrip('.')})")
+            paths = list(_differences(wanted | {"metadata": {"labels": dict([LABEL])}}, found))
+            if paths:
+                changed.append(f"{_title(wanted)} ({paths[0].lstrip('.')})")
     if ending := [one for one in live.values() if one["metadata"].get("deletionTimestamp")]:
         held = [f"{_title(one)} ({', '.join(_metadata(one, 'finalizers'))})" for one in ending]
         release = (release_finalizers(one["kind"].lower(), one) for one in ending)
@@ -232,20 +254,27 @@ def _get(kube: Kube, wanted: Json) -> Json | None:
     return get_or_none(kube, resource_of(wanted["apiVersion"], kind), name, namespace)
 
 
-def _difference(wanted: Any, found: Any) -> str | None:
-    """Return the path of the first wanted value that `found` lacks, or None if it has them all.
+def _differences(wanted: Any, found: Any, path: str = "") -> Iterator[str]:
+    """Yield the path of each wanted value that `found` lacks.
 
     Values that only `found` has, such as defaults, are no difference.
     """
     if isinstance(wanted, dict):
-        inner = found if isinstance(found, dict) else {}
-        paths = ((key, _difference(value, inner.get(key))) for key, value in wanted.items())
-        return next((f".{key}{path}" for key, path in paths if path is not None), None)
-    if isinstance(wanted, list):
-        items = found if isinstance(found, list) else []
-        kept = all(any(_difference(one, item) is None for item in items) for one in wanted)
-        return None if kept else ""
-    return None if wanted == found or wanted is None or not (wanted or found) else ""
+        if not isinstance(found, dict):
+            found = {}
+        for key, value in wanted.items():
+            yield from _differences(value, found.get(key), f"{path}.{key}")
+    elif isinstance(wanted, list):
+        if not all(_has_item(found, item) for item in wanted):
+            yield path
+    elif wanted is not None and wanted != found and (wanted or found):
+        yield path
+
+
+def _has_item(found: Any, wanted: Any) -> bool:
+    if not isinstance(found, list):
+        return False
+    return any(list(_differences(wanted, item)) == [] for item in found)
 
 
 def _metadata(body: Json, key: str) -> Any:

@@ -60,7 +60,9 @@ def release_finalizers(kind: str, body: Json) -> Command:
     """Return the command that removes an object's finalizers."""
     name = body["metadata"]["name"]
     namespace = body["metadata"].get("namespace")
-    where = [name, "-n", namespace] if namespace else [name]
+    where = [name]
+    if namespace:
+        where += ["-n", namespace]
     return command("kubectl patch {} {} --type=merge -p {}", kind, where, _NO_FINALIZERS)
 
 
@@ -109,8 +111,9 @@ class ClusterObjects:
     def entry(self, node: str, digest: str) -> ModelEntry | None:
         """Return what a node last reported about a model."""
         store = self.stores.get(node)
-        entries = store.status.models if store else ()
-        return next((entry for entry in entries if entry.digest == digest), None)
+        if store is None:
+            return None
+        return next((entry for entry in store.status.models if entry.digest == digest), None)
 
     def health(self, now: float) -> dict[str, NodeHealth]:
         """Return the health of each node that runs the plugin or once did."""
@@ -122,8 +125,11 @@ class ClusterObjects:
     def plugin_outage(self, node: str, now: float) -> str:
         """Return why no plugin can be relied on to mount and unmount on a node now, or ""."""
         health = self.health(now).get(node)
-        outage = health.outage if health else NO_PLUGIN
-        return "" if outage == CACHE_FAILED else outage  # that plugin still answers for itself
+        if health is None:
+            return NO_PLUGIN
+        if health.outage == CACHE_FAILED:  # that plugin still responds, and reports its own errors
+            return ""
+        return health.outage
 
     @cached_property
     def artifacts(self) -> dict[tuple[str, str], ModelArtifact]:
@@ -150,7 +156,7 @@ class ClusterObjects:
 
     @cached_property
     def troubles(self) -> dict[str, str]:
-        """Return the Nodes that are down or short of disk, each with the words for that."""
+        """Return a description of the problem of each Node that is down or short of disk."""
         found = {}
         for node in list_all(self.kube, NODES):
             if not is_node_ready(node):

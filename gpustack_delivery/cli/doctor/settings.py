@@ -74,18 +74,8 @@ def check_settings(
         *_lost(objects, worker, now, variables, has_secret=secret is not None),
         *_invalid(secret, now, variables),
     ]
-    if CA_BUNDLE.name not in kept.lost and (fault := _ca_problem(kube, namespace, values)):
-        problems.append(
-            Problem(
-                f"{fault}, so nothing is resolved, downloaded or collected",
-                f"correct the Setting {CA_BUNDLE.name}, or create it from your file ca.crt",
-                command(
-                    "kubectl create configmap {} -n {} --from-file=ca.crt",
-                    values[CA_BUNDLE.name],
-                    namespace,
-                ),
-            )
-        )
+    if CA_BUNDLE.name not in kept.lost:
+        problems += _unusable_ca_bundle(kube, namespace, values)
     if warning := missing_namespaces(kube, values[SIGNATURE_POLICY.name]):
         remedy = "correct the Setting, unless those namespaces are yet to be created"
         problems.append(Notice(f"{SIGNATURE_POLICY.name} {warning}", remedy))
@@ -116,7 +106,9 @@ def _variables(kube: Kube, worker: Json) -> dict[str, str]:
             if source := (variables[name].get("valueFrom") or {}).get(field):
                 found = get_or_none(kube, kind, source["name"], namespace) or {}
                 text = (found.get("data") or {}).get(source["key"], "")
-                values[name] = b64decode(text).decode(errors="replace") if kind == SECRETS else text
+                if kind == SECRETS:
+                    text = b64decode(text).decode(errors="replace")
+                values[name] = text
     return values
 
 
@@ -134,6 +126,17 @@ def _invalid(
         yield Notice(now.implausible[name], "correct the Setting, unless you intend this value")
     if unknown := settings.unknown_seeds(variables):
         yield Problem(abbreviate(unknown, separator="; "), _CORRECT_SEEDS)
+
+
+def _unusable_ca_bundle(kube: Kube, namespace: str, values: Mapping[str, str]) -> Iterator[Problem]:
+    fault = _ca_problem(kube, namespace, values)
+    if fault:
+        name = values[CA_BUNDLE.name]
+        yield Problem(
+            f"{fault}, so nothing is resolved, downloaded or collected",
+            f"correct the Setting {CA_BUNDLE.name}, or create it from your file ca.crt",
+            command("kubectl create configmap {} -n {} --from-file=ca.crt", name, namespace),
+        )
 
 
 def _ca_problem(kube: Kube, namespace: str, values: Mapping[str, str]) -> str:
@@ -162,8 +165,10 @@ def _lost(
         name: "artifacts fail to reach their source" for name in lost if _fails(objects, name)
     }
     broken |= now.implausible
-    if CA_BUNDLE.name in lost and (problem := _ca_problem(objects.kube, namespace, lost)):
-        broken[CA_BUNDLE.name] = problem
+    if CA_BUNDLE.name in lost:
+        problem = _ca_problem(objects.kube, namespace, lost)
+        if problem:
+            broken[CA_BUNDLE.name] = problem
     create = [] if has_secret else [command(_CREATE_SECRET, SECRET_NAME, namespace)]
     ends = {name: as_alternative(_end_commands(worker, variables, name, create)) for name in lost}
     # If the Secret still exists, someone removed single keys, perhaps to undo a typo. An endpoint,
@@ -191,12 +196,11 @@ def _lost(
 
 def _fails(objects: ClusterObjects, name: str) -> bool:
     """Say whether the artifacts that depend on a Setting fail as if its value were wrong."""
-    users = [
-        artifact.status
-        for artifact in objects.artifacts.values()
-        if isinstance(source := artifact.spec.source, HubSource)
-        and source.hub in _REACHING.get(name, ())
-    ]
+    users = []
+    for artifact in objects.artifacts.values():
+        source = artifact.spec.source
+        if isinstance(source, HubSource) and source.hub in _REACHING.get(name, ()):
+            users.append(artifact.status)
     reasons = {condition.reason for status in users for condition in status.conditions}
     none_resolves = bool(users) and not any(status.is_resolved for status in users)
     return ResolutionReason.SOURCE_UNAVAILABLE in reasons or (

@@ -285,7 +285,9 @@ def _unwell(
         age = now - (optional_time(item["metadata"].get("creationTimestamp")) or now)
         if all(one.status == UNKNOWN for one in conditions) and age > _SETTLING_SECONDS:
             forgotten.append(full_name(item))
-        elif why := next(_complaints(conditions, now), ""):
+            continue
+        why = next(_complaints(conditions, now), "")
+        if why:
             groups.setdefault(why, []).append(item)
     if forgotten:
         message = f"{kind.kind} {named(forgotten)}: still without a status after several minutes"
@@ -303,8 +305,10 @@ def _complaints(conditions: Iterable[Condition], now: float) -> Iterator[str]:
     for one in sorted(conditions, key=lambda one: one.type not in _GOOD_IF_TRUE):
         if one.type in ("Progressing", "Available", "Lapsed"):
             bad = one.reason not in _PREFETCH_AT_WORK and one.type != "Lapsed"
+        elif one.type in _GOOD_IF_TRUE:
+            bad = one.status == FALSE
         else:
-            bad = one.status == (FALSE if one.type in _GOOD_IF_TRUE else TRUE)
+            bad = one.status == TRUE
         new = now - (one.transition_time or now) <= _SETTLING_SECONDS
         if (bad and not (one.reason in _PASSING and new)) or one.reason == "NoNodes":
             yield _words(one)

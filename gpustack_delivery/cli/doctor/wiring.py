@@ -82,12 +82,13 @@ def check_roles(installation: Installation) -> str:
         if get_or_none(kube, _ACCOUNTS, account, namespace) is None:
             wrong.append(f"the ServiceAccount {account} does not exist")
             continue
-        missing = [
-            f"{verb} {resource.plural}/{part}".rstrip("/")
-            for verb, resource, part, local in _RIGHTS[kind]
-            if not _may(kube, namespace, account, _action(verb, resource, part, namespace * local))
-        ]
-        wrong += [f"{account} may not {', '.join(missing)}"] * bool(missing)
+        missing = []
+        for verb, resource, subresource, is_local in _RIGHTS[kind]:
+            scope = namespace if is_local else ""
+            if not _may(kube, namespace, account, _action(verb, resource, subresource, scope)):
+                missing.append(f"{verb} {resource.plural}/{subresource}".rstrip("/"))
+        if missing:
+            wrong.append(f"{account} may not {', '.join(missing)}")
     if wrong:
         raise installation.lost("; ".join(wrong))
     return "the chart's accounts have their rights"

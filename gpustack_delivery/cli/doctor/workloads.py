@@ -52,10 +52,10 @@ def check_workload(installation: Installation, objects: ClusterObjects, kind: Re
     pods = _pods(kube, kind, namespace)
     if _is_observed(workload):
         _check_count(kube, workload, kind, len(pods))
-    unready = [(pod, why) for pod in pods if (why := _not_ready(pod))]
+    unready = [pod for pod in pods if _not_ready(pod)]
     if unready:
         # Prefer a Pod that its node does not explain, since no other line would name it.
-        pod, why = min(unready, key=lambda one: one[0]["spec"].get("nodeName") in objects.troubles)
+        pod = min(unready, key=lambda one: one["spec"].get("nodeName") in objects.troubles)
         name = pod["metadata"]["name"]
         node = pod["spec"].get("nodeName", "no node")
         message = f"{len(unready)} of {len(pods)} Pods are not ready, such as {name} on {node}"
@@ -63,7 +63,9 @@ def check_workload(installation: Installation, objects: ClusterObjects, kind: Re
             raise Problem(f"{message}: {trouble}", "see the line `node conditions`")
         about = f"involvedObject.uid={pod['metadata']['uid']},type=Warning"
         warning = last_message(list_all(kube, EVENTS, namespace, field_selector=about))
-        why += f"; its last warning: {warning}" * bool(warning and warning not in why)
+        why = _not_ready(pod)
+        if warning and warning not in why:
+            why += f"; its last warning: {warning}"
         raise Problem(
             f"{message}: {why}",
             "correct that cause; for details",
@@ -204,8 +206,9 @@ def _not_ready(pod: Json) -> str:
 
 def _last_exit(container: Mapping[str, Any]) -> str:
     """Describe the last exit of a container that is not ready, with its termination message."""
-    states = (container.get(key) or {} for key in ("state", "lastState"))
-    ended = next(filter(None, (state.get("terminated") for state in states)), None)
+    state = container.get("state") or {}
+    last_state = container.get("lastState") or {}
+    ended = state.get("terminated") or last_state.get("terminated")
     if not ended or container.get("ready"):
         return ""
     if ended.get("reason") == "OOMKilled":

@@ -57,8 +57,9 @@ def run(args: argparse.Namespace, clock: Clock | None = None) -> int:
         while True:
             seen = poller.observe()
             display.show(seen)
-            if hopeless := _describe(seen, Stage.HOPELESS):
-                raise DeliveryError(hopeless)
+            failed = _describe(seen, Stage.HOPELESS)
+            if failed:
+                raise DeliveryError(failed)
             if not (waiting := _describe(seen, Stage.WAITING)):
                 return 0
             if (left := deadline - clock.monotonic()) <= 0:

@@ -89,7 +89,10 @@ class _Lines:
             text, at = self._said.get(one.name, ("", -inf))
             pause = _LINE_SECONDS if figures else _SILENT_SECONDS
             if text != one.text or (one.stage is Stage.WAITING and now - at >= pause):
-                say(plain(f"{one.name}: {one.text}" + (f" ({figures})" if figures else "")))
+                line = f"{one.name}: {one.text}"
+                if figures:
+                    line += f" ({figures})"
+                say(plain(line))
                 self._said[one.name] = one.text, now
 
 
@@ -100,7 +103,11 @@ class _Bars:
         self._spinner = Spinner("line" if live.console.options.ascii_only else "dots")
 
     def show(self, seen: Sequence[Observation]) -> None:
-        ok, bad = ("+", "x") if self._live.console.options.ascii_only else ("✔", "✘")
+        ok = "✔"
+        bad = "✘"
+        if self._live.console.options.ascii_only:
+            ok = "+"
+            bad = "x"
         marks: dict[Stage, RenderableType] = {
             Stage.WAITING: self._spinner,
             Stage.READY: Text(ok, style="green"),

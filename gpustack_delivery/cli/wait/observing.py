@@ -142,12 +142,13 @@ class Poller:
         """Observe the matching Pods, except terminating ones and failed ones that have an owner."""
         if not self._selector:
             return []
-        pods = [
-            self._pod(pod)
-            for pod in list_all(self._kube, PODS, self._namespace, label_selector=self._selector)
-            if not pod["metadata"].get("deletionTimestamp")
-            and not (pod["metadata"].get("ownerReferences") and of_pod(pod).stage is Stage.HOPELESS)
-        ]
+        pods = []
+        for pod in list_all(self._kube, PODS, self._namespace, label_selector=self._selector):
+            if pod["metadata"].get("deletionTimestamp"):
+                continue
+            if pod["metadata"].get("ownerReferences") and of_pod(pod).stage is Stage.HOPELESS:
+                continue
+            pods.append(self._pod(pod))
         if pods:
             return pods
         text = f"no Pod in the namespace {self._namespace} matches yet"
@@ -200,9 +201,10 @@ class Poller:
         artifact = self._artifact(name)
         if artifact is None:
             return Readiness(Stage.WAITING, f"there is no artifact {name} yet")
+        if artifact.status.is_resolved:
+            return None
         state = of_artifact(artifact)
-        text = f"artifact {name}: {state.text}"
-        return None if artifact.status.is_resolved else Readiness(state.stage, text)
+        return Readiness(state.stage, f"artifact {name}: {state.text}")
 
     def _last_warning(self, pod: Json) -> str:
         """Return the Pod's last warning Event, unless it only reports the download's progress."""
@@ -218,7 +220,8 @@ class Poller:
         if state.stage is not Stage.WAITING:
             return Observation(name, state.stage, state.text)
         readings = [self._progress(artifact) for artifact in set(artifacts)]
-        done, total = (sum(reading[index] for reading in readings) for index in (0, 1))
+        done = sum(done_bytes for done_bytes, _ in readings)
+        total = sum(total_bytes for _, total_bytes in readings)
         return Observation(name, state.stage, state.text, done, total)
 
     def _read_artifact(self, name: str) -> ModelArtifact | None:

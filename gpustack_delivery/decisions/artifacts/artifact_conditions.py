@@ -35,7 +35,9 @@ def held_seconds(
             return None
         seconds = now - (condition.transition_time or 0.0)
         # Slightly in the future is clock skew; far in the future, our clock was set back.
-        held.append(-seconds if seconds < -_MAX_SKEW_SECONDS else seconds)
+        if seconds < -_MAX_SKEW_SECONDS:
+            seconds = -seconds
+        held.append(seconds)
     return max(0.0, min(held))
 
 
@@ -69,7 +71,7 @@ def with_degraded(
     reached = hub is _HUB_ANSWERS
     # The confirmation period of a refusal counts from the transition time, so a new reason must
     # reset that time even though Degraded stays True.
-    restamp = stored is not None and (stored.reason, _is_reached(status)) != (reason, reached)
+    restamp = stored is not None and (stored.reason != reason or _is_reached(status) != reached)
     status = _with_condition(
         status, Condition(DEGRADED, value, reason, message), now, restamp=restamp
     )

@@ -10,6 +10,7 @@ import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
+from gpustack_delivery.decisions.messages import abbreviate
 from gpustack_delivery.file_kinds import ARCHIVE_ENDINGS
 from gpustack_delivery.vocabulary.manifest import ManifestEntry
 from gpustack_delivery.vocabulary.patterns import Omission
@@ -52,27 +53,39 @@ def describe_omitted(omitted: Mapping[str, Omission]) -> str:
 
 def name_some(paths: Iterable[str]) -> str:
     """List the first few paths for a message; a tool's folder is named instead of its files."""
-    names = sorted({found[0] if (found := _LEFTOVER.match(path)) else path for path in paths})
-    more = f" and {len(names) - _SHOWN} more" if len(names) > _SHOWN else ""
-    return ", ".join(f"{name!a:.200}" for name in names[:_SHOWN]) + more
+    names = set()
+    for path in paths:
+        leftover = _LEFTOVER.match(path)
+        if leftover:
+            names.add(leftover[0])
+        else:
+            names.add(path)
+    return abbreviate([f"{name!a:.200}" for name in sorted(names)], limit=_SHOWN)
 
 
 def _warnings(files: Sequence[ManifestEntry], unlisted: Sequence[str]) -> Iterator[str]:
     paths = [entry.path for entry in files]
     if unlisted:
         yield f"the folder will lack {name_some(unlisted)}, which the checksum file does not name"
-    if found := [path for path in paths if _LEFTOVER.match(path)]:
-        yield f"the folder will have {name_some(found)}, left by a tool: ignore that with a pattern"
-    if found := [match[0] for match in map(_TRAINING.match, paths) if match]:
-        yield f"the folder will have {name_some(found)}, which only training needs"
-    if found := [path for path in paths if path.endswith(".rclonelink")]:
-        yield f"rclone stored only the text of the links {name_some(found)}: use --copy-links"
+    leftovers = [path for path in paths if _LEFTOVER.match(path)]
+    if leftovers:
+        names = name_some(leftovers)
+        yield f"the folder will have {names}, left by a tool: ignore that with a pattern"
+    training = [match[0] for match in map(_TRAINING.match, paths) if match]
+    if training:
+        yield f"the folder will have {name_some(training)}, which only training needs"
+    links = [path for path in paths if path.endswith(".rclonelink")]
+    if links:
+        yield f"rclone stored only the text of the links {name_some(links)}: use --copy-links"
     small = (entry.path for entry in files if entry.size_bytes in _POINTER_BYTES)
-    if found := [path for path in small if path.endswith(_WEIGHTS)]:
-        yield f"{name_some(found)} may be only Git LFS pointers: run `git lfs pull` first"
+    pointers = [path for path in small if path.endswith(_WEIGHTS)]
+    if pointers:
+        yield f"{name_some(pointers)} may be only Git LFS pointers: run `git lfs pull` first"
     own = [path for path in paths if not (_ABOUT.fullmatch(path) or _LEFTOVER.match(path))]
     tops = {path.partition("/")[:2] for path in own}
     if own and all(path.endswith(ARCHIVE_ENDINGS) for path in own):
         yield f"nothing unpacks {name_some(own)}: if the model is in there, upload its files"
-    elif len(tops) == 1 and (top := "".join(*tops)).endswith("/"):
-        yield f"the model is in the subfolder {top!a:.200}: load it from there"
+    elif len(tops) == 1:
+        name, slash = tops.pop()
+        if slash:
+            yield f"the model is in the subfolder {name + slash!a:.200}: load it from there"

@@ -41,7 +41,7 @@ class _Format:
     """The names under which a loader looks for weights, as regular expressions.
 
     Attributes:
-        loader: who loses the model if this format is left out.
+        loader: the name of the program that needs this format, for the warning.
         companions: the files that are of no use without these weights.
     """
 
@@ -226,8 +226,11 @@ def _describe_quantizations(sizes: _Sizes, *, as_flags: bool) -> str:
     if not usable:
         return ""
     usable.sort(key=lambda name: sum(sizes[path] for path in choices[name]))
-    of_medium_size = usable[(len(usable) - 1) // 2]
-    kept = choices.pop(_USUAL_QUANTIZATION if _USUAL_QUANTIZATION in usable else of_medium_size)
+    if _USUAL_QUANTIZATION in usable:
+        kept = choices.pop(_USUAL_QUANTIZATION)
+    else:
+        of_medium_size = usable[(len(usable) - 1) // 2]
+        kept = choices.pop(of_medium_size)
     copies = {path for paths in choices.values() for path in paths}
     saved_bytes = sum(sizes[path] for path in copies)
     # Every other file is named, so that the new list selects nothing that the old one did not.

@@ -11,6 +11,10 @@ from gpustack_delivery.vocabulary.wire import format_time
 
 _LEAST_NOTICE_SECONDS: Final = 300.0
 _MOST_NOTICE_SECONDS: Final = 7 * 86400.0
+_RENEW: Final = (
+    "renew it, and set up a job that renews it regularly: without a valid credential nodes "
+    "cannot download, and the next check revokes the artifact"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,13 +43,17 @@ def with_warning(
     notice = min(max((expiry.at - expiry.seen_at) / 6, _LEAST_NOTICE_SECONDS), _MOST_NOTICE_SECONDS)
     if left > notice:
         return replace(status, conditions=others), left - notice
-    reason, verb = ("NotRenewed", "expires") if left > 0 else ("Expired", "expired")
-    message = f"the Secret's credential {verb} at {format_time(expiry.at)}; " + (
-        why
-        or "renew it, and set up a job that renews it regularly: without a valid credential nodes "
-        "cannot download, and the next check revokes the artifact"
-    )
+    if left > 0:
+        reason = "NotRenewed"
+        verb = "expires"
+        changes_in = left
+    else:
+        reason = "Expired"
+        verb = "expired"
+        changes_in = None
+    advice = why or _RENEW
+    message = f"the Secret's credential {verb} at {format_time(expiry.at)}; {advice}"
     warning = Condition(CREDENTIAL_EXPIRING, TRUE, reason, message)
     warning = replace(warning, observed_generation=status.observed_generation)
     conditions = assign(status.conditions, warning, now=now)
-    return replace(status, conditions=conditions), left if left > 0 else None
+    return replace(status, conditions=conditions), changes_in

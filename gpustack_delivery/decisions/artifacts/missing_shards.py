@@ -68,11 +68,12 @@ def describe_missing_shards(
     if missing:
         return f"the source lacks {_name_some(missing)}, which the model's index names: {_REMEDY}"
     # A shard that the patterns leave out may well be at the source.
-    return _describe_guess(list(filter(patterns.keeps, _find_gaps(patterns, sorted(unindexed)))))
+    gaps = _find_gaps(patterns, sorted(unindexed))
+    return _describe_guess([gap for gap in gaps if patterns.keeps(gap)])
 
 
 def guess_missing_shards(patterns: Patterns, paths: Sequence[str]) -> str:
-    """Name the first gap of each selected series that has no index; "" if there is none."""
+    """Warn of the first missing shard in each selected series without an index, or return ""."""
     indexes = filter(None, map(_INDEX.fullmatch, paths))
     indexed = {(_folder_of(index[0]), index["format"]) for index in indexes}
     unindexed = [path for path in paths if _kind_of(path) not in indexed]
@@ -82,7 +83,10 @@ def guess_missing_shards(patterns: Patterns, paths: Sequence[str]) -> str:
 def _find_gaps(patterns: Patterns, paths: Iterable[str]) -> list[str]:
     series = defaultdict(list)
     for path in paths:
-        if path.endswith(_WEIGHTS) and (shard := SHARD.fullmatch(path)):
+        if not path.endswith(_WEIGHTS):
+            continue
+        shard = SHARD.fullmatch(path)
+        if shard:
             series[shard.group("stem", "total", "format")].append(path)
     selected = (shards for shards in series.values() if any(map(patterns.keeps, shards)))
     return list(filter(None, map(first_gap, selected)))
@@ -95,7 +99,7 @@ def _describe_guess(gaps: Sequence[str]) -> str:
 
 
 def first_gap(paths: Iterable[str]) -> str:
-    """Return the first path that the numbers of one series skip; "" if they skip none."""
+    """Return the path of the first shard that is missing from a numbered series, or ""."""
     shards = {int(found["number"]): found for found in map(SHARD.fullmatch, paths) if found}
     if not shards:
         return ""

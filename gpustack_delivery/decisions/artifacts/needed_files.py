@@ -63,8 +63,10 @@ def describe_left_out(patterns: Patterns, paths: Sequence[str]) -> str:
         # tokenizer. But "*.bin" or "*.pt" is meant to select weights, even if it matches only a
         # trainer's state files.
         wanted = not patterns.allow or any(path.endswith((".bin", ".pt", ".pth")) for path in kept)
-        lost = list(filter(_is_weights, dropped)) if wanted else []
-        return f"the patterns leave out all weights: {_name(lost)}" if lost else ""
+        lost = list(filter(_is_weights, dropped))
+        if wanted and lost:
+            return f"the patterns leave out all weights: {_name(lost)}"
+        return ""
     needed = {*_parts(weights, dropped), *_triton_versions(kept, dropped)}
     if loaded := set(filter(_WEIGHTS.fullmatch, weights)):
         folders = {folder for path in loaded for folder in _folders_above(path)}

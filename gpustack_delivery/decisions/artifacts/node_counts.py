@@ -38,8 +38,9 @@ def count(entries: Iterable[ModelEntry]) -> NodeCounts:
 
 def progress_step(entry: ModelEntry) -> tuple[ModelState, int]:
     """Return what the counts depend on: the entry's state and its progress step."""
-    downloading = entry.state is ModelState.DOWNLOADING
-    return entry.state, int(_percent(entry)) // STEP_PERCENT if downloading else 0
+    if entry.state is not ModelState.DOWNLOADING:
+        return entry.state, 0
+    return entry.state, int(_percent(entry)) // STEP_PERCENT
 
 
 def _percent(entry: ModelEntry) -> float:

@@ -30,16 +30,20 @@ def files_to_prove(
         interval_seconds: the revalidation interval, or 0 if one permission covers all files.
     """
     ordered = sorted(files, key=lambda entry: -entry.size_bytes)
-    checked = status.resolved.last_validated_time if status.resolved else None
+    checked = status.last_validated_time
     if checked is None or not status.is_resolved:
         return ordered
     largest = ordered[:ALWAYS_READ]
     others = ordered[ALWAYS_READ:]
     if not interval_seconds:
         return largest
-    passed = now - checked if now >= checked else interval_seconds  # the clock was set back
-    return largest + [
-        entry
-        for number, entry in enumerate(others)
-        if (number / len(others) * interval_seconds - checked) % interval_seconds <= passed
-    ]
+    passed = now - checked
+    if passed < 0:  # the clock was set back
+        passed = interval_seconds
+    due = []
+    for number, entry in enumerate(others):
+        moment = number / len(others) * interval_seconds
+        due_after = (moment - checked) % interval_seconds
+        if due_after <= passed:
+            due.append(entry)
+    return largest + due

@@ -35,6 +35,7 @@ def refusal_delay(status: ArtifactStatus, refusal: StepFailure, now: float) -> f
 
     Rule: AR-REV-02.
     """
-    condition = find(status.conditions, DEGRADED if status.is_resolved else RESOLVED)
+    kind = DEGRADED if status.is_resolved else RESOLVED
+    condition = find(status.conditions, kind)
     began = condition.transition_time if condition else None
     return retry_delay(refusal, abs(now - (began or 0.0)))  # The clock may have been set back.

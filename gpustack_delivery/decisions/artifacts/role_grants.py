@@ -19,8 +19,9 @@ def bound_roles(username: str, bindings: Iterable[Mapping[str, Any]]) -> set[tup
     """Return the kind and name of each role that RoleBindings give to a user or to its groups."""
     own = {("User", username), ("Group", "system:authenticated")}
     if username.startswith(_ACCOUNT):
-        groups = "system:serviceaccounts", f"system:serviceaccounts:{username.split(':')[2]}"
-        own |= {("Group", group) for group in groups}
+        namespace = username.split(":")[2]
+        own.add(("Group", "system:serviceaccounts"))
+        own.add(("Group", f"system:serviceaccounts:{namespace}"))
     return {
         (binding["roleRef"]["kind"], binding["roleRef"]["name"])
         for binding in bindings
@@ -44,7 +45,7 @@ def is_granted(account: str, secret: str, roles: Iterable[Mapping[str, Any]]) ->
             return True
         all_accounts |= accounts
         all_secrets |= secrets
-    return (all_accounts, all_secrets) == ({account}, {secret})
+    return all_accounts == {account} and all_secrets == {secret}
 
 
 def _subjects(binding: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
@@ -58,11 +59,16 @@ def _subjects(binding: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
 
 def _names(role: Mapping[str, Any], verb: str, resources: set[str]) -> set[str]:
     """Return the names of the objects on which a role allows a verb; "*" means all objects."""
-    return {
-        name
-        for rule in role.get("rules") or ()
-        if {"", _ANY}.intersection(rule.get("apiGroups") or ())
-        and {*resources, _ANY}.intersection(rule.get("resources") or ())
-        and {verb, _ANY}.intersection(rule.get("verbs") or ())
-        for name in rule.get("resourceNames") or (_ANY,)
-    }
+    names = set[str]()
+    for rule in role.get("rules") or ():
+        has_group = _lists_any(rule, "apiGroups", {""})
+        has_resource = _lists_any(rule, "resources", resources)
+        has_verb = _lists_any(rule, "verbs", {verb})
+        if has_group and has_resource and has_verb:
+            names.update(rule.get("resourceNames") or (_ANY,))
+    return names
+
+
+def _lists_any(rule: Mapping[str, Any], field: str, wanted: set[str]) -> bool:
+    listed = rule.get(field) or ()
+    return _ANY in listed or not wanted.isdisjoint(listed)

@@ -30,7 +30,9 @@ def describe_unused(patterns: Patterns, paths: Sequence[str]) -> str:
     Ignore patterns are tested against all paths, whether allowed or not.
     """
     found = [*islice(_describe_each(patterns, paths), _MAX_REPORTED + 1)]
-    return "; ".join(found[:_MAX_REPORTED] + ["and more"] * (len(found) > _MAX_REPORTED))
+    if len(found) > _MAX_REPORTED:
+        found[-1] = "and more"
+    return "; ".join(found)
 
 
 def _describe_each(patterns: Patterns, paths: Sequence[str]) -> Iterator[str]:
@@ -56,8 +58,10 @@ def _describe(pattern: str, paths: Sequence[str], listed: Sequence[str]) -> str:
         if correction and all(_matches_any(one, some) for one in correction):
             return f"matches no file: perhaps write {' and '.join(map(quoted, correction))}"
     folded = pattern.casefold()
-    other_case = next((path for path in some if matches(folded, path.casefold())), "")
-    return "matches no file" + (f": case counts, as in {quoted(other_case)}" if other_case else "")
+    for path in some:
+        if matches(folded, path.casefold()):
+            return f"matches no file: case counts, as in {quoted(path)}"
+    return "matches no file"
 
 
 def _describe_missed_root(pattern: str, paths: Sequence[str], listed: Sequence[str]) -> str:
@@ -66,9 +70,9 @@ def _describe_missed_root(pattern: str, paths: Sequence[str], listed: Sequence[s
     if rest == pattern:
         return ""
     found = next((path for path in paths if "/" not in path and matches(rest, path)), "")
-    if any(matches(other, found) for other in listed):
+    if not found or any(matches(other, found) for other in listed):
         return ""
-    return f"misses {quoted(found)}, which is in no folder: add {quoted(rest)}" if found else ""
+    return f"misses {quoted(found)}, which is in no folder: add {quoted(rest)}"
 
 
 def _corrections(pattern: str) -> Iterator[Sequence[str]]:
@@ -99,7 +103,7 @@ def _hide_commas(braces: re.Match[str]) -> str:
 
 
 def _expand(pattern: str) -> list[str]:
-    """Write out the first braces of a pattern."""
+    """Expand the first `{a,b}` of a pattern, after `_hide_commas` has replaced its commas."""
     braces = _BRACES.search(pattern)
     if braces is None:
         return [pattern]

@@ -31,8 +31,9 @@ def last_use(used_at: float | None, published_at: float, now: float) -> float:
 
     The recorded use can be older than the publication if a damaged copy has been replaced.
     """
-    noted = published_at if used_at is None else used_at
-    return min(noted, published_at, key=lambda moment: _age(moment, now))
+    if used_at is None:
+        return published_at
+    return min(used_at, published_at, key=lambda moment: _age(moment, now))
 
 
 def choose_trees(
@@ -80,7 +81,7 @@ def why_kept(
 def choose_partials(
     requested_at: Mapping[str, float], *, downloading: Set[str], now: float
 ) -> set[str]:
-    """Return the digests whose partial no attempt writes and no mount has requested in 24 hours.
+    """Return the partial downloads that are not running and were last requested a day ago or more.
 
     A request in the future protects its partial: the clock is behind, and a Pod may still wait.
 

@@ -55,7 +55,10 @@ class Pace:
         return self._last[0] > 0
 
     def measure(self, read_bytes: int, seconds: float, excused_seconds: float) -> None:
-        """Record the totals since the request was sent. Excused time is not the connection's."""
+        """Record the bytes and the time since the request was sent.
+
+        `excused_seconds` is the part of that time spent on this node's limit, memory or disk.
+        """
         bytes_before, seconds_before, excused_before = self._last
         gained = read_bytes - bytes_before
         elapsed = seconds - seconds_before
@@ -79,8 +82,8 @@ class Pace:
         size_bytes = 0
         seconds = 0.0
         for gained, waited in self._steps:
-            size_bytes = size_bytes + gained
-            seconds = seconds + waited
+            size_bytes += gained
+            seconds += waited
             if seconds >= window_seconds:
                 return size_bytes / seconds
         return None

@@ -25,13 +25,18 @@ def expiry_of(secret: Mapping[str, str], token: Token | None) -> float | None:
     """Return when a Secret's credential expires, in seconds since the epoch; None if unknown."""
     claims = claims_of(token) if token else {}
     stated = (*map(secret.get, _KEYS), claims.get("exp"), claims.get("expiration"))
-    return next(filter(None, map(_seconds, stated)), None)
+    for value in stated:
+        seconds = _seconds(value)
+        if seconds is not None:
+            return seconds
+    return None
 
 
 def claims_of(token: Token) -> Mapping[str, object]:
     """Return the claims of a JWT (ACR, MinIO) or of base64-encoded JSON (ECR), or else {}."""
-    text = token.parts()[-1].reveal()
-    payload = text.split(".")[1] if text.count(".") == 2 else text
+    payload = token.parts()[-1].reveal()
+    if payload.count(".") == 2:
+        payload = payload.split(".")[1]
     try:
         claims = json.loads(base64.urlsafe_b64decode(f"{payload}=="))
     except (ValueError, RecursionError):
@@ -43,5 +48,6 @@ def _seconds(stated: object) -> float | None:
     text = str(stated).strip()
     with suppress(ValueError, OverflowError):
         seconds = int(text) if text.isdecimal() else int(parse_time(text))
-        return float(seconds) if seconds in _SECONDS else None
+        if seconds in _SECONDS:
+            return float(seconds)
     return None

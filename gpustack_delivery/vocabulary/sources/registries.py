@@ -27,7 +27,12 @@ def read_address(member: Mapping[str, Any]) -> tuple[str, str | None]:
     name, at, digest = member.get("reference", "").partition("@")
     above, slash, last = name.rpartition("/")
     last, colon, tag = last.partition(":")
-    return f"{above}{slash}{last}", digest if at else tag if colon else None
+    repository = f"{above}{slash}{last}"
+    if at:
+        return repository, digest
+    if colon:
+        return repository, tag
+    return repository, None
 
 
 def address_problems(member: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
@@ -67,7 +72,8 @@ def _parse_login(secret: Mapping[str, str], repository: str) -> Token | None:
         user, _, password = base64.b64decode(entry["auth"]).decode().partition(":")
     # `az acr login` stores its token as `identitytoken`, and ACR also accepts it as a password.
     password = password or entry.get("identitytoken") or ""
-    user, password = (text.removeprefix(_BYTE_ORDER_MARK).strip() for text in (user, password))
+    user = user.removeprefix(_BYTE_ORDER_MARK).strip()
+    password = password.removeprefix(_BYTE_ORDER_MARK).strip()
     # The password may have many lines: Google's is a whole key file.
     return Token(f"{user}\n{password}") if user and password and "\n" not in user else None
 

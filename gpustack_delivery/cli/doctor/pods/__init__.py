@@ -47,10 +47,10 @@ def check_pods(objects: ClusterObjects, now: float) -> Iterator[Problem | str]:
 
 
 def _line(objects: ClusterObjects, diagnosis: Diagnosis, pods: Sequence[Json]) -> Problem | str:
-    names = [
-        full_name(pod) + (f" on {pod['spec'].get('nodeName')}" if diagnosis.ours else "")
-        for pod in pods
-    ]
+    if diagnosis.ours:
+        names = [f"{full_name(pod)} on {pod['spec'].get('nodeName')}" for pod in pods]
+    else:
+        names = [full_name(pod) for pod in pods]
     message = f"{count(len(pods), 'Pod')} {diagnosis.verb} ({named(names)}): {diagnosis.why}"
     if not diagnosis.remedy:
         return message

@@ -117,7 +117,7 @@ def _of_start_error(pod: Json, container: Json, error: str) -> Diagnosis:
 
 
 def _missing_sub_paths(models: list[Json], error: str) -> list[str]:
-    """Return the candidates: kubelet names only the volume, which may be mounted several times."""
+    """Return every subPath of the volume in kubelet's error, which does not say which failed."""
     found = _NO_SUB_PATH.search(error)
     return [
         f"{field} {mount[field]!r}"

@@ -89,9 +89,12 @@ def _is_unlisted(
 
 def _mounted_digest(objects: ClusterObjects, pod: Json, volume: VolumeAttributes) -> str:
     """Return the digest that a volume referred to when it was mounted; "" if that is unknown."""
-    if volume.digest or (artifact := artifact_of(objects, pod, volume)) is None:
+    if volume.digest:
         return volume.digest
-    return artifact.status.digest if resolved_at(artifact) <= mounted_at(pod) else ""
+    artifact = artifact_of(objects, pod, volume)
+    if artifact is None or resolved_at(artifact) > mounted_at(pod):
+        return ""
+    return artifact.status.digest
 
 
 def _is_intact(objects: ClusterObjects, node: str, digest: str) -> bool:

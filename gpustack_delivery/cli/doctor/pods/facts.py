@@ -66,5 +66,9 @@ def artifact_of(
 
 def resolved_at(artifact: ModelArtifact | None) -> float:
     """Return when an artifact's Resolved condition last changed, or 0."""
-    resolved = find(artifact.status.conditions, RESOLVED) if artifact else None
-    return (resolved.transition_time if resolved else None) or 0.0
+    if artifact is None:
+        return 0.0
+    resolved = find(artifact.status.conditions, RESOLVED)
+    if resolved is None:
+        return 0.0
+    return resolved.transition_time or 0.0

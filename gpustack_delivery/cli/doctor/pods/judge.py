@@ -85,16 +85,28 @@ class Judge:
     def diagnose(self, pod: Json) -> list[Diagnosis]:
         """Return a Pod's diagnoses; there is at least one if it has a model and is yet to run."""
         volumes = list(used_model_volumes(pod))
-        if (due := optional_time(pod["metadata"].get("deletionTimestamp"))) is not None:
-            return [self._of_ending(pod)] if volumes and self._now - due > GRACE_SECONDS else []
+        due = optional_time(pod["metadata"].get("deletionTimestamp"))
+        if due is None:
+            return self._of_undeleted(pod, volumes)
+        if volumes and self._now - due > GRACE_SECONDS:
+            return [self._of_ending(pod)]
+        return []
+
+    def _of_undeleted(self, pod: Json, volumes: Sequence[VolumeAttributes]) -> list[Diagnosis]:
+        is_mounted = volumes_are_mounted(pod) and not lost_its_sandbox(pod)
+        if not volumes and (has_ended(pod) or is_mounted):
+            return []
         if has_ended(pod):
-            return self._of_ended(pod) if volumes else []
+            return self._of_ended(pod)
         if volumes and pod["spec"].get("nodeName") in self._objects.down:
             # Nothing updates the Pod's status or its Events any more.
             verb = "may have stopped" if phase(pod) == "Running" else CANNOT_START
             return [_on_a_node_that_is_down(verb)]
-        if volumes_are_mounted(pod) and not lost_its_sandbox(pod):
-            return list(filter(None, self._of_mounted(pod, volumes))) if volumes else []
+        if is_mounted:
+            return list(filter(None, self._of_mounted(pod, volumes)))
+        return self._of_unmounted(pod, volumes)
+
+    def _of_unmounted(self, pod: Json, volumes: Sequence[VolumeAttributes]) -> list[Diagnosis]:
         known = [Diagnosis(CANNOT_START, one.why, one.remedy) for one in self._others.of(pod)]
         known += filter(None, (self._of_waiting(pod, volume) for volume in volumes))
         if known or not volumes:
@@ -104,7 +116,7 @@ class Judge:
         return [failing or self._of_events(pod, volumes, since=scheduled_at(pod))]
 
     def _node_first(self, pod: Json, symptom: Diagnosis) -> Diagnosis:
-        """Put the trouble of a Pod's node, if it has any, before a symptom that it may cause."""
+        """If the Pod's node is down or short of disk, name that as the symptom's likely cause."""
         if trouble := self._objects.troubles.get(pod["spec"].get("nodeName", "")):
             why = f"{trouble}; that may explain this: {symptom.why}"
             return Diagnosis(symptom.verb, why, _SEE_THE_NODE, ours=True)
@@ -232,7 +244,8 @@ class Judge:
             why = scheduled.get("message") or _words(event)
             remedy = "unless a node is being added or freed for it, correct that; for details"
             return Diagnosis(CANNOT_START, why, remedy, step=Step.DESCRIBE)
-        found = self._node_first(pod, _quote(event) if harmless else _of_event(pod, event))
+        symptom = _quote(event) if harmless else _of_event(pod, event)
+        found = self._node_first(pod, symptom)
         if is_new and found.ours:
             remedy = "that may pass by itself, so look again in a minute"
             return Diagnosis(f"{CANNOT_START} yet", _words(event), remedy)
@@ -248,9 +261,10 @@ class Judge:
 
     def _downloads(self, pod: Json, volume: VolumeAttributes) -> bool:
         artifact = artifact_of(self._objects, pod, volume)
-        node = pod["spec"].get("nodeName", "")
-        entry = artifact and self._objects.entry(node, artifact.status.digest)
-        return bool(entry and entry.state is ModelState.DOWNLOADING)
+        if artifact is None:
+            return False
+        entry = self._objects.entry(pod["spec"].get("nodeName", ""), artifact.status.digest)
+        return entry is not None and entry.state is ModelState.DOWNLOADING
 
     def _events(self, pod: Json) -> list[Json]:
         metadata = pod["metadata"]
@@ -277,7 +291,7 @@ def _end_refusal(volume: VolumeAttributes, artifact: ModelArtifact | None) -> st
 
 
 def _of_event(pod: Json, event: Json) -> Diagnosis:
-    """Explain the Event of a Pod whose volumes the API server's artifacts would allow."""
+    """Diagnose a Pod from an Event, given that its volumes match their resolved artifacts."""
     said = MountEvent.of(event.get("message", ""))
     if said.volume not in model_volume_names(pod):
         return _quote(event)
