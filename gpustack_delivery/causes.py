@@ -155,7 +155,9 @@ def denial(
 
 def remedy(cause: Cause | None, reader: Reader) -> str:
     """Return what to do about a cause; "" without one."""
-    return "" if cause is None else _REMEDIES[cause].format_map(asdict(reader))
+    if cause is None:
+        return ""
+    return _REMEDIES[cause].format_map(asdict(reader))
 
 
 def with_remedy(message: str, cause: Cause | None, reader: Reader) -> str:

@@ -179,7 +179,9 @@ class HubFault(Fault):
 
     def with_host(self) -> str:
         """Return the message with the host, for a reader who owns the source."""
-        return f"asking {self.host}: {self}" if self.host else str(self)
+        if self.host:
+            return f"asking {self.host}: {self}"
+        return str(self)
 
     def __init__(
         self,

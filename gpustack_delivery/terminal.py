@@ -158,7 +158,10 @@ class Progress:
 
     def show(self, done_bytes: int, total_bytes: int) -> None:
         """Update the line."""
-        percent = 100 * done_bytes / total_bytes if total_bytes else 100.0
+        if total_bytes:
+            percent = 100 * done_bytes / total_bytes
+        else:
+            percent = 100.0
         self._write(f"{self._label} {percent:.1f} % of {total_bytes / 2**30:.1f} GiB")
 
     def _write(self, text: str) -> None:

@@ -34,7 +34,9 @@ def commit_suffix(package: Path, release: str) -> str:
         commit = _resolve(common, commit.removeprefix("ref: "))
     if not re.fullmatch("[0-9a-f]{40,}", commit):
         return "+unknown"
-    return "" if commit == _resolve(common, f"refs/tags/v{release}") else f"+g{commit[:7]}"
+    if commit == _resolve(common, f"refs/tags/v{release}"):
+        return ""
+    return f"+g{commit[:7]}"
 
 
 def _resolve(git: Path, reference: str) -> str:

@@ -113,11 +113,13 @@ def _of_folder(folder: Path, patterns: Patterns) -> dict[str, str]:
             if read_pointer(folder / path):
                 raise ConfigurationFault(f"{path!r} is only a Git LFS pointer: run `git lfs pull`")
             sizes[path] = (folder / path).stat().st_size
-    if links := [path for path in sizes if is_symlink(folder / path)]:
+    links = [path for path in sizes if is_symlink(folder / path)]
+    if links:
         warn(f"the upload must follow the symbolic links {name_some(links)}, as --copy-links")
-    if programs := [
+    programs = [
         path for path in sizes if path.endswith(".sh") and os.access(folder / path, os.X_OK)
-    ]:
+    ]
+    if programs:
         warn(f"no mounted file is executable, so neither is {name_some(programs)}")
     warn(describe_omitted(dict.fromkeys(_empty_folders(folder), Omission.EMPTY_FOLDER)))
 
@@ -142,8 +144,10 @@ def _of_bucket(found: UrlSource, ca_pem: str, patterns: Patterns) -> dict[str, s
     with closing(Http(ca_pem=ca_pem, slow_servers=SlowServers(patient=True))) as http:
         bucket = Buckets(found.access.s3_endpoints, http).open(found.source.repository, found.token)
         objects, omitted = bucket.listing(lambda _path: True, patterns)
-        if not objects and (hint := bucket.object_hint()):
-            raise ConfigurationFault(hint)
+        if not objects:
+            hint = bucket.object_hint()
+            if hint:
+                raise ConfigurationFault(hint)
         warn(describe_omitted(omitted))
         skipped = {path for path in objects if is_client_file(path, HubKind.S3)}
         paths = _select([path for path in objects if path not in skipped], skipped, patterns)
@@ -157,7 +161,8 @@ def _of_bucket(found: UrlSource, ca_pem: str, patterns: Patterns) -> dict[str, s
 
 
 def _select(paths: Sequence[str], skipped: Iterable[str], patterns: Patterns) -> list[str]:
-    if names := name_some(path for path in skipped if patterns.keeps(path)):
+    names = name_some(path for path in skipped if patterns.keeps(path))
+    if names:
         warn(f"left out, because a download or upload tool created them: {names}")
     warn(describe_patterns(patterns, paths))
     return [path for path in paths if patterns.keeps(path) and path not in CHECKSUM_FILES]

@@ -51,7 +51,8 @@ def open_cluster(args: argparse.Namespace) -> tuple[KubeClient, str]:
 
 def kubeconfig_of(args: argparse.Namespace) -> str:
     """Return the kubeconfig's path; "" means the Pod's service account."""
-    if named := args.kubeconfig or os.environ.get("KUBECONFIG", ""):
+    named = args.kubeconfig or os.environ.get("KUBECONFIG", "")
+    if named:
         return named
     home = Path.home() / ".kube" / "config"
     if exists(SERVICE_ACCOUNT, if_unknown=False) or not exists(home, if_unknown=True):

@@ -159,7 +159,8 @@ def _watermarks_and_pins(args: argparse.Namespace, disk: Disk) -> tuple[Watermar
 
 
 def _node_spec(args: argparse.Namespace) -> NodeStoreSpec:
-    if problem := object_name_problem(args.node_name):
+    problem = object_name_problem(args.node_name)
+    if problem:
         raise ConfigurationFault(f"--node-name {problem}: {args.node_name!r}")
     kube = connect(kubeconfig_of(args))
     try:

@@ -81,18 +81,23 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(args: argparse.Namespace) -> int:
     """Print the list; what the caller may not see is noted on standard error."""
     kube, namespace = open_cluster(args)
-    namespace = "" if args.all_namespaces else namespace
+    if args.all_namespaces:
+        namespace = ""
     with closing(kube):
         artifacts = _artifacts(kube, namespace)
         stores = _visible(kube, NODE_MODEL_STORES, namespace)
         prefetches = _visible(kube, MODEL_PREFETCHES, namespace)
         pods = _visible(kube, PODS, namespace)
-        nodes = None if stores is None else [NodeModelStore.from_wire(one) for one in stores]
+        nodes = None
+        if stores is not None:
+            nodes = [NodeModelStore.from_wire(one) for one in stores]
         out = _out_of_service(kube, nodes) if nodes else set()
         others = OtherVolumes(kube)
         if pods:
             pods = [_with_misfits(pod, others) for pod in pods]
-    pins = None if prefetches is None else [ModelPrefetch.from_wire(one) for one in prefetches]
+    pins = None
+    if prefetches is not None:
+        pins = [ModelPrefetch.from_wire(one) for one in prefetches]
     models = by_model(artifacts, nodes, pins, pods, whole_cluster=not namespace, out_of_service=out)
     if args.output not in {"json", "yaml"}:
         _write_tables(args, namespace, models, nodes or (), pods_hidden=pods is None)
@@ -100,7 +105,8 @@ def run(args: argparse.Namespace) -> int:
         write_data(_nodes_data(models, nodes), args.output)
     else:
         write_data([_model_data(model) for model in models], args.output)
-    if stale := sorted({copy.node for one in models for copy in one.copies or () if copy.stale}):
+    stale = sorted({copy.node for one in models for copy in one.copies or () if copy.stale})
+    if stale:
         _note(f"Not counted, because the node or its plugin is not ready: {abbreviate(stale)}.")
     return 0
 
@@ -158,7 +164,10 @@ def _artifacts(kube: Kube, namespace: str) -> list[ModelArtifact]:
     try:
         return [ModelArtifact.from_wire(one) for one in list_all(kube, MODEL_ARTIFACTS, namespace)]
     except Forbidden:
-        where = f"the namespace {namespace}" if namespace else "all namespaces"
+        if namespace:
+            where = f"the namespace {namespace}"
+        else:
+            where = "all namespaces"
         message = f"you may not list ModelArtifacts in {where}: name one of yours with -n"
         raise ApiFault(message) from None
     except NotFound:
@@ -215,7 +224,9 @@ class _Tables:
 
         A pipe and `-o wide` have no width, so they get the first layout.
         """
-        width = 0 if self.wide else shutil.get_terminal_size((0, 0)).columns
+        width = 0
+        if not self.wide:
+            width = shutil.get_terminal_size((0, 0)).columns
         named = rows_of(self)
         counted = rows_of(replace(self, counted=True))
         heading = group if group in named[0] else ""
@@ -261,7 +272,9 @@ class _Tables:
         for one in copies:
             names = [model.artifact.metadata for model in one.models if model.artifact]
             artifacts = [self._name(each.namespace, each.name) for each in names]
-            pods = None if pods_hidden else [self._name(p.namespace, p.name) for p in one.pods]
+            pods = None
+            if not pods_hidden:
+                pods = [self._name(p.namespace, p.name) for p in one.pods]
             pinned = _pinned(one.copy)
             row = {"NODE": one.node, **self._identity(one.models[0]), "STATE": _state(one)}
             row |= {"PINNED": pinned, "ARTIFACTS": self._list(artifacts), "PODS": self._list(pods)}
@@ -298,7 +311,10 @@ class _Tables:
         row = {"MODEL": source or model.digest[:19] or _NONE, "REVISION": revision or _NONE}
         if self.wide:
             row["DIGEST"] = model.digest or _NONE
-        row["SIZE"] = format_size(model.size_bytes) if model.size_bytes else _NONE
+        if model.size_bytes:
+            row["SIZE"] = format_size(model.size_bytes)
+        else:
+            row["SIZE"] = _NONE
         return row
 
     def _nodes(self, model: ListedModel) -> str:
@@ -307,7 +323,9 @@ class _Tables:
         return self._list([one.node for one in model.copies if one.state == ModelState.READY])
 
     def _name(self, namespace: str, name: str) -> str:
-        return f"{namespace}/{name}" if self.whole_cluster else name
+        if self.whole_cluster:
+            return f"{namespace}/{name}"
+        return name
 
     def _list(self, items: Sequence[str] | None) -> str:
         if items is None:
@@ -330,7 +348,9 @@ def _state(row: ListedCopy) -> str:
     entry = row.copy.entry
     if entry.state is ModelState.DOWNLOADING and entry.size_bytes:
         return f"{row.state} {100 * entry.downloaded_bytes // entry.size_bytes}%"
-    return f"{row.state}: {entry.reason}" if entry.reason else row.state
+    if entry.reason:
+        return f"{row.state}: {entry.reason}"
+    return row.state
 
 
 def _commit(model: ListedModel) -> str:
@@ -352,7 +372,9 @@ def _copy_data(copy: NodeCopy) -> Json:
 
 
 def _pods_data(pods: Sequence[PodUse] | None) -> list[Json] | None:
-    return None if pods is None else [asdict(pod) for pod in pods]
+    if pods is None:
+        return None
+    return [asdict(pod) for pod in pods]
 
 
 def _name_data(model: ListedModel) -> Json:
@@ -390,6 +412,8 @@ def _nodes_data(
         if row.copy:
             data |= _copy_data(row.copy)
         data["artifacts"] = [_name_data(model) for model in row.models if model.artifact]
-        data["pods"] = None if first.pods is None else _pods_data(row.pods)
+        data["pods"] = None
+        if first.pods is not None:
+            data["pods"] = _pods_data(row.pods)
         nodes.setdefault(row.node, {"capacity": None, "models": []})["models"].append(data)
     return [{"node": name} | nodes[name] for name in sorted(nodes)]

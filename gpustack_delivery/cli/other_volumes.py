@@ -59,11 +59,15 @@ class OtherVolumes:
         """Yield the volumes that cannot mount, for a Pod that is still waiting for them."""
         for volume in pod["spec"].get("volumes") or ():
             with suppress(Forbidden):
-                if misfit := _other_driver(volume) or self._of_claim(pod["metadata"], volume):
+                misfit = _other_driver(volume) or self._of_claim(pod["metadata"], volume)
+                if misfit:
                     yield misfit
 
     def _of_claim(self, pod: Json, volume: Json) -> Misfit | None:
-        name = f"{pod['name']}-{volume['name']}" if "ephemeral" in volume else claim_name(volume)
+        if "ephemeral" in volume:
+            name = f"{pod['name']}-{volume['name']}"
+        else:
+            name = claim_name(volume)
         meant = claimed(volume)
         if not (name and (meant or self._volumes or self._classes)):
             return None
@@ -73,9 +77,12 @@ class OtherVolumes:
             remedy = "with podWebhook.claims=true and its webhook registered, recreate the Pod"
             if pod["namespace"] in {"kube-system", "kube-node-lease"}:
                 remedy = "the webhook skips this namespace, so give the Pod the inline volume"
-            return Misfit(meant.artifact, why, remedy) if meant else None
+            if not meant:
+                return None
+            return Misfit(meant.artifact, why, remedy)
         spec = claim["spec"]
-        if found := self._volumes.get(spec.get("volumeName", "")):
+        found = self._volumes.get(spec.get("volumeName", ""))
+        if found:
             wanted = read_attributes(found["spec"]["csi"].get("volumeAttributes") or {})
             what = f"the PersistentVolume {spec['volumeName']}"
         elif spec.get("storageClassName") in self._classes:

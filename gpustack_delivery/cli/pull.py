@@ -219,7 +219,8 @@ def _choose_files(
     the folder of `--reuse`.
     """
     digest = args.expected_digest
-    if known := recall(folder, request):
+    known = recall(folder, request)
+    if known:
         commit, manifest = known
         if digest == manifest.digest or (not digest and _names_commit(args.source, commit)):
             return known
@@ -330,7 +331,8 @@ class _Download:
         for entry in ingest.missing():
             with suppress(OSError):  # a file that cannot be read is downloaded
                 if is_file(folder / entry.path):
-                    if (now := self._clock.monotonic()) >= show_at:
+                    now = self._clock.monotonic()
+                    if now >= show_at:
                         show_at = now + _SHOW_SECONDS
                         self.show(Stage.WAITING, text, ingest.held_bytes(), total_bytes)
                     copy_if_matching(folder / entry.path, entry, ingest, self._hashing)
@@ -389,7 +391,8 @@ def _folder(text: str, *, medium: bool) -> Path:
             raise ConfigurationFault(
                 f"{text!r} is a URL: pull into a local folder, and upload that"
             )
-        if is_file(layout := folder / "layout") and layout.read_bytes() == LAYOUT:
+        layout = folder / "layout"
+        if is_file(layout) and layout.read_bytes() == LAYOUT:
             raise ConfigurationFault(
                 f"{text!r} is the plugin's cache: pull with --medium elsewhere, and import that"
             )

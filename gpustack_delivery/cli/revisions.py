@@ -118,7 +118,9 @@ def add_pattern_arguments(parser: argparse.ArgumentParser) -> None:
 
 def hub_kind(args: argparse.Namespace) -> HubKind:
     """Return the hub of `--hub`."""
-    return _HUBS[args.hub] if args.hub else HubKind.HUGGING_FACE
+    if args.hub:
+        return _HUBS[args.hub]
+    return HubKind.HUGGING_FACE
 
 
 def patterns_of(args: argparse.Namespace) -> Patterns:
@@ -178,7 +180,8 @@ def select(
     args: argparse.Namespace, entries: Sequence[ManifestEntry], paths: Sequence[str]
 ) -> Manifest:
     """Return the manifest of the selected files, and warn if the patterns look wrong."""
-    if unused := describe_patterns(patterns_of(args), paths):
+    unused = describe_patterns(patterns_of(args), paths)
+    if unused:
         sys.stderr.write(f"{one_line(unused)}\n")
     if not entries:
         raise ConfigurationFault(f"{args.source!r} holds no file that the patterns keep")

@@ -49,7 +49,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace) -> int:
     """Print the volume, by default as YAML."""
-    if problem := object_name_problem(args.artifact):
+    problem = object_name_problem(args.artifact)
+    if problem:
         raise ConfigurationFault(f"ARTIFACT {problem}")
     if not _LABEL.fullmatch(args.name):
         raise ConfigurationFault(

@@ -62,7 +62,8 @@ def _read_entry(entry: str, options: Mapping[str, str]) -> NamedEndpoint:
     name = ""
     if url.count("=") == 1:
         name, url = url.split("=")
-    if problem := endpoint_problem(url):
+    problem = endpoint_problem(url)
+    if problem:
         raise ValueError(problem)
     parts = urlsplit(url)
     if parts.path.strip("/"):

@@ -155,7 +155,10 @@ def judge_node(evidence: NodeEvidence, now: float) -> NodeHealth:
     period keeps a rollout from changing any status.
     """
     store = evidence.store
-    health = judge_store(store) if store else NodeHealth(NodeState.NOT_REPORTING, _NO_STORE)
+    if store:
+        health = judge_store(store)
+    else:
+        health = NodeHealth(NodeState.NOT_REPORTING, _NO_STORE)
     if health.since is None:
         health = replace(health, since=evidence.joined_at)
     outage = _outage(evidence)
@@ -212,7 +215,9 @@ def _outage(evidence: NodeEvidence) -> str:
     if unready_plugins(evidence.plugins or ()):
         return PLUGIN_UNREADY
     sees_all = None not in (evidence.node_ready, evidence.registered, evidence.plugins)
-    return _stored_outage(evidence.store, sees_all=sees_all) if evidence.store else ""
+    if not evidence.store:
+        return ""
+    return _stored_outage(evidence.store, sees_all=sees_all)
 
 
 def _stored_outage(store: NodeModelStore, *, sees_all: bool) -> str:

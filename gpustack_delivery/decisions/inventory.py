@@ -52,7 +52,9 @@ class NodeCopy:
     @property
     def state(self) -> str:
         """Return the state that the node has reported, unless that report is stale."""
-        return "Unknown" if self.stale else self.entry.state.value
+        if self.stale:
+            return "Unknown"
+        return self.entry.state.value
 
 
 @dataclass(slots=True)
@@ -71,7 +73,9 @@ class ListedModel:
     @property
     def size_bytes(self) -> int:
         """Return the size, 0 if unknown. For an unconfirmed expected digest, only nodes know it."""
-        resolved = self.artifact.status.resolved if self.artifact else None
+        resolved = None
+        if self.artifact:
+            resolved = self.artifact.status.resolved
         if resolved and resolved.size_bytes:
             return resolved.size_bytes
         return max((copy.entry.size_bytes for copy in self.copies or ()), default=0)
@@ -80,7 +84,9 @@ class ListedModel:
     def counts(self) -> NodeCounts:
         """Return the node counts; from the artifact's status if the caller may not list nodes."""
         if self.copies is None:
-            return self.artifact.status.nodes if self.artifact else NodeCounts()
+            if self.artifact:
+                return self.artifact.status.nodes
+            return NodeCounts()
         states = [copy.state for copy in self.copies]
         return NodeCounts(
             ready=states.count(ModelState.READY),
@@ -96,7 +102,9 @@ class ListedModel:
         status = self.artifact.status
         if not status.is_resolved:
             condition = find(status.conditions, RESOLVED)
-            return condition.reason if condition else "Resolving"
+            if condition:
+                return condition.reason
+            return "Resolving"
         if holds(status.conditions, DEGRADED):
             return DEGRADED
         return _summarize(self.counts)
@@ -131,7 +139,9 @@ class ListedCopy:
             return self.copy.state
         if any(pod.mounted for pod in self.pods):
             return ModelState.READY.value
-        return "Unknown" if self.models[0].copies is None else "Absent"
+        if self.models[0].copies is None:
+            return "Unknown"
+        return "Absent"
 
 
 def by_model(
@@ -260,7 +270,10 @@ def _references(
 ) -> Iterator[tuple[str, str]]:
     """Yield the artifact of each of a Pod's volumes, with the digest if the volume states it."""
     # A waiting Pod is listed under every model that it names, even in a volume that cannot work.
-    ours = used_model_volumes(pod) if volumes_are_mounted(pod) else model_volumes(pod)
+    if volumes_are_mounted(pod):
+        ours = used_model_volumes(pod)
+    else:
+        ours = model_volumes(pod)
     yield from ((volume.artifact, volume.digest) for volume in ours)
     for volume in pod["spec"].get("volumes") or ():
         claim = (volume.get("persistentVolumeClaim") or {}).get("claimName")

@@ -73,7 +73,9 @@ class StoredSettings:
     @classmethod
     def from_wire(cls, secret: Mapping[str, Any] | None) -> Self:
         """Read the Secret, which is None if it does not exist."""
-        uid = secret["metadata"].get("uid", "") if secret else ""
+        uid = ""
+        if secret:
+            uid = secret["metadata"].get("uid", "")
         return cls(uid, settings.read_secret(secret), frozenset(_annotations(secret, _RESET)))
 
 
@@ -179,7 +181,9 @@ def in_force(
     """
     # A new seed can cross a saved watermark, and 0.2.0 saved a placeholder for a bad policy.
     last_valid = _rolled_back(copy.values, check(effective(copy.values, environment)), {})
-    lost = _lost(stored, replace(copy, values=last_valid), environment) if copy.exists else {}
+    lost = {}
+    if copy.exists:
+        lost = _lost(stored, replace(copy, values=last_valid), environment)
     wanted = {**lost, **stored.values}
     faults = check(effective(wanted, environment))
     valid = _rolled_back(wanted, faults, last_valid)
@@ -208,12 +212,17 @@ def in_force(
 
 def group_of(name: str) -> tuple[str, ...]:
     """Return the Settings that are checked against each other, so they must be reset at once."""
-    return _WATERMARKS if name in _WATERMARKS else (name,)
+    if name in _WATERMARKS:
+        return _WATERMARKS
+    return (name,)
 
 
 def falls_back_with(name: str) -> tuple[str, ...]:
     """Return the Settings that keep their last valid values while this one is invalid."""
-    return next((pair for pair in _PAIRS if name in pair), (name,))
+    for pair in _PAIRS:
+        if name in pair:
+            return pair
+    return (name,)
 
 
 def _exposed_sources(

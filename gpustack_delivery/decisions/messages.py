@@ -17,7 +17,9 @@ def abbreviate(
 ) -> str:
     """Join the first items and count the rest: `a, b, c and 2 more`."""
     shown = separator.join(items[:limit])
-    return shown + rest.format(len(items) - limit) if len(items) > limit else shown
+    if len(items) > limit:
+        return shown + rest.format(len(items) - limit)
+    return shown
 
 
 def quoted(text: str) -> str:

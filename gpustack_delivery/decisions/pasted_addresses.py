@@ -114,19 +114,23 @@ def read_pasted(text: str) -> PastedAddress | None:
     plain = normalize("NFKC", text).translate(_TYPOGRAPHY).strip(PUNCTUATION)
     plain = _read_words(address, re.sub(r"\s*/\s*", "/", plain))
     plain, _, query = plain.partition("#")[0].partition("?")
-    if cached := _CACHE.fullmatch(plain):
+    cached = _CACHE.fullmatch(plain)
+    if cached:
         address.repository = cached["name"].replace("--", "/")
         _read_revision_and_path(address, cached["rest"] or "")
     else:
         _read_url(address, plain)
     _read_query(address, query)
     is_printable = f"{address.revision}{address.server}".isprintable()
-    return address if is_repository(address.repository) and is_printable else None
+    if is_repository(address.repository) and is_printable:
+        return address
+    return None
 
 
 def _read_words(address: PastedAddress, text: str) -> str:
     """Return the word of a command that names the model, and take the revision from its flags."""
-    if flag := _REVISION_FLAG.search(text):
+    flag = _REVISION_FLAG.search(text)
+    if flag:
         address.revision = flag[1]
         text = text.replace(flag[0], "")
     words = text.split()
@@ -135,7 +139,9 @@ def _read_words(address: PastedAddress, text: str) -> str:
         if words[before - 1].endswith("-dir"):  # a local folder, as after --local-dir
             return ""
         has_more = len(words) > before + 1 or any(word[0] == "-" for word in words[:before])
-        text = words[before].strip(PUNCTUATION) if words[before:] else ""
+        text = ""
+        if words[before:]:
+            text = words[before].strip(PUNCTUATION)
     else:
         text, dash, _ = text.partition(" -")
         has_more = bool(dash)
@@ -153,8 +159,7 @@ def _read_url(address: PastedAddress, text: str) -> None:
     parts = text.split("/")
     if parts[0] in _NON_MODELS:
         return
-    has_owner = len(parts) < 2 or parts[1] not in _FILE_PAGES | {"tree", "commit"}
-    end = 2 if has_owner and not re.search("[@:]", parts[0]) else 1
+    end = _name_length(parts)
     name, at, revision = "/".join(parts[:end]).partition("@")
     name, _, tag = name.partition(":")
     rest = parts[end:]
@@ -181,11 +186,23 @@ def _read_url(address: PastedAddress, text: str) -> None:
     address.repository = name.removesuffix(".git")
 
 
+def _name_length(parts: list[str]) -> int:
+    """Return how many segments of a path name the repository: 1 for NAME, or 2 for OWNER/NAME."""
+    if re.search("[@:]", parts[0]):
+        return 1
+    if len(parts) > 1 and parts[1] in _FILE_PAGES | {"tree", "commit"}:
+        return 1
+    return 2
+
+
 def _read_site(address: PastedAddress, site: re.Match[str]) -> None:
     host = (site["host"] or site["bare"] or "").lower()
     if site["scheme"] or host in PUBLIC_HUBS:
         is_model_scope = re.search("^ms$|modelscope", (site["scheme"] or host).lower())
-        address.hub = HubKind.MODEL_SCOPE if is_model_scope else HubKind.HUGGING_FACE
+        if is_model_scope:
+            address.hub = HubKind.MODEL_SCOPE
+        else:
+            address.hub = HubKind.HUGGING_FACE
     # ModelScope's international site has other repositories than the default one.
     if host and (host not in PUBLIC_HUBS or host.endswith(".ai")):
         address.server = PUBLIC_HUBS.get(host, f"{(site['web'] or 'https').lower()}://{host}")
@@ -249,4 +266,6 @@ def _select(address: PastedAddress, what: str, pattern: str) -> None:
 
 
 def _describe_left_out(parts: list[str]) -> str:
-    return f"; that leaves out {', and '.join(parts)}" if parts else ""
+    if not parts:
+        return ""
+    return f"; that leaves out {', and '.join(parts)}"

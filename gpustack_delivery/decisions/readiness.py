@@ -36,7 +36,7 @@ _ANY_KUBELET: Final = KubeletDirectory(PurePosixPath("/kubelet"), PurePosixPath(
 
 
 class Stage(Enum):
-    """An object's readiness; HOPELESS means that waiting longer will not help."""
+    """An object's readiness; FAILED means that waiting longer will not help."""
 
     WAITING = auto()
     READY = auto()
@@ -142,7 +142,8 @@ def of_prefetch(prefetch: prefetches.ModelPrefetch) -> Readiness:
     if holds(status.conditions, prefetches.AVAILABLE):
         return Readiness(Stage.READY, text)
     for kind in (prefetches.DEGRADED, prefetches.LAPSED):
-        if (condition := find(status.conditions, kind)) and condition.status == TRUE:
+        condition = find(status.conditions, kind)
+        if condition and condition.status == TRUE:
             return Readiness(Stage.WAITING, f"{text}; {_words(condition)}")
     progressing = find(status.conditions, prefetches.PROGRESSING)
     if progressing is not None and progressing.status != TRUE:

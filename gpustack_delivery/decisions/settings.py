@@ -78,7 +78,9 @@ def hub_parser(kind: HubKind) -> Callable[[str], str]:
 
 def parse_proxy(text: str) -> str:
     """Return the proxy's URL, or ""."""
-    return _checked(text, proxy_problem) if text else ""
+    if not text:
+        return ""
+    return _checked(text, proxy_problem)
 
 
 def parse_no_proxy(text: str) -> str:
@@ -89,7 +91,9 @@ def parse_no_proxy(text: str) -> str:
 
 def parse_config_map(text: str) -> str:
     """Return a ConfigMap's name, or ""."""
-    return _checked(text, object_name_problem) if text else ""
+    if not text:
+        return ""
+    return _checked(text, object_name_problem)
 
 
 def parse_interval(text: str) -> float:
@@ -192,7 +196,8 @@ def _check_proxy(text: str) -> str:
 
 
 def _check_endpoint(text: str, hub: str) -> str:
-    if fault := _check_url(text):
+    fault = _check_url(text)
+    if fault:
         return fault
     parts = urlsplit(text)
     public = PUBLIC_HUBS.get(parts.hostname or "", "")
@@ -203,7 +208,9 @@ def _check_endpoint(text: str, hub: str) -> str:
     unsafe = parts.scheme == "http" or parts.hostname == "www.huggingface.co"
     if public and (unsafe or parts.path.strip("/")):
         base_url = public
-    return "" if base_url == text else f"must be the hub's base URL, as in {base_url}"
+    if base_url == text:
+        return ""
+    return f"must be the hub's base URL, as in {base_url}"
 
 
 def _check_no_proxy(text: str) -> str:
@@ -217,7 +224,9 @@ def _check_no_proxy(text: str) -> str:
 
 
 def _check_image(text: str) -> str:
-    return "" if is_image(text) else "must be an image such as registry.example/python:3.12-alpine"
+    if is_image(text):
+        return ""
+    return "must be an image such as registry.example/python:3.12-alpine"
 
 
 _PLAUSIBILITY_CHECKS: Final[Mapping[settings.Setting, Callable[[str], str]]] = {
@@ -276,7 +285,9 @@ def implausible_values(values: Mapping[str, str]) -> dict[str, str]:
 def edited(stored: Mapping[str, str], name: str, value: str | None) -> dict[str, str]:
     """Return the stored values after an edit; None resets a Setting to its seed or default."""
     others = {key: text for key, text in stored.items() if key != name}
-    return others if value is None else others | {name: value.strip()}
+    if value is None:
+        return others
+    return others | {name: value.strip()}
 
 
 def edit_problem(
@@ -296,7 +307,10 @@ def edit_problem(
         implausible = implausible_values(values)
         if name in implausible:
             return f"{name} {implausible[name]}"
-    return next((f"{key} {text}" for key, text in after.items() if before.get(key) != text), "")
+    for key, text in after.items():
+        if before.get(key) != text:
+            return f"{key} {text}"
+    return ""
 
 
 def check_seeds(environment: Mapping[str, str]) -> None:

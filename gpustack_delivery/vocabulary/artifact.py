@@ -70,11 +70,14 @@ Source: TypeAlias = HubSource | ClaimSource | ImageSource
 def read_source(wire: Mapping[str, Any]) -> Source | None:
     """Read `spec.source`; None if it has no member this version knows."""
     for hub in HubKind:
-        if (member := wire.get(hub.value)) is not None:
+        member = wire.get(hub.value)
+        if member is not None:
             return HubSource.from_wire(hub, member)
-    if (claim := wire.get("persistentVolumeClaim")) is not None:
+    claim = wire.get("persistentVolumeClaim")
+    if claim is not None:
         return ClaimSource(claim.get("claimName", ""), claim.get("path", ""))
-    if (image := wire.get("image")) is not None:
+    image = wire.get("image")
+    if image is not None:
         return ImageSource(image.get("reference", ""))
     return None
 
@@ -231,12 +234,16 @@ class ArtifactStatus:
     @property
     def digest(self) -> str:
         """The resolved manifest digest, or "" if there is none."""
-        return self.resolved.manifest_digest if self.resolved else ""
+        if not self.resolved:
+            return ""
+        return self.resolved.manifest_digest
 
     @property
     def last_validated_time(self) -> float | None:
         """When the source last confirmed access, or None if it never has."""
-        return self.resolved.last_validated_time if self.resolved else None
+        if not self.resolved:
+            return None
+        return self.resolved.last_validated_time
 
     @property
     def is_resolved(self) -> bool:

@@ -73,7 +73,10 @@ def write_conditions(conditions: Iterable[Condition]) -> list[Json]:
 
 def find(conditions: Iterable[Condition], kind: str) -> Condition | None:
     """Return the condition of a type, or None."""
-    return next((condition for condition in conditions if condition.type == kind), None)
+    for condition in conditions:
+        if condition.type == kind:
+            return condition
+    return None
 
 
 def holds(conditions: Iterable[Condition], kind: str) -> bool:

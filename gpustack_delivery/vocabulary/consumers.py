@@ -72,7 +72,9 @@ class ModelDeployment:
     @property
     def artifact_names(self) -> tuple[str, ...]:
         """The artifacts of its namespace that it uses: one or none."""
-        return (self.artifact_name,) if self.artifact_name else ()
+        if not self.artifact_name:
+            return ()
+        return (self.artifact_name,)
 
 
 @dataclass(frozen=True, slots=True)

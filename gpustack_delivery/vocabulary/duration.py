@@ -39,4 +39,6 @@ def parse_duration(text: str) -> float:
     seconds = sum(float(number) * _UNITS[unit] for number, unit in _PART.findall(text))
     if seconds > _MAX_SECONDS:
         raise ValueError(f"{text!r} is longer than 292 years")
-    return -seconds if text.startswith("-") else seconds
+    if text.startswith("-"):
+        return -seconds
+    return seconds

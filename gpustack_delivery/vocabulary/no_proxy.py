@@ -48,13 +48,16 @@ def _read(entry: str) -> str:
     if "://" in entry:
         entry = _host_of(entry)
     entry = entry.rstrip("/")
-    if wild := _WILD_ADDRESS.fullmatch(entry):
+    wild = _WILD_ADDRESS.fullmatch(entry)
+    if wild:
         known = wild[1].rstrip(".").split(".")
         octets = known + ["0"] * (4 - len(known))
         entry = f"{'.'.join(octets)}/{8 * len(known)}"
     if "/" in entry:
         return _network(entry.replace("[", "").replace("]", ""))
-    return entry if entry == EVERY_HOST else _host(entry)
+    if entry == EVERY_HOST:
+        return entry
+    return _host(entry)
 
 
 def _host(entry: str) -> str:

@@ -34,8 +34,13 @@ class PluginPod:
     @property
     def peer_address(self) -> str:
         """Return the `host:port` at which the plugin serves peers, or "" if it has none."""
-        host = f"[{self.address}]" if ":" in self.address else self.address
-        return f"{host}:{self.peer_port}" if host and self.peer_port else ""
+        if ":" in self.address:
+            host = f"[{self.address}]"
+        else:
+            host = self.address
+        if host and self.peer_port:
+            return f"{host}:{self.peer_port}"
+        return ""
 
     @classmethod
     def from_wire(cls, body: Mapping[str, Any]) -> Self:

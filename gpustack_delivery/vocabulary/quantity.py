@@ -47,7 +47,9 @@ def parse(quantity: str | int) -> Fraction:
         ValueError: it is not a quantity.
     """
     text = str(quantity)
-    match = _QUANTITY.fullmatch(text) if len(text) <= _MAX_LENGTH and text.isascii() else None
+    match = None
+    if len(text) <= _MAX_LENGTH and text.isascii():
+        match = _QUANTITY.fullmatch(text)
     if match is None or isinstance(quantity, bool):
         raise ValueError(f"{text[:_MAX_LENGTH]!r} is not a quantity such as 200Gi or 1500M")
     number = Fraction(Decimal(match["number"]))

@@ -27,7 +27,9 @@ class Resource:
     @property
     def api_version(self) -> str:
         """Return `group/version`, or only the version for the core group."""
-        return f"{self.group}/{self.version}" if self.group else self.version
+        if self.group:
+            return f"{self.group}/{self.version}"
+        return self.version
 
     def path(self, namespace: str = "", name: str = "", subresource: str = "") -> str:
         """Return the URL path of the collection, of one object, or of its subresource."""

@@ -16,7 +16,7 @@ import os
 import shlex
 from collections.abc import Iterator
 from contextlib import closing
-from dataclasses import asdict, replace
+from dataclasses import asdict
 from pathlib import Path
 from typing import Final
 
@@ -106,9 +106,10 @@ def _aimed(command: str, args: argparse.Namespace) -> str:
     program, _, rest = command.partition(" ")
     if args.node_name:
         return command
-    context = (
-        "--kube-context" if command.removeprefix(IF_VALUES).startswith("helm ") else "--context"
-    )
+    if command.removeprefix(IF_VALUES).startswith("helm "):
+        context = "--kube-context"
+    else:
+        context = "--context"
     given = {"--kubeconfig": args.kubeconfig, context: args.context}
     flags = [f"{flag}={shlex.quote(value)}" for flag, value in given.items() if value]
     if program == "kubectl":

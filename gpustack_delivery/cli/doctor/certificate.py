@@ -28,7 +28,8 @@ def check_certificate(kube: Kube, worker: Json, now: float) -> str:
     """Check the dates of the serving certificate, its chain and its CA."""
     volumes = worker["spec"]["template"]["spec"].get("volumes") or ()
     volume: Json = next((one for one in volumes if one["name"] == "certificate"), {})
-    if not (name := volume.get("secret", {}).get("secretName")):
+    name = volume.get("secret", {}).get("secretName")
+    if not name:
         return "the worker generates its own"
     secret = get_or_none(kube, SECRETS, name, worker["metadata"]["namespace"])
     if secret is None:
@@ -51,4 +52,6 @@ def check_certificate(kube: Kube, worker: Json, now: float) -> str:
 def _read(secret: Json, key: str) -> str:
     """Return the certificates of a key as PEM, whatever their format; "" if it is empty."""
     content = b64decode((secret.get("data") or {}).get(key, ""))
-    return "".join(read_certificates(content)) if content.strip() else ""
+    if not content.strip():
+        return ""
+    return "".join(read_certificates(content))

@@ -113,7 +113,8 @@ def _check_worker(
     now: float,
 ) -> Iterator[Finding]:
     yield check("worker", partial(check_workload, installation, objects, WORKER))
-    if worker := installation.find(WORKER):
+    worker = installation.find(WORKER)
+    if worker:
         yield check("leader", partial(check_leader, kube, worker, now))
         yield from check_each("controllers", partial(check_controllers, kube, worker, now))
         yield from check_each("Settings", partial(check_settings, installation, objects, worker))
@@ -139,12 +140,15 @@ def _server_time(kube: KubeClient) -> float | None:
     reply = kube.forward(ForwardedRequest("GET", "/version"), timeout_seconds=_TIMEOUT_SECONDS)
     reply.read()
     date = reply.header("Date")
-    return parsedate_to_datetime(date).timestamp() if date else None
+    if not date:
+        return None
+    return parsedate_to_datetime(date).timestamp()
 
 
 def check_clock(kube: KubeClient, clock: Clock) -> str:
     """Compare this machine's clock with the API server's."""
-    if (theirs := _server_time(kube)) is None:
+    theirs = _server_time(kube)
+    if theirs is None:
         return "not compared: the API server does not say its time"
     skew = round(clock.now() - theirs)
     if abs(skew) > _MAX_SKEW_SECONDS:
@@ -195,7 +199,8 @@ def _public_api(installation: Installation) -> str:
     found = 0
     kube = installation.kube
     for name in _PUBLIC_APIS:
-        if (service := get_or_none(kube, API_SERVICES, name)) is None:
+        service = get_or_none(kube, API_SERVICES, name)
+        if service is None:
             continue
         found += 1
         conditions = (service.get("status") or {}).get("conditions") or ()
@@ -212,4 +217,6 @@ def _public_api(installation: Installation) -> str:
     served = worker and serves_public_api(worker)
     if served and found < len(_PUBLIC_APIS):
         raise installation.lost("the worker serves the public API, but an APIService is absent")
-    return "available" if found else "not installed"
+    if found:
+        return "available"
+    return "not installed"

@@ -123,5 +123,6 @@ def _field_paths(schema: Mapping[str, Any], path: str) -> Iterator[str]:
         yield f"{path}{name}"
         yield from _field_paths(inner, f"{path}{name}.")
     for key in ("items", "additionalProperties"):
-        if isinstance(inner := schema.get(key), Mapping):
+        inner = schema.get(key)
+        if isinstance(inner, Mapping):
             yield from _field_paths(inner, path)

@@ -58,7 +58,8 @@ def check_hubs(kube: Kube, namespace: str, access: HubAccess) -> Iterator[Findin
         if kind.record.is_model_hub:
             yield check("hub", partial(_hub, kube, namespace, access, kind, artifacts))
     for kind in HubKind:
-        if (options := kind.record.endpoint_options) is not None:
+        options = kind.record.endpoint_options
+        if options is not None:
             yield from _check_named(kube, namespace, access, kind, options)
 
 
@@ -128,7 +129,8 @@ def _files(http: Http, hub: Hub, kind: HubKind, artifacts: Sequence[ModelArtifac
             entries = hub.list_tree(source.repository, resolved.revision, None, selection)
         except HubFault:
             continue  # it is no longer public
-        if largest := max(entries, key=lambda entry: entry.size_bytes, default=None):
+        largest = max(entries, key=lambda entry: entry.size_bytes, default=None)
+        if largest:
             url = hub.file_url(source.repository, resolved.revision, largest)
             return _first_byte(http, url, hub.signer(source.repository, None))
     return ""
@@ -163,11 +165,14 @@ def _proxy_description(access: HubAccess, endpoint: str) -> str:
     else:
         rule = ProxyRule.of_environment(os.environ)
     proxy = rule.proxy_for(endpoint)
-    return f"through the proxy {redacted_url(proxy)}" if proxy else "without a proxy"
+    if proxy:
+        return f"through the proxy {redacted_url(proxy)}"
+    return "without a proxy"
 
 
 def _ca_bundle(kube: Kube, namespace: str, access: HubAccess) -> str:
-    if not (name := access.ca_bundle_config_map):
+    name = access.ca_bundle_config_map
+    if not name:
         return ""
     selection = ListSelection(CONFIG_MAPS, namespace, field_selector=f"metadata.name={name}")
     bundle = "".join(map(ca_bundle_of, kube.list_page(selection).items))

@@ -91,7 +91,9 @@ class Installation:
     @cached_property
     def record(self) -> HelmRecord | None:
         """Return Helm's record of the release."""
-        return read_record(self.kube, *self.home) if self.home else None
+        if not self.home:
+            return None
+        return read_record(self.kube, *self.home)
 
     def find(self, kind: Resource) -> Json | None:
         """Return the release's only object of a kind, such as its Deployment, or None."""
@@ -192,14 +194,16 @@ def check_objects(installation: Installation) -> Iterator[Problem | str]:
     absent = [] if record else _missed(installation)
     changed = []
     for wanted in _recorded(installation):
-        if (found := live.get(_key(wanted)) or _get(installation.kube, wanted)) is None:
+        found = live.get(_key(wanted)) or _get(installation.kube, wanted)
+        if found is None:
             absent.append(_title(wanted))
         elif wanted["kind"] not in _NOT_COMPARED:
             live[_key(wanted)] = found
             paths = list(_differences(wanted | {"metadata": {"labels": dict([LABEL])}}, found))
             if paths:
                 changed.append(f"{_title(wanted)} ({paths[0].lstrip('.')})")
-    if ending := [one for one in live.values() if one["metadata"].get("deletionTimestamp")]:
+    ending = [one for one in live.values() if one["metadata"].get("deletionTimestamp")]
+    if ending:
         held = [f"{_title(one)} ({', '.join(_metadata(one, 'finalizers'))})" for one in ending]
         release = (release_finalizers(one["kind"].lower(), one) for one in ending)
         message = f"being deleted, and held by finalizers: {named(held)}"
@@ -228,7 +232,9 @@ def _missed(installation: Installation) -> list[str]:
 
 def _recorded(installation: Installation) -> Iterator[Json]:
     """Yield the objects in Helm's record, except those of a parent chart that includes ours."""
-    for one in installation.record.objects if installation.record else ():
+    if installation.record is None:
+        return
+    for one in installation.record.objects:
         if LABEL in _metadata(one, "labels").items():
             yield one
 
@@ -242,10 +248,14 @@ def _made_by_the_worker(installation: Installation) -> Iterator[Json]:
     release, namespace = installation.home or ("", "")
     # The chart's fullnameOverride may have replaced the release's name in these names.
     worker = installation.find(resource_of("apps/v1", "Deployment"))
-    prefix = worker["metadata"]["name"].removesuffix("-worker") if worker else release
+    if worker:
+        prefix = worker["metadata"]["name"].removesuffix("-worker")
+    else:
+        prefix = release
     names = (SECRETS, SECRET_NAME), (SECRETS, f"{prefix}-webhook"), (LEASES, f"{prefix}-worker")
     for kind, name in names:
-        if found := get_or_none(installation.kube, kind, name, namespace):
+        found = get_or_none(installation.kube, kind, name, namespace)
+        if found:
             yield found
 
 

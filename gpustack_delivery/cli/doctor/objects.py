@@ -47,7 +47,10 @@ def resource_of(api_version: str, kind: str) -> Resource:
     The result also works for a cluster-scoped kind, if the caller passes no namespace.
     """
     group, _, version = api_version.rpartition("/")
-    plural = f"{kind[:-1]}ies" if kind.endswith("cy") else f"{kind}s"
+    if kind.endswith("cy"):
+        plural = f"{kind[:-1]}ies"
+    else:
+        plural = f"{kind}s"
     return Resource(group, version, plural.lower(), kind)
 
 
@@ -113,7 +116,10 @@ class ClusterObjects:
         store = self.stores.get(node)
         if store is None:
             return None
-        return next((entry for entry in store.status.models if entry.digest == digest), None)
+        for entry in store.status.models:
+            if entry.digest == digest:
+                return entry
+        return None
 
     def health(self, now: float) -> dict[str, NodeHealth]:
         """Return the health of each node that runs the plugin or once did."""

@@ -76,7 +76,8 @@ def check_settings(
     ]
     if CA_BUNDLE.name not in kept.lost:
         problems += _unusable_ca_bundle(kube, namespace, values)
-    if warning := missing_namespaces(kube, values[SIGNATURE_POLICY.name]):
+    warning = missing_namespaces(kube, values[SIGNATURE_POLICY.name])
+    if warning:
         remedy = "correct the Setting, unless those namespaces are yet to be created"
         problems.append(Notice(f"{SIGNATURE_POLICY.name} {warning}", remedy))
     saved = settings.effective(copy.values, variables)
@@ -103,7 +104,8 @@ def _variables(kube: Kube, worker: Json) -> dict[str, str]:
     values = {name: one.get("value", "") for name, one in variables.items()}
     for name in variables.keys() & {setting.seed_variable for setting in SETTINGS}:
         for field, kind in (("configMapKeyRef", CONFIG_MAPS), ("secretKeyRef", SECRETS)):
-            if source := (variables[name].get("valueFrom") or {}).get(field):
+            source = (variables[name].get("valueFrom") or {}).get(field)
+            if source:
                 found = get_or_none(kube, kind, source["name"], namespace) or {}
                 text = (found.get("data") or {}).get(source["key"], "")
                 if kind == SECRETS:
@@ -124,7 +126,8 @@ def _invalid(
         yield Problem(message, remedy)
     for name in sorted(now.implausible.keys() - now.kept.lost):
         yield Notice(now.implausible[name], "correct the Setting, unless you intend this value")
-    if unknown := settings.unknown_seeds(variables):
+    unknown = settings.unknown_seeds(variables)
+    if unknown:
         yield Problem(abbreviate(unknown, separator="; "), _CORRECT_SEEDS)
 
 
@@ -169,14 +172,19 @@ def _lost(
         problem = _ca_problem(objects.kube, namespace, lost)
         if problem:
             broken[CA_BUNDLE.name] = problem
-    create = [] if has_secret else [command(_CREATE_SECRET, SECRET_NAME, namespace)]
+    create = []
+    if not has_secret:
+        create = [command(_CREATE_SECRET, SECRET_NAME, namespace)]
     ends = {name: as_alternative(_end_commands(worker, variables, name, create)) for name in lost}
     # If the Secret still exists, someone removed single keys, perhaps to undo a typo. An endpoint,
     # proxy, CA bundle or signer cannot be proved right here, so such a value is not offered again.
-    unproven = lost.keys() & PROTECTIONS.keys() if has_secret else set()
+    unproven = set[str]()
+    if has_secret:
+        unproven = lost.keys() & PROTECTIONS.keys()
     if missing_namespaces(objects.kube, lost.get(SIGNATURE_POLICY.name, "")):
         unproven.add(SIGNATURE_POLICY.name)
-    if sound := {name: lost[name] for name in sorted(lost.keys() - broken.keys() - unproven)}:
+    sound = {name: lost[name] for name in sorted(lost.keys() - broken.keys() - unproven)}
+    if sound:
         yield Problem(
             loss_message(sound),
             f"to end a Setting, run a command like {ends[min(sound)]} "

@@ -195,11 +195,13 @@ def _failed_downloads(objects: ClusterObjects, now: float) -> Iterator[Notice]:
 def _strained_disks(objects: ClusterObjects) -> Iterator[Notice]:
     capacities = {name: store.status.capacity for name, store in objects.stores.items()}
     rates = {name: one.limiting_bytes_per_second for name, one in capacities.items()}
-    if slow := {name: rate for name, rate in rates.items() if 0 < rate < SLOW_BYTES_PER_SECOND}:
+    slow = {name: rate for name, rate in rates.items() if 0 < rate < SLOW_BYTES_PER_SECOND}
+    if slow:
         figures = [f"{name} ({format_size(rate)}/s)" for name, rate in slow.items()]
         what = f"the last large download waited for the cache's disk on {named(figures)}"
         yield slow_disk(what, *objects.ask_node(next(iter(slow))))
-    if churning := [name for name, one in capacities.items() if one.churned_bytes]:
+    churning = [name for name, one in capacities.items() if one.churned_bytes]
+    if churning:
         yield Notice(
             f"{named(churning)} collected more than twice the disk's size within a day",
             "pin the important models, enlarge the disk, or keep each model to fewer nodes",
@@ -209,7 +211,8 @@ def _strained_disks(objects: ClusterObjects) -> Iterator[Notice]:
 
 def _foreign_trees(objects: ClusterObjects) -> Iterator[Notice]:
     found = {name: reported_foreign_trees(store.status) for name, store in objects.stores.items()}
-    if nodes := [name for name, trees in found.items() if trees]:
+    nodes = [name for name, trees in found.items() if trees]
+    if nodes:
         yield Notice(
             "trees of an unknown kind take up space on "
             + named([f"{name} ({found[name]})" for name in nodes]),
@@ -334,7 +337,9 @@ def _being_deleted(objects: ClusterObjects, kind: Resource, now: float) -> Itera
 
 
 def _describe(kind: Resource, item: Json) -> Command:
-    where = ["-n", item["metadata"]["namespace"]] if kind.namespaced else []
+    where = []
+    if kind.namespaced:
+        where = ["-n", item["metadata"]["namespace"]]
     return command("kubectl describe {} {}", stored(kind), [*where, item["metadata"]["name"]])
 
 

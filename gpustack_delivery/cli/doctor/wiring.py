@@ -75,7 +75,8 @@ def check_roles(installation: Installation) -> str:
     kube = installation.kube
     wrong = []
     for kind in _RIGHTS:
-        if (workload := installation.find(kind)) is None:
+        workload = installation.find(kind)
+        if workload is None:
             continue
         namespace = workload["metadata"]["namespace"]
         account = workload["spec"]["template"]["spec"].get("serviceAccountName", "default")

@@ -59,7 +59,8 @@ def check_workload(installation: Installation, objects: ClusterObjects, kind: Re
         name = pod["metadata"]["name"]
         node = pod["spec"].get("nodeName", "no node")
         message = f"{len(unready)} of {len(pods)} Pods are not ready, such as {name} on {node}"
-        if trouble := objects.troubles.get(node):
+        trouble = objects.troubles.get(node)
+        if trouble:
             raise Problem(f"{message}: {trouble}", "see the line `node conditions`")
         about = f"involvedObject.uid={pod['metadata']['uid']},type=Warning"
         warning = last_message(list_all(kube, EVENTS, namespace, field_selector=about))
@@ -85,7 +86,9 @@ def unreachable_worker(installation: Installation, failure: str, port_name: str)
         port_name: the chart's name for the container port that the API server tried to reach.
     """
     worker = installation.find(WORKER)
-    pods = _pods(installation.kube, WORKER, worker["metadata"]["namespace"]) if worker else []
+    pods = []
+    if worker:
+        pods = _pods(installation.kube, WORKER, worker["metadata"]["namespace"])
     if worker is None or all(map(_not_ready, pods)):
         remedy = "no Pod of the worker is ready: see the line `worker`"
     elif "x509" in failure:
@@ -187,7 +190,10 @@ def _missing(kube: Kube, workload: Json, count: int) -> Problem:
     if "security context constraint" in message:
         grant = "oc adm policy add-scc-to-user privileged -z {} -n {}"
         commands.append(command(grant, account, namespace))
-    remedy = "admit them" if commands else "see `Platform requirements` in docs/installing.md"
+    if commands:
+        remedy = "admit them"
+    else:
+        remedy = "see `Platform requirements` in docs/installing.md"
     return Problem(f"{count} Pods are missing: {message}", remedy, *commands)
 
 
@@ -219,7 +225,8 @@ def _last_exit(container: Mapping[str, Any]) -> str:
 
 def _waiting(containers: Iterable[Mapping[str, Any]]) -> str:
     for container in containers:
-        if waiting := (container.get("state") or {}).get("waiting"):
+        waiting = (container.get("state") or {}).get("waiting")
+        if waiting:
             return ": ".join(filter(None, (waiting.get("reason"), waiting.get("message"))))
     return ""
 

@@ -60,9 +60,11 @@ def run(args: argparse.Namespace, clock: Clock | None = None) -> int:
             failed = _describe(seen, Stage.HOPELESS)
             if failed:
                 raise DeliveryError(failed)
-            if not (waiting := _describe(seen, Stage.WAITING)):
+            waiting = _describe(seen, Stage.WAITING)
+            if not waiting:
                 return 0
-            if (left := deadline - clock.monotonic()) <= 0:
+            left = deadline - clock.monotonic()
+            if left <= 0:
                 raise DeliveryError(f"timed out; {waiting}")
             ClockEvent(clock).wait(min(_POLL_SECONDS, left))
 
@@ -79,14 +81,16 @@ def _target(text: str) -> Target:
         raise argparse.ArgumentTypeError(
             f"must be artifact/NAME, prefetch/NAME or pod/NAME: {text!r}"
         )
-    if problem := object_name_problem(name):
+    problem = object_name_problem(name)
+    if problem:
         raise argparse.ArgumentTypeError(f"the name {problem}: {text!r}")
     return Target(resource, name)
 
 
 def _seconds(text: str) -> float:
     try:
-        if (seconds := parse_duration(text)) >= 0:
+        seconds = parse_duration(text)
+        if seconds >= 0:
             return seconds
     except ValueError:
         pass

@@ -100,7 +100,8 @@ class _Bars:
     def __init__(self, clock: Clock, live: Live) -> None:
         self._live = live
         self._figures = _Figures(clock)
-        self._spinner = Spinner("line" if live.console.options.ascii_only else "dots")
+        style = "line" if live.console.options.ascii_only else "dots"
+        self._spinner = Spinner(style)
 
     def show(self, seen: Sequence[Observation]) -> None:
         ok = "✔"
@@ -120,7 +121,8 @@ class _Bars:
         # Ready objects come last, so they are the ones that a short terminal cuts off.
         for one in sorted(seen, key=lambda one: one.stage is Stage.READY):
             lines: list[RenderableType] = [Text(plain(one.text))]
-            if figures := self._figures.of(one):
+            figures = self._figures.of(one)
+            if figures:
                 bar = Table.grid(padding=(0, 1))
                 bar.add_row(ProgressBar(one.total_bytes, one.done_bytes, width=20), figures)
                 lines.append(bar)

@@ -173,24 +173,33 @@ class Poller:
         state = of_pod(pod)
         if state.stage is not Stage.WAITING or volumes_are_mounted(pod):
             return Observation(name, state.stage, state.text)
-        if misfit := next(self._others.of(pod), None):
+        misfit = next(self._others.of(pod), None)
+        if misfit:
             stage = Stage.HOPELESS if misfit.final else Stage.WAITING
             return Observation(name, stage, f"{misfit.why}; {misfit.remedy}")
         volumes = list(used_model_volumes(pod))
         with suppress(Forbidden):
-            if obstacle := next(filter(None, map(self._obstacle, volumes)), None):
+            obstacle = next(filter(None, map(self._obstacle, volumes)), None)
+            if obstacle:
                 return Observation(name, obstacle.stage, obstacle.text)
         seen = self._measured(name, state, [volume.artifact for volume in volumes])
         # A warning about the ModelArtifact is out of date, or `_obstacle` would have returned it
         # above.
-        if (warning := self._last_warning(pod)) and not warning.startswith("the ModelArtifact"):
+        warning = self._last_warning(pod)
+        if warning and not warning.startswith("the ModelArtifact"):
             return replace(seen, text=warning)
         node = pod["spec"].get("nodeName")
-        return replace(seen, text=f"downloading to {node}") if seen.total_bytes and node else seen
+        if seen.total_bytes and node:
+            return replace(seen, text=f"downloading to {node}")
+        return seen
 
     def _obstacle(self, volume: VolumeAttributes) -> Readiness | None:
-        artifact = None if volume.fault or not volume.artifact else self._artifact(volume.artifact)
-        if not (refused := refusal(volume, artifact)):
+        if volume.fault or not volume.artifact:
+            artifact = None
+        else:
+            artifact = self._artifact(volume.artifact)
+        refused = refusal(volume, artifact)
+        if not refused:
             return None
         if never_mounts(volume, artifact):
             return Readiness(Stage.HOPELESS, refused)
@@ -211,7 +220,8 @@ class Poller:
         about = f"involvedObject.uid={pod['metadata']['uid']},type=Warning,reason!=FailedScheduling"
         with suppress(Forbidden):
             events = list_all(self._kube, EVENTS, self._namespace, field_selector=about)
-            if not (said := MountEvent.of(last_message(events))).is_progress:
+            said = MountEvent.of(last_message(events))
+            if not said.is_progress:
                 return said.why
         return ""
 
@@ -226,7 +236,9 @@ class Poller:
 
     def _read_artifact(self, name: str) -> ModelArtifact | None:
         body = get_or_none(self._kube, MODEL_ARTIFACTS, name, self._namespace)
-        return None if body is None else ModelArtifact.from_wire(body)
+        if body is None:
+            return None
+        return ModelArtifact.from_wire(body)
 
     def _read_progress(self, name: str) -> tuple[int, int]:
         """Ask the public API for live bytes; without it, take the status, which is coarser."""
@@ -234,7 +246,9 @@ class Poller:
         with suppress(ApiFault):
             body = decode(self._kube.get_raw(path, timeout_seconds=_PROGRESS_SECONDS)) or {}
             nodes = body.get("downloading", 0)
-            return (body["downloadingBytes"] // nodes, body["sizeBytes"]) if nodes else (0, 0)
+            if nodes:
+                return (body["downloadingBytes"] // nodes, body["sizeBytes"])
+            return (0, 0)
         with suppress(Forbidden):
             artifact = self._artifact(name)
             if artifact and artifact.status.resolved and artifact.status.nodes.downloading:

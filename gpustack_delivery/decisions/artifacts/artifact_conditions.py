@@ -44,7 +44,9 @@ def held_seconds(
 def resolved_message(status: ArtifactStatus) -> str:
     """Return the message of the Resolved condition if it is True."""
     condition = find(status.conditions, RESOLVED)
-    return condition.message if condition is not None and condition.status == TRUE else ""
+    if condition is not None and condition.status == TRUE:
+        return condition.message
+    return ""
 
 
 def with_resolved(

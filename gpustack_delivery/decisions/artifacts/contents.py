@@ -46,7 +46,8 @@ def describe_omitted(omitted: Mapping[str, Omission]) -> str:
     warnings = []
     for omission, text in _OMISSIONS.items():
         names = [name for name, why in omitted.items() if why is omission]
-        if names := [name for name in names if not _LEFTOVER.match(name)]:
+        names = [name for name in names if not _LEFTOVER.match(name)]
+        if names:
             warnings.append(f"the folder will lack {text.format(name_some(names))}")
     return "; ".join(warnings)
 

@@ -130,7 +130,8 @@ def describe_weights(
         read: returns the content of a selected index.
         as_flags: write the patterns for a command line instead of an artifact.
     """
-    if missing := describe_missing_shards(files, written, read):
+    missing = describe_missing_shards(files, written, read)
+    if missing:
         return missing  # what looks like a copy may be the only complete weights
     if len(files) > _MAX_FILES:
         return ""
@@ -151,7 +152,10 @@ def _describe_formats(sizes: _Sizes, written: Patterns, *, as_flags: bool) -> st
     if saved_bytes < _MIN_SAVED_BYTES:
         return ""
     loaders = ", ".join(sorted({copy.loader for copy in copies}))
-    how = f"add {_flags('ignore', patterns)}" if as_flags else _in_artifact("ignore", patterns)
+    if as_flags:
+        how = f"add {_flags('ignore', patterns)}"
+    else:
+        how = _in_artifact("ignore", patterns)
     return (
         f"the weights seem to be selected in several formats: if you need none for {loaders}, "
         f"{_saving(copies[0].original, saved_bytes, sizes)}: {how}"
@@ -173,7 +177,8 @@ def _find_copies(sizes: _Sizes) -> Iterator[_Copy]:
             weights = _matching(kept.weights, files)
             original = _pattern(folder + min(weights))
             for other in (*own[own.index(kept) + 1 :], *others):
-                if copy := _files_of_copy(other, weights, files):
+                copy = _files_of_copy(other, weights, files)
+                if copy:
                     patterns = sorted({_pattern(folder + name) for name in copy})
                     yield _Copy(other.loader, original, patterns, sum(copy.values()))
             if not folder:
@@ -237,7 +242,10 @@ def _describe_quantizations(sizes: _Sizes, *, as_flags: bool) -> str:
     patterns = sorted({_pattern(path) for path in sizes if path not in copies})
     if saved_bytes < _MIN_SAVED_BYTES or not _fit(patterns):
         return ""
-    how = f"use only {_flags('allow', patterns)}" if as_flags else _in_artifact("allow", patterns)
+    if as_flags:
+        how = f"use only {_flags('allow', patterns)}"
+    else:
+        how = _in_artifact("allow", patterns)
     return (
         "the weights seem to be selected in several quantizations: if you need one, "
         f"{_saving(_pattern(kept[0]), saved_bytes, sizes)}: {how}"
@@ -293,7 +301,8 @@ def _fit(patterns: Sequence[str]) -> bool:
 def _pattern(path: str) -> str:
     """Return a pattern for a file, or for the series of which it is a shard."""
     pattern = pattern_for(path)
-    if shard := SHARD.fullmatch(pattern):
+    shard = SHARD.fullmatch(pattern)
+    if shard:
         start, end = shard.span("number")
         return f"{pattern[:start]}{'?' * (end - start)}{pattern[end:]}"
     return pattern

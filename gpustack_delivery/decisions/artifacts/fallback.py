@@ -58,7 +58,9 @@ def due(status: ArtifactStatus, planned: float, asked_at: float) -> float:
 def with_availability(status: ArtifactStatus, now: float) -> ArtifactStatus:
     """Update a fallback's Degraded condition from its node counts, if its hub is unreachable."""
     away = is_fallback(status) and status.is_resolved and _is_hub_away(status)
-    return with_hub_away(status, now) if away else status
+    if away:
+        return with_hub_away(status, now)
+    return status
 
 
 def with_hub_away(status: ArtifactStatus, now: float) -> ArtifactStatus:
@@ -88,4 +90,6 @@ def _counts(status: ArtifactStatus) -> NodeCounts:
 
 
 def _age(status: ArtifactStatus, now: float) -> float:
-    return now - status.resolved.resolved_time if status.resolved else 0.0
+    if not status.resolved:
+        return 0.0
+    return now - status.resolved.resolved_time

@@ -106,12 +106,18 @@ def first_gap(paths: Iterable[str]) -> str:
     first = shards[min(shards)]
     total = int(first["total"])
     # A series that counts from 0 may end at its total, as gpt-oss does, or just before it.
-    expected = range(total) if 0 in shards else range(1, total + 1)
+    if 0 in shards:
+        expected = range(total)
+    else:
+        expected = range(1, total + 1)
     number = next((number for number in expected if number not in shards), None)
     if number is None:
         return ""
     start, end = first.span("number")
-    width = end - start if first["number"].startswith("0") else 1
+    if first["number"].startswith("0"):
+        width = end - start
+    else:
+        width = 1
     return f"{first[0][:start]}{number:0{width}}{first[0][end:]}"
 
 

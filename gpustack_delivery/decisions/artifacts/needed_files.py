@@ -68,7 +68,8 @@ def describe_left_out(patterns: Patterns, paths: Sequence[str]) -> str:
             return f"the patterns leave out all weights: {_name(lost)}"
         return ""
     needed = {*_parts(weights, dropped), *_triton_versions(kept, dropped)}
-    if loaded := set(filter(_WEIGHTS.fullmatch, weights)):
+    loaded = set(filter(_WEIGHTS.fullmatch, weights))
+    if loaded:
         folders = {folder for path in loaded for folder in _folders_above(path)}
         needed.update(_beside(folders, kept, dropped), _sub_models(folders, kept, dropped))
     if not needed:
@@ -93,9 +94,11 @@ def _folders_above(path: str) -> Iterator[str]:
 
 def _set_of(path: str) -> tuple[str, ...]:
     """Return a key that all files of one set of weights share."""
-    if shard := SHARD.fullmatch(path):
+    shard = SHARD.fullmatch(path)
+    if shard:
         return shard.group("stem", "total", "format")
-    if rank := _RANK.fullmatch(path):
+    rank = _RANK.fullmatch(path)
+    if rank:
         return rank.groups()
     path = re.sub(r"(?<=\.onnx)[._]data(_\d+)?$", "", path)  # ONNX's external data
     path = re.sub(r"\.xml$", ".bin", path)  # OpenVINO's graph and its weights

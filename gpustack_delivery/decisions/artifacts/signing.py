@@ -93,7 +93,9 @@ def conclude(
     if isinstance(outcome, ResolvedRevision) and outcome.manifest_digest == status.digest:
         signers += [one for one in outcome.signers if one not in signers]
     status = _with_signers(status, _signers_to_record(signers, requirement), now)
-    failure = outcome if isinstance(outcome, StepFailure) else None
+    failure = None
+    if isinstance(outcome, StepFailure):
+        failure = outcome
     unsigned = failure is not None and failure.reason is ResolutionReason.NOT_SIGNED
     if not unsigned and (is_met(requirement, status) or not status.is_resolved):
         return replace(conclusion, status=status)

@@ -38,12 +38,14 @@ def describe_unused(patterns: Patterns, paths: Sequence[str]) -> str:
 def _describe_each(patterns: Patterns, paths: Sequence[str]) -> Iterator[str]:
     unignored = [path for path in paths if Patterns(ignore=patterns.ignore).keeps(path)]
     for pattern in patterns.allow:
-        if fault := _describe(pattern, unignored, patterns.allow):
+        fault = _describe(pattern, unignored, patterns.allow)
+        if fault:
             if _matches_any(pattern, paths) and not _matches_any(pattern, unignored):
                 fault = "matches only files that ignorePatterns leave out"
             yield f"{quoted(pattern)} in allowPatterns {fault}"
     for pattern in patterns.ignore:
-        if fault := _describe(pattern, paths, patterns.ignore):
+        fault = _describe(pattern, paths, patterns.ignore)
+        if fault:
             yield f"{quoted(pattern)} in ignorePatterns {fault}"
 
 

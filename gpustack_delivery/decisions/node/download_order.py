@@ -17,4 +17,6 @@ def next_namespace(running: Counter[str], waiting: Sequence[str], places: int) -
         return None
     first = min(waiting, key=running.__getitem__)
     share = max(1, places // len({*running, *waiting}))
-    return first if running.total() < places or running[first] < share else None
+    if running.total() < places or running[first] < share:
+        return first
+    return None

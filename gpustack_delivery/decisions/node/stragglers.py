@@ -74,7 +74,10 @@ class Pace:
 
     def overtaken(self, speed: float, read_bytes: int, seconds: float) -> None:
         """Record that a later request has ended at `speed`. The totals are this request's own."""
-        own = self.speed if self._steps else read_bytes / seconds
+        if self._steps:
+            own = self.speed
+        else:
+            own = read_bytes / seconds
         self.overtaken_by = speed if is_slow(own, speed, FAR_SLOWER) else 0.0
 
     def speed_over(self, window_seconds: float) -> float | None:

@@ -60,7 +60,9 @@ class Folder:
 
     def key(self, path: str) -> str:
         """Return the key of a path below the folder."""
-        return f"{self.prefix}/{path}" if self.prefix else path
+        if self.prefix:
+            return f"{self.prefix}/{path}"
+        return path
 
     def faults(self) -> Iterator[tuple[str, str]]:
         """Yield each field that is wrong, and what it must be."""
@@ -106,7 +108,9 @@ def _read_access_key(secret: Mapping[str, str], repository: str) -> Token | None
             return Token.of_parts(key_id, key, session)
     bearer = BEARER_TOKEN.read(secret, repository)
     # If the artifact names a model hub's Secret by mistake, do not send that token to a bucket.
-    return None if bearer is None or re.search("^hf_|^ms-|\n", bearer.reveal()) else bearer
+    if bearer is None or re.search("^hf_|^ms-|\n", bearer.reveal()):
+        return None
+    return bearer
 
 
 ACCESS_KEY: Final = SecretFormat(

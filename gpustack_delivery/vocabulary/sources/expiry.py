@@ -41,13 +41,18 @@ def claims_of(token: Token) -> Mapping[str, object]:
         claims = json.loads(base64.urlsafe_b64decode(f"{payload}=="))
     except (ValueError, RecursionError):
         return {}
-    return claims if isinstance(claims, dict) else {}
+    if not isinstance(claims, dict):
+        return {}
+    return claims
 
 
 def _seconds(stated: object) -> float | None:
     text = str(stated).strip()
     with suppress(ValueError, OverflowError):
-        seconds = int(text) if text.isdecimal() else int(parse_time(text))
+        if text.isdecimal():
+            seconds = int(text)
+        else:
+            seconds = int(parse_time(text))
         if seconds in _SECONDS:
             return float(seconds)
     return None

@@ -52,9 +52,14 @@ def docker_entry(secret: Mapping[str, str], repository: str) -> Any:
         ValueError, TypeError, AttributeError: the config is malformed.
     """
     config = json.loads(_config_text(secret))
-    entries = (config.get("auths") or {}) if DOCKER_CONFIG in secret else config
+    if DOCKER_CONFIG in secret:
+        entries = config.get("auths") or {}
+    else:
+        entries = config
     fitting = [key for key in entries if _covers(key, repository)]
-    return entries[max(fitting, key=lambda key: len(_scope(key)))] if fitting else None
+    if not fitting:
+        return None
+    return entries[max(fitting, key=lambda key: len(_scope(key)))]
 
 
 def _config_text(secret: Mapping[str, str]) -> str:
@@ -75,7 +80,9 @@ def _parse_login(secret: Mapping[str, str], repository: str) -> Token | None:
     user = user.removeprefix(_BYTE_ORDER_MARK).strip()
     password = password.removeprefix(_BYTE_ORDER_MARK).strip()
     # The password may have many lines: Google's is a whole key file.
-    return Token(f"{user}\n{password}") if user and password and "\n" not in user else None
+    if user and password and "\n" not in user:
+        return Token(f"{user}\n{password}")
+    return None
 
 
 def _read_login(secret: Mapping[str, str], repository: str) -> Token | None:

@@ -32,7 +32,8 @@ def diagnose_containers(pod: Json, now: float) -> Diagnosis | None:
     for container, status in _containers(pod):
         if status.get("ready"):
             continue
-        if error := _start_error(pod, status, now):
+        error = _start_error(pod, status, now)
+        if error:
             return _of_start_error(pod, container, error)
         if not has_ended(pod) and _keeps_exiting(status, now):
             ended = _last_exit(status)
@@ -98,14 +99,16 @@ def _of_start_error(pod: Json, container: Json, error: str) -> Diagnosis:
     name = container["name"]
     mounts = container.get("volumeMounts") or []
     models = [mount for mount in mounts if mount["name"] in model_volume_names(pod)]
-    if paths := _missing_sub_paths(models, error):
+    paths = _missing_sub_paths(models, error)
+    if paths:
         return Diagnosis(
             CANNOT_START,
             f"the model lacks the {' or the '.join(paths)} of the container {name}",
             "correct that path: it is relative to the top of the volume, and the artifact's "
             "patterns must select it",
         )
-    if path := _missing_mount_point(models, mounts, error):
+    path = _missing_mount_point(models, mounts, error)
+    if path:
         return Diagnosis(
             CANNOT_START,
             f"the container {name} mounts a volume at {path}, inside the read-only model, which "

@@ -32,7 +32,10 @@ def has_ended(pod: Json) -> bool:
 def condition(pod: Json, kind: str) -> Json:
     """Return a Pod's condition of a type, or `{}`."""
     conditions = (pod.get("status") or {}).get("conditions") or ()
-    return next((one for one in conditions if one["type"] == kind), {})
+    for one in conditions:
+        if one["type"] == kind:
+            return one
+    return {}
 
 
 def lost_its_sandbox(pod: Json) -> bool:

@@ -100,7 +100,10 @@ class Judge:
             return self._of_ended(pod)
         if volumes and pod["spec"].get("nodeName") in self._objects.down:
             # Nothing updates the Pod's status or its Events any more.
-            verb = "may have stopped" if phase(pod) == "Running" else CANNOT_START
+            if phase(pod) == "Running":
+                verb = "may have stopped"
+            else:
+                verb = CANNOT_START
             return [_on_a_node_that_is_down(verb)]
         if is_mounted:
             return list(filter(None, self._of_mounted(pod, volumes)))
@@ -112,30 +115,39 @@ class Judge:
         if known or not volumes:
             return known
         # After a reboot, the containers' states are those from before it.
-        failing = diagnose_containers(pod, self._now) if phase(pod) == "Pending" else None
+        failing = None
+        if phase(pod) == "Pending":
+            failing = diagnose_containers(pod, self._now)
         return [failing or self._of_events(pod, volumes, since=scheduled_at(pod))]
 
     def _node_first(self, pod: Json, symptom: Diagnosis) -> Diagnosis:
         """If the Pod's node is down or short of disk, name that as the symptom's likely cause."""
-        if trouble := self._objects.troubles.get(pod["spec"].get("nodeName", "")):
+        trouble = self._objects.troubles.get(pod["spec"].get("nodeName", ""))
+        if trouble:
             why = f"{trouble}; that may explain this: {symptom.why}"
             return Diagnosis(symptom.verb, why, _SEE_THE_NODE, ours=True)
         return symptom
 
     def _of_plugin(self, pod: Json, verb: str) -> Diagnosis | None:
-        if not (why := self._objects.plugin_outage(pod["spec"].get("nodeName", ""), self._now)):
+        why = self._objects.plugin_outage(pod["spec"].get("nodeName", ""), self._now)
+        if not why:
             return None
-        remedy = _NO_PLUGIN if why == NO_PLUGIN else "see the lines `model-manager` and `nodes`"
+        if why == NO_PLUGIN:
+            remedy = _NO_PLUGIN
+        else:
+            remedy = "see the lines `model-manager` and `nodes`"
         return self._node_first(pod, Diagnosis(verb, why, remedy, ours=True))
 
     def _of_ending(self, pod: Json) -> Diagnosis:
         if pod["spec"].get("nodeName") in self._objects.down:
             return _on_a_node_that_is_down("cannot end")
-        if finalizers := pod["metadata"].get("finalizers"):
+        finalizers = pod["metadata"].get("finalizers")
+        if finalizers:
             why = f"held by the finalizers {', '.join(finalizers)}"
             remedy = "check the controllers of those finalizers"
             return Diagnosis("cannot end", why, remedy, step=Step.DESCRIBE)
-        if outage := self._of_plugin(pod, "cannot end"):
+        outage = self._of_plugin(pod, "cannot end")
+        if outage:
             return outage
         # A Pod whose sandbox is gone waits only for its volumes. Its last mount error is no help.
         newest = last_event(self._events(pod))
@@ -158,14 +170,16 @@ class Judge:
             yield self._of_lost_access(pod, volume) or self._of_missing_secret(pod, volume)
 
     def _of_containers(self, pod: Json, volumes: Sequence[VolumeAttributes]) -> Diagnosis | None:
-        if failing := diagnose_containers(pod, self._now):
+        failing = diagnose_containers(pod, self._now)
+        if failing:
             hints = self._objects.events("reason=MountedAtClientHome").get(pod["metadata"]["uid"])
             if hints and failing.verb == KEEPS_FAILING:
                 return replace(failing, why=f"{failing.why}; {last_event(hints)['message']}")
             return failing
         if phase(pod) != "Pending":
             return None
-        if running := running_containers(pod):
+        running = running_containers(pod)
+        if running:
             return Diagnosis("may yet start", f"waiting for the container {running[-1]}")
         return self._of_events(pod, volumes, since=mounted_at(pod))
 
@@ -184,7 +198,8 @@ class Judge:
     def _of_lost_access(self, pod: Json, volume: VolumeAttributes) -> Diagnosis | None:
         """Warn of a mounted volume that would be refused now."""
         artifact = artifact_of(self._objects, pod, volume)
-        if not (refused := refusal(volume, artifact)):
+        refused = refusal(volume, artifact)
+        if not refused:
             return None
         remedy = f"{_end_refusal(volume, artifact)}; keep the Pods until a new one has started"
         step = Step.NONE
@@ -197,7 +212,8 @@ class Judge:
     def _of_waiting(self, pod: Json, volume: VolumeAttributes) -> Diagnosis | None:
         artifact = artifact_of(self._objects, pod, volume)
         node = pod["spec"].get("nodeName")
-        if refused := refusal(volume, artifact):
+        refused = refusal(volume, artifact)
+        if refused:
             return Diagnosis(CANNOT_START, refused, _end_refusal(volume, artifact))
         if not (artifact and node):
             return None
@@ -214,7 +230,8 @@ class Judge:
         if entry and entry.state is ModelState.FAILED:
             why = f"the download failed, {entry.reason}: {entry.message}"
             ours = entry.reason != FailureReason.ACCESS_DENIED
-            if remedy := _FAILURES.get(entry.reason):
+            remedy = _FAILURES.get(entry.reason)
+            if remedy:
                 return Diagnosis(CANNOT_START, why, remedy, ours)
             return Diagnosis(CANNOT_START, why, _ASK_THE_NODE, ours, Step.ASK_NODE)
         if entry and is_stalled(self._objects.stores[node].status, digest):
@@ -244,7 +261,10 @@ class Judge:
             why = scheduled.get("message") or _words(event)
             remedy = "unless a node is being added or freed for it, correct that; for details"
             return Diagnosis(CANNOT_START, why, remedy, step=Step.DESCRIBE)
-        symptom = _quote(event) if harmless else _of_event(pod, event)
+        if harmless:
+            symptom = _quote(event)
+        else:
+            symptom = _of_event(pod, event)
         found = self._node_first(pod, symptom)
         if is_new and found.ours:
             remedy = "that may pass by itself, so look again in a minute"
@@ -282,7 +302,9 @@ def _end_refusal(volume: VolumeAttributes, artifact: ModelArtifact | None) -> st
         return "correct the volume for new Pods"
     if artifact is None:
         create = "create the ModelArtifact, with an expectedDigest if its hub cannot be reached"
-        return create if volume.by_name else f"{create}; it gets a new UID, so {by_name}"
+        if volume.by_name:
+            return create
+        return f"{create}; it gets a new UID, so {by_name}"
     if never_mounts(volume, artifact):
         return by_name
     if artifact.status.is_resolved:
@@ -314,4 +336,6 @@ def _on_a_node_that_is_down(verb: str) -> Diagnosis:
 
 
 def _words(event: Json) -> str:
-    return f"{event.get('reason')}: {event.get('message')}" if event else "no Event says why"
+    if event:
+        return f"{event.get('reason')}: {event.get('message')}"
+    return "no Event says why"
