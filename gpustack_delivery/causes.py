@@ -67,8 +67,8 @@ OF_COMMAND: Final = Reader(
 )
 
 _ALLOW: Final = "let firewall and proxy allow {host}"
-_THE_WAY: Final = _ALLOW + ", and check {endpoint} and {proxy}"
-_ON_THE_WAY: Final = "if it persists, check what cuts the connections to {host}"
+_CHECK_NETWORK: Final = _ALLOW + ", and check {endpoint} and {proxy}"
+_CHECK_RESETS: Final = "if it persists, check what cuts the connections to {host}"
 _MAY_READ: Final = "check its name, and that {credential} may read it"
 _REMEDIES: Final = {
     Cause.PROXY_LOGIN: "the proxy wants a login: put it in HTTPS_PROXY, or exempt this machine",
@@ -81,20 +81,20 @@ _REMEDIES: Final = {
     Cause.PROXY: "check {proxy}, and that the proxy runs",
     Cause.TLS: "check that {host} serves https there, and that no firewall cuts the handshake",
     Cause.DNS: "check {endpoint} and this machine's DNS; behind a proxy, check {proxy}",
-    Cause.REFUSED: _THE_WAY,
-    Cause.NO_ROUTE: _THE_WAY,
-    Cause.TIMEOUT: _THE_WAY,
-    Cause.RESET: _ON_THE_WAY,
-    Cause.CUT_SHORT: _ON_THE_WAY,
-    Cause.BROKEN: _ON_THE_WAY,
+    Cause.REFUSED: _CHECK_NETWORK,
+    Cause.NO_ROUTE: _CHECK_NETWORK,
+    Cause.TIMEOUT: _CHECK_NETWORK,
+    Cause.RESET: _CHECK_RESETS,
+    Cause.CUT_SHORT: _CHECK_RESETS,
+    Cause.BROKEN: _CHECK_RESETS,
     Cause.REDIRECT_LOOP: "check {endpoint}, and the redirects of {host}",
     Cause.RATE_LIMIT: "wait, or use a login that has a higher limit",
     Cause.UNKNOWN_CALL: "check {endpoint}",
     Cause.SERVER_ERROR: "if it persists, tell whoever runs {host}",
     Cause.BLOCKED: _ALLOW,
     Cause.CREDENTIAL_DROPPED: "name {host} in {endpoint}, or let the mirror log in there itself",
-    Cause.WEB_PAGE: _THE_WAY,
-    Cause.STAND_IN: _THE_WAY,
+    Cause.WEB_PAGE: _CHECK_NETWORK,
+    Cause.STAND_IN: _CHECK_NETWORK,
     Cause.GATED: "accept its terms on the hub, with the account of {credential}",
     Cause.INACCESSIBLE: _MAY_READ,
     Cause.UNREADABLE: _MAY_READ,
@@ -131,7 +131,7 @@ def with_status_hint(status: int, message: str) -> str:
 
 
 def is_web_page(headers: Mapping[str, str]) -> bool:
-    """Say whether a response declares itself as HTML."""
+    """Return whether a response declares itself as HTML."""
     return headers.get("Content-Type", "").lower().startswith("text/html")
 
 

@@ -94,7 +94,7 @@ def run(args: argparse.Namespace) -> int:
         out = _out_of_service(kube, nodes) if nodes else set()
         others = OtherVolumes(kube)
         if pods:
-            pods = [_with_misfits(pod, others) for pod in pods]
+            pods = [_with_intended_volumes(pod, others) for pod in pods]
     pins = None
     if prefetches is not None:
         pins = [ModelPrefetch.from_wire(one) for one in prefetches]
@@ -153,7 +153,7 @@ def _out_of_service(kube: Kube, stores: Iterable[NodeModelStore]) -> set[str]:
 
 
 def _is_unused(row: ListedCopy) -> bool:
-    """Say whether a node holds a whole model that is neither mounted nor pinned."""
+    """Return whether a node holds a whole model that is neither mounted nor pinned."""
     copy = row.copy
     if copy is None or copy.state != ModelState.READY:
         return False
@@ -192,7 +192,7 @@ def _may_use_a_model(pod: Json) -> bool:
     return any(one.keys() & {"csi", "persistentVolumeClaim", "image"} for one in volumes)
 
 
-def _with_misfits(pod: Json, others: OtherVolumes) -> Json:
+def _with_intended_volumes(pod: Json, others: OtherVolumes) -> Json:
     """Return a copy of a Pod with a model volume added for each one that it wrote wrongly.
 
     The Pod is then listed under the artifact that it was meant to use.

@@ -31,7 +31,7 @@ _CLASSES: Final = Resource(
 
 
 @dataclass(frozen=True, slots=True)
-class Misfit:
+class UnmountableVolume:
     """Why a volume cannot mount, and what to do about it.
 
     `artifact` is the ModelArtifact that the volume was meant for, or "" if that is unknown. `final`
@@ -55,15 +55,15 @@ class OtherVolumes:
         """Clear the cached claims, so that they are read again."""
         self._claim.cache_clear()
 
-    def of(self, pod: Json) -> Iterator[Misfit]:
+    def of(self, pod: Json) -> Iterator[UnmountableVolume]:
         """Yield the volumes that cannot mount, for a Pod that is still waiting for them."""
         for volume in pod["spec"].get("volumes") or ():
             with suppress(Forbidden):
-                misfit = _other_driver(volume) or self._of_claim(pod["metadata"], volume)
-                if misfit:
-                    yield misfit
+                unmountable = _other_driver(volume) or self._of_claim(pod["metadata"], volume)
+                if unmountable:
+                    yield unmountable
 
-    def _of_claim(self, pod: Json, volume: Json) -> Misfit | None:
+    def _of_claim(self, pod: Json, volume: Json) -> UnmountableVolume | None:
         if "ephemeral" in volume:
             name = f"{pod['name']}-{volume['name']}"
         else:
@@ -79,7 +79,7 @@ class OtherVolumes:
                 remedy = "the webhook skips this namespace, so give the Pod the inline volume"
             if not meant:
                 return None
-            return Misfit(meant.artifact, why, remedy)
+            return UnmountableVolume(meant.artifact, why, remedy)
         spec = claim["spec"]
         found = self._volumes.get(spec.get("volumeName", ""))
         if found:
@@ -91,7 +91,7 @@ class OtherVolumes:
         else:
             return None
         why = f"the claim {name} has {what}, but our driver mounts only inline volumes"
-        return Misfit(wanted.artifact, why, _replace_claim(wanted), final=True)
+        return UnmountableVolume(wanted.artifact, why, _replace_claim(wanted), final=True)
 
     @cached_property
     def _volumes(self) -> dict[str, Json]:
@@ -117,7 +117,7 @@ def _replace_claim(wanted: VolumeAttributes) -> str:
     )
 
 
-def _other_driver(volume: Json) -> Misfit | None:
+def _other_driver(volume: Json) -> UnmountableVolume | None:
     source = volume.get("csi") or {}
     driver = source.get("driver", DRIVER_NAME)
     attributes = source.get("volumeAttributes") or {}
@@ -125,4 +125,4 @@ def _other_driver(volume: Json) -> Misfit | None:
         return None
     why = f"the volume {volume['name']} names the driver {driver}"
     remedy = f"recreate the Pod with driver: {DRIVER_NAME}"
-    return Misfit(read_attributes(attributes).artifact, why, remedy)
+    return UnmountableVolume(read_attributes(attributes).artifact, why, remedy)

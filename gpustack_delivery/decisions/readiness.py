@@ -40,7 +40,7 @@ class Stage(Enum):
 
     WAITING = auto()
     READY = auto()
-    HOPELESS = auto()
+    FAILED = auto()
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,7 +103,7 @@ def of_artifact(artifact: ModelArtifact, nodes: int = 0) -> Readiness:
         if condition is None:
             return Readiness(Stage.WAITING, "resolving")
         if condition.reason in _FINAL_REASONS:
-            return Readiness(Stage.HOPELESS, _words(condition))
+            return Readiness(Stage.FAILED, _words(condition))
         return Readiness(Stage.WAITING, _words(condition))
     counts = status.nodes
     degraded = find(status.conditions, DEGRADED)
@@ -158,7 +158,7 @@ def of_pod(pod: Mapping[str, Any]) -> Readiness:
     conditions = {one["type"]: one for one in status.get("conditions") or ()}
     if status.get("phase") == "Failed":
         reason = status.get("message") or status.get("reason") or "see kubectl describe pod"
-        return Readiness(Stage.HOPELESS, f"failed: {reason}")
+        return Readiness(Stage.FAILED, f"failed: {reason}")
     if status.get("phase") == "Succeeded":
         return Readiness(Stage.READY, f"succeeded on {node}")
     if conditions.get("Ready", {}).get("status") == TRUE:

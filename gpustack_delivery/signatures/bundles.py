@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.asymmetric.ec import ECDSA, EllipticCurvePub
 
 from gpustack_delivery.errors import HubFault, ResolutionReason
 from gpustack_delivery.signatures.chains import (
-    MOST_CERTIFICATES,
+    MAX_CERTIFICATES,
     ChainRefused,
     NoChain,
     certified_key,
@@ -34,7 +34,7 @@ _IN_TOTO: Final = "application/vnd.in-toto+json"
 _OF_FILES: Final = "https://model_signing/signature/v1.0"
 _OF_MANIFEST: Final = "https://sigstore.dev/cosign/sign/v1"
 _FULCIO_EXTENSIONS: Final = "1.3.6.1.4.1.57264.1."
-_MOST_SIGNATURES: Final = 8
+_MAX_SIGNATURES: Final = 8
 _MALFORMED: Final = (
     ValueError,
     TypeError,
@@ -99,7 +99,7 @@ def _read_envelope(content: bytes) -> _Envelope:
     certificates = _certificates(bundle.get("verificationMaterial") or {})
     envelope = bundle["dsseEnvelope"]
     payload = base64.b64decode(envelope["payload"])
-    listed = envelope["signatures"][:_MOST_SIGNATURES]
+    listed = envelope["signatures"][:_MAX_SIGNATURES]
     signatures = [base64.b64decode(one["sig"]) for one in listed]
     return _Envelope(payload, signatures, certificates)
 
@@ -151,7 +151,7 @@ def _certificates(material: Any) -> list[x509.Certificate]:
     listed = (material.get("x509CertificateChain") or {}).get("certificates") or []
     entries = [material.get("certificate"), *listed]
     chain = []
-    for entry in entries[:MOST_CERTIFICATES]:
+    for entry in entries[:MAX_CERTIFICATES]:
         if entry:
             encoded = base64.b64decode(entry["rawBytes"])
             chain.append(x509.load_der_x509_certificate(encoded))

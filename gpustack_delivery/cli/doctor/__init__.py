@@ -63,7 +63,7 @@ def run(args: argparse.Namespace, clock: Clock | None = None) -> int:
         require_linux("checking a node")
     findings = []
     for found in _findings(args, clock or SystemClock()):
-        finding = rewrite_commands(found, lambda command: _aimed(command, args))
+        finding = rewrite_commands(found, lambda command: _with_cluster_flags(command, args))
         findings.append(finding)
         if not args.output:
             print_finding(finding)
@@ -98,7 +98,7 @@ def _findings(args: argparse.Namespace, clock: Clock) -> Iterator[Finding]:
         yield from check_node(kube, clock, namespace, args.node_name, kubelet, cache)
 
 
-def _aimed(command: str, args: argparse.Namespace) -> str:
+def _with_cluster_flags(command: str, args: argparse.Namespace) -> str:
     """Add the user's --kubeconfig and --context to a suggested command.
 
     Without them, a pasted command could act on a different cluster than the one that was checked.

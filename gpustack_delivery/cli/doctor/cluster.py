@@ -15,7 +15,13 @@ from typing import Final
 from gpustack_delivery.cli.doctor.certificate import check_certificate
 from gpustack_delivery.cli.doctor.controllers import check_controllers
 from gpustack_delivery.cli.doctor.definitions import check_definitions
-from gpustack_delivery.cli.doctor.finding import Finding, Problem, check, check_each, lacks_a_right
+from gpustack_delivery.cli.doctor.finding import (
+    Finding,
+    Problem,
+    check,
+    check_each,
+    lacks_permission,
+)
 from gpustack_delivery.cli.doctor.installation import (
     Installation,
     check_namespace,
@@ -184,7 +190,7 @@ def _webhooks(kube: KubeClient, installation: Installation, namespace: str) -> s
     if reply.status < 300:
         return "they answer"
     fault = fault_of(reply.status, raw)
-    if lacks_a_right(fault):
+    if lacks_permission(fault):
         raise fault
     if "failed calling webhook" in fault.detail and MODEL_ARTIFACTS.group in fault.detail:
         raise unreachable_worker(installation, fault.detail, "webhook")

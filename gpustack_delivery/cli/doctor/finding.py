@@ -20,7 +20,7 @@ from gpustack_delivery.redaction import describe_defect, redact
 
 # The API server also answers 403 for other reasons, such as a quota or an admission policy. Only
 # this wording shows that an RBAC permission is missing.
-_LACKS_A_RIGHT: Final = re.compile(r'User ".*" cannot ')
+_LACKS_PERMISSION: Final = re.compile(r'User ".*" cannot ')
 _NAMED: Final = 20
 ALTERNATIVE: Final = re.compile(r"`(kubectl [^`]*)`")
 """A command within a remedy: the reader may choose it instead of the finding's `commands`."""
@@ -79,9 +79,9 @@ def named(names: Sequence[str]) -> str:
     return abbreviate(names, limit=_NAMED)
 
 
-def lacks_a_right(fault: ApiFault) -> bool:
-    """Say whether a request was refused because the caller lacks an RBAC permission."""
-    return isinstance(fault, Forbidden) and bool(_LACKS_A_RIGHT.search(fault.detail))
+def lacks_permission(fault: ApiFault) -> bool:
+    """Return whether a request was refused because the caller lacks an RBAC permission."""
+    return isinstance(fault, Forbidden) and bool(_LACKS_PERMISSION.search(fault.detail))
 
 
 def check_each(name: str, run: Callable[[], Iterable[Problem | str]]) -> Iterator[Finding]:
@@ -107,7 +107,7 @@ def check(name: str, run: Callable[[], str]) -> Finding:
     except ApiFault as fault:
         message = ": ".join(filter(None, (str(fault), fault.detail)))
         remedy = "correct the error that the API server reports"
-        if lacks_a_right(fault):
+        if lacks_permission(fault):
             message = fault.detail
             remedy = "run doctor as a cluster administrator"
         elif fault.code == 401:

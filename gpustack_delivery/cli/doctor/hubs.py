@@ -37,7 +37,7 @@ from gpustack_delivery.vocabulary.patterns import FileSelection
 from gpustack_delivery.vocabulary.resources import CONFIG_MAPS, MODEL_ARTIFACTS
 from gpustack_delivery.vocabulary.sources import HubKind, HubSource
 
-_CHECK_THE_WAY: Final = (
+_CHECK_NETWORK: Final = (
     "check the endpoint, proxy and CA bundle Settings, and the node's egress rules"
 )
 _FIRST_BYTE: Final = {"Range": "bytes=0-0"}
@@ -90,7 +90,7 @@ def _server(kube: Kube, namespace: str, access: HubAccess, url: str) -> str:
 
 def _no_answer(url: str, via: str, why: str, cause: Cause | None) -> Problem:
     return Problem(
-        f"{url} does not answer {via}: {why}", remedy(cause, OF_ARTIFACT) or _CHECK_THE_WAY
+        f"{url} does not answer {via}: {why}", remedy(cause, OF_ARTIFACT) or _CHECK_NETWORK
     )
 
 

@@ -191,7 +191,7 @@ def check_objects(installation: Installation) -> Iterator[Problem | str]:
     problems = []
     live = {_key(one): one for one in installation.objects}
     live |= {_key(one): one for one in _made_by_the_worker(installation)}
-    absent = [] if record else _missed(installation)
+    absent = [] if record else _absent_by_annotation(installation)
     changed = []
     for wanted in _recorded(installation):
         found = live.get(_key(wanted)) or _get(installation.kube, wanted)
@@ -223,7 +223,7 @@ def check_objects(installation: Installation) -> Iterator[Problem | str]:
         yield "none is missing or being deleted; changes cannot be detected without a Helm release"
 
 
-def _missed(installation: Installation) -> list[str]:
+def _absent_by_annotation(installation: Installation) -> list[str]:
     """Return the kind and name of each object that `INSTALLED_WITH` lists but that is absent."""
     notes = (_metadata(one, "annotations").get(INSTALLED_WITH, "") for one in installation.objects)
     wanted = {name.replace("/", " ") for note in notes for name in note.split()}

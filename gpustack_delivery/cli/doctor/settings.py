@@ -203,7 +203,7 @@ def _lost(
 
 
 def _fails(objects: ClusterObjects, name: str) -> bool:
-    """Say whether the artifacts that depend on a Setting fail as if its value were wrong."""
+    """Return whether the artifacts that depend on a Setting fail as if its value were wrong."""
     users = []
     for artifact in objects.artifacts.values():
         source = artifact.spec.source

@@ -87,7 +87,7 @@ def check_nodes(objects: ClusterObjects, now: float) -> Iterator[Problem | str]:
     problems += _closed_ports(objects)
     problems += _being_deleted(objects, NODE_MODEL_STORES, now)
     problems += _failed_downloads(objects, now)
-    problems += _strained_disks(objects)
+    problems += _overloaded_disks(objects)
     problems += _foreign_trees(objects)
     yield from problems or [f"{len(objects.stores)} ready"]
 
@@ -192,7 +192,7 @@ def _failed_downloads(objects: ClusterObjects, now: float) -> Iterator[Notice]:
         )
 
 
-def _strained_disks(objects: ClusterObjects) -> Iterator[Notice]:
+def _overloaded_disks(objects: ClusterObjects) -> Iterator[Notice]:
     capacities = {name: store.status.capacity for name, store in objects.stores.items()}
     rates = {name: one.limiting_bytes_per_second for name, one in capacities.items()}
     slow = {name: rate for name, rate in rates.items() if 0 < rate < SLOW_BYTES_PER_SECOND}
@@ -249,7 +249,7 @@ def check_artifacts(objects: ClusterObjects, now: float) -> Iterator[Problem | s
         remedy = "restore access to the hub, or bring the model with `gpustack-delivery import`"
         problems.append(Problem(message, remedy))
     others = [one for one in objects.all(MODEL_ARTIFACTS) if full_name(one) not in stranded]
-    problems += _unwell(objects, MODEL_ARTIFACTS, others, now)
+    problems += _unhealthy(objects, MODEL_ARTIFACTS, others, now)
     yield from problems or [f"{len(objects.artifacts)}, and none has failed"]
 
 
@@ -257,7 +257,7 @@ def check_prefetches(objects: ClusterObjects, now: float) -> Iterator[Problem | 
     """Yield the pools, bindings and prefetches that will not get ready by themselves."""
     problems: list[Problem | str] = []
     for kind in (MODEL_STORES, MODEL_STORE_BINDINGS, MODEL_PREFETCHES):
-        problems += _unwell(objects, kind, objects.all(kind), now)
+        problems += _unhealthy(objects, kind, objects.all(kind), now)
         problems += _ignored_fields(kind, objects.all(kind))
     yield from problems or ["none is stuck"]
 
@@ -272,7 +272,7 @@ def _ignored_fields(kind: Resource, items: Iterable[Json]) -> Iterator[Notice]:
         yield Notice(f"{kind.kind} {named(names)}: {why}", "see docs/gpustack-operator.md")
 
 
-def _unwell(
+def _unhealthy(
     objects: ClusterObjects, kind: Resource, items: Iterable[Json], now: float
 ) -> Iterator[Problem]:
     """Yield the objects that have no status, an unhealthy condition, or a stuck deletion.

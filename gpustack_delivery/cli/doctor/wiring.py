@@ -31,7 +31,7 @@ from gpustack_delivery.vocabulary.wire import optional_time
 
 # A sample of each ServiceAccount's permissions: verb, resource, subresource, and whether it applies
 # only in the release namespace. The chart grants all of these, whatever its values are.
-_RIGHTS: Final = {
+_PERMISSIONS: Final = {
     WORKER: (
         ("watch", MODEL_ARTIFACTS, "", False),
         ("update", MODEL_ARTIFACTS, "status", False),
@@ -74,7 +74,7 @@ def check_roles(installation: Installation) -> str:
     """
     kube = installation.kube
     wrong = []
-    for kind in _RIGHTS:
+    for kind in _PERMISSIONS:
         workload = installation.find(kind)
         if workload is None:
             continue
@@ -84,7 +84,7 @@ def check_roles(installation: Installation) -> str:
             wrong.append(f"the ServiceAccount {account} does not exist")
             continue
         missing = []
-        for verb, resource, subresource, is_local in _RIGHTS[kind]:
+        for verb, resource, subresource, is_local in _PERMISSIONS[kind]:
             scope = namespace if is_local else ""
             if not _may(kube, namespace, account, _action(verb, resource, subresource, scope)):
                 missing.append(f"{verb} {resource.plural}/{subresource}".rstrip("/"))

@@ -232,5 +232,5 @@ def _waiting(containers: Iterable[Mapping[str, Any]]) -> str:
 
 
 def serves_public_api(worker: Json) -> bool:
-    """Say whether the worker's Deployment is set up to serve the public API."""
+    """Return whether the worker's Deployment is set up to serve the public API."""
     return "worker.gpustack.ai/public-api" in worker["spec"]["template"]["metadata"]["labels"]

@@ -57,7 +57,7 @@ def run(args: argparse.Namespace, clock: Clock | None = None) -> int:
         while True:
             seen = poller.observe()
             display.show(seen)
-            failed = _describe(seen, Stage.HOPELESS)
+            failed = _describe(seen, Stage.FAILED)
             if failed:
                 raise DeliveryError(failed)
             waiting = _describe(seen, Stage.WAITING)

@@ -112,7 +112,7 @@ class _Bars:
         marks: dict[Stage, RenderableType] = {
             Stage.WAITING: self._spinner,
             Stage.READY: Text(ok, style="green"),
-            Stage.HOPELESS: Text(bad, style="bold red"),
+            Stage.FAILED: Text(bad, style="bold red"),
         }
         table = Table.grid(padding=(0, 1))
         table.add_column(width=1)

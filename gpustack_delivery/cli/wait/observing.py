@@ -121,7 +121,7 @@ class Poller:
         name = str(target)
         body = get_or_none(self._kube, target.resource, target.name, self._namespace)
         if body is None and target in self._existed:
-            return Observation(name, Stage.HOPELESS, "it was deleted")
+            return Observation(name, Stage.FAILED, "it was deleted")
         if body is None:
             return Observation(name, Stage.WAITING, f"not in the namespace {self._namespace} yet")
         self._existed.add(target)
@@ -146,7 +146,7 @@ class Poller:
         for pod in list_all(self._kube, PODS, self._namespace, label_selector=self._selector):
             if pod["metadata"].get("deletionTimestamp"):
                 continue
-            if pod["metadata"].get("ownerReferences") and of_pod(pod).stage is Stage.HOPELESS:
+            if pod["metadata"].get("ownerReferences") and of_pod(pod).stage is Stage.FAILED:
                 continue
             pods.append(self._pod(pod))
         if pods:
@@ -173,10 +173,10 @@ class Poller:
         state = of_pod(pod)
         if state.stage is not Stage.WAITING or volumes_are_mounted(pod):
             return Observation(name, state.stage, state.text)
-        misfit = next(self._others.of(pod), None)
-        if misfit:
-            stage = Stage.HOPELESS if misfit.final else Stage.WAITING
-            return Observation(name, stage, f"{misfit.why}; {misfit.remedy}")
+        unmountable = next(self._others.of(pod), None)
+        if unmountable:
+            stage = Stage.FAILED if unmountable.final else Stage.WAITING
+            return Observation(name, stage, f"{unmountable.why}; {unmountable.remedy}")
         volumes = list(used_model_volumes(pod))
         with suppress(Forbidden):
             obstacle = next(filter(None, map(self._obstacle, volumes)), None)
@@ -202,7 +202,7 @@ class Poller:
         if not refused:
             return None
         if never_mounts(volume, artifact):
-            return Readiness(Stage.HOPELESS, refused)
+            return Readiness(Stage.FAILED, refused)
         return self._unresolved(volume.artifact) or Readiness(Stage.WAITING, refused)
 
     def _unresolved(self, name: str) -> Readiness | None:

@@ -9,8 +9,8 @@ from gpustack_delivery.vocabulary.artifact import CREDENTIAL_EXPIRING, ArtifactS
 from gpustack_delivery.vocabulary.conditions import TRUE, Condition, assign
 from gpustack_delivery.vocabulary.wire import format_time
 
-_LEAST_NOTICE_SECONDS: Final = 300.0
-_MOST_NOTICE_SECONDS: Final = 7 * 86400.0
+_MIN_NOTICE_SECONDS: Final = 300.0
+_MAX_NOTICE_SECONDS: Final = 7 * 86400.0
 _RENEW: Final = (
     "renew it, and set up a job that renews it regularly: without a valid credential nodes "
     "cannot download, and the next check revokes the artifact"
@@ -40,7 +40,7 @@ def with_warning(
     if expiry.at is None:
         return replace(status, conditions=others), None
     left = expiry.at - now
-    notice = min(max((expiry.at - expiry.seen_at) / 6, _LEAST_NOTICE_SECONDS), _MOST_NOTICE_SECONDS)
+    notice = min(max((expiry.at - expiry.seen_at) / 6, _MIN_NOTICE_SECONDS), _MAX_NOTICE_SECONDS)
     if left > notice:
         return replace(status, conditions=others), left - notice
     if left > 0:

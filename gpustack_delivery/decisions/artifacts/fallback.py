@@ -25,13 +25,13 @@ QUIET_SECONDS: Final = 120.0
 """The shortest pause between requests while no node reports a failed download."""
 _SHORTEST_SECONDS: Final = 60.0
 _LONGEST_NEEDED_SECONDS: Final = 600.0
-STANDS_IN: Final = "the hub could not be reached; the expected digest is used as a fallback"
+FALLBACK_NOTE: Final = "the hub could not be reached; the expected digest is used as a fallback"
 ONLY_COPIES_NOTE: Final = "; only copies that nodes already have can be mounted"
 NO_COPY: Final = (
     "no node has this model and the hub could not be reached; restore access to the hub (the "
     "worker keeps retrying), or bring the model to a node with `gpustack-delivery import`"
 )
-_AWAY: Final = Condition(HUB_UNREACHABLE, TRUE, "NoAnswer", STANDS_IN)
+_UNREACHABLE: Final = Condition(HUB_UNREACHABLE, TRUE, "NoAnswer", FALLBACK_NOTE)
 
 
 def is_fallback(status: ArtifactStatus) -> bool:
@@ -49,7 +49,7 @@ def idle_pause(status: ArtifactStatus, now: float, interval_seconds: float) -> f
 
 def due(status: ArtifactStatus, planned: float, asked_at: float) -> float:
     """Return the time of the next request: the planned one, or sooner if a node has failed."""
-    if not (_counts(status).failed and _is_hub_away(status)):
+    if not (_counts(status).failed and _is_hub_unreachable(status)):
         return planned
     pause = max(_SHORTEST_SECONDS, min(_age(status, asked_at) / 10, _LONGEST_NEEDED_SECONDS))
     return min(planned, asked_at + pause)
@@ -57,13 +57,13 @@ def due(status: ArtifactStatus, planned: float, asked_at: float) -> float:
 
 def with_availability(status: ArtifactStatus, now: float) -> ArtifactStatus:
     """Update a fallback's Degraded condition from its node counts, if its hub is unreachable."""
-    away = is_fallback(status) and status.is_resolved and _is_hub_away(status)
+    away = is_fallback(status) and status.is_resolved and _is_hub_unreachable(status)
     if away:
-        return with_hub_away(status, now)
+        return with_hub_unreachable(status, now)
     return status
 
 
-def with_hub_away(status: ArtifactStatus, now: float) -> ArtifactStatus:
+def with_hub_unreachable(status: ArtifactStatus, now: float) -> ArtifactStatus:
     """Return the status of a fallback whose hub is unreachable: Degraded if no node has the model.
 
     The contract requires a new fallback to be healthy. It therefore becomes Degraded only after a
@@ -73,11 +73,11 @@ def with_hub_away(status: ArtifactStatus, now: float) -> ArtifactStatus:
     missed = nodes.failed or nodes.downloading or _age(status, now) >= QUIET_SECONDS
     if missed and not nodes.ready:
         reason = ResolutionReason.SOURCE_UNAVAILABLE
-        return with_degraded(status, TRUE, reason, NO_COPY, now, hub=_AWAY)
+        return with_degraded(status, TRUE, reason, NO_COPY, now, hub=_UNREACHABLE)
     return with_degraded(status, FALSE, "Healthy", "", now)
 
 
-def _is_hub_away(status: ArtifactStatus) -> bool:
+def _is_hub_unreachable(status: ArtifactStatus) -> bool:
     """Return whether the last request to the hub went unanswered.
 
     Any other failure sets Degraded without setting HubUnreachable=True.

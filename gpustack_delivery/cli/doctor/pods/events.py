@@ -21,7 +21,7 @@ _ATTACH_FAILED: Final = "FailedAttachVolume"
 _ATTACHED: Final = "SuccessfulAttachVolume"
 
 
-def telling_event(pod: Json, events: Sequence[Json], now: float) -> Json:
+def most_relevant_event(pod: Json, events: Sequence[Json], now: float) -> Json:
     """Return the Event of a Pod that shows what it waits for, or `{}`."""
     # This Normal Event is repeated for as long as the sandbox cannot be created.
     events = [event for event in events if event.get("reason") != "SandboxChanged"]

@@ -15,7 +15,7 @@ from gpustack_delivery.cli.doctor.pods.containers import (
 )
 from gpustack_delivery.cli.doctor.pods.damage import diagnose_damage
 from gpustack_delivery.cli.doctor.pods.diagnosis import CANNOT_START, Diagnosis, Step
-from gpustack_delivery.cli.doctor.pods.events import RETRY_SECONDS, telling_event
+from gpustack_delivery.cli.doctor.pods.events import RETRY_SECONDS, most_relevant_event
 from gpustack_delivery.cli.doctor.pods.facts import (
     GRACE_SECONDS,
     artifact_of,
@@ -201,7 +201,9 @@ class Judge:
         refused = refusal(volume, artifact)
         if not refused:
             return None
-        remedy = f"{_end_refusal(volume, artifact)}; keep the Pods until a new one has started"
+        remedy = (
+            f"{_remedy_for_refusal(volume, artifact)}; keep the Pods until a new one has started"
+        )
         step = Step.NONE
         # A deleted artifact leaves no time behind, so only the reader can know which came first.
         if self._now - mounted_at(pod) < _LATELY_SECONDS:
@@ -214,7 +216,7 @@ class Judge:
         node = pod["spec"].get("nodeName")
         refused = refusal(volume, artifact)
         if refused:
-            return Diagnosis(CANNOT_START, refused, _end_refusal(volume, artifact))
+            return Diagnosis(CANNOT_START, refused, _remedy_for_refusal(volume, artifact))
         if not (artifact and node):
             return None
         outage = self._of_plugin(pod, CANNOT_START)
@@ -245,7 +247,7 @@ class Judge:
         Args:
             since: when the Pod's present wait began.
         """
-        event = telling_event(pod, self._events(pod), self._now)
+        event = most_relevant_event(pod, self._events(pod), self._now)
         node = pod["spec"].get("nodeName")
         harmless = self._is_harmless(event, pod, volumes)
         if node and harmless:
@@ -272,7 +274,7 @@ class Judge:
         return found
 
     def _is_harmless(self, event: Json, pod: Json, volumes: Sequence[VolumeAttributes]) -> bool:
-        """Say whether an Event is no warning, only reports progress, or predates a resolution."""
+        """Return whether an Event is no warning, only reports progress, or predates a resolution."""
         said = MountEvent.of(event.get("message", ""))
         if event.get("type") != "Warning" or said.is_progress:
             return True
@@ -292,7 +294,7 @@ class Judge:
         return events.get(metadata["uid"], [])
 
 
-def _end_refusal(volume: VolumeAttributes, artifact: ModelArtifact | None) -> str:
+def _remedy_for_refusal(volume: VolumeAttributes, artifact: ModelArtifact | None) -> str:
     """Return the remedy for a refused volume."""
     by_name = (
         "give new Pods a volume that has artifactName in place of artifact and artifactUID, and "
