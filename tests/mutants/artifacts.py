@@ -103,7 +103,7 @@ def anchors_around_refusals(
 @breaks("AR-ANC-03")
 @wrapping(resolution, "_hub_step")
 def probes_what_is_anchored(original: Any, spec: Any, status: Any) -> Step:
-    """Check access to an anchored artifact, and not what it holds."""
+    """Revalidate an artifact with an expected digest without listing its files."""
     step = original(spec, status)
     return Step(ResolutionAction.PROBE) if step.action is ResolutionAction.RELIST else step
 
@@ -111,7 +111,7 @@ def probes_what_is_anchored(original: Any, spec: Any, status: Any) -> Step:
 @breaks("AR-ANC-03")
 @wrapping(HubQuery, "run")
 def lists_the_branch_again(original: Any, query: Any, hub: Any, action: Any) -> Any:
-    """List an anchored artifact where its branch is now."""
+    """Revalidate an artifact with an expected digest at its branch instead of its commit."""
     if action is ResolutionAction.RELIST:
         query = replace(query, artifact=replace(query.artifact, status=ArtifactStatus()))
     return original(query, hub, action)
@@ -136,5 +136,5 @@ def counts_every_percent(patch: Patch) -> None:
 
 @breaks("AR-RES-08")
 def releases_referenced_artifacts(patch: Patch) -> None:
-    """Hold no artifact although consumers exist."""
+    """Let an artifact be deleted although consumers use it."""
     patch.setattr(artifacts, "_referenced_artifacts", lambda *_: ())

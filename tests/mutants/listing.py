@@ -128,6 +128,6 @@ def stops_stars_at_slashes(pattern: str, path: str) -> bool:
 
 
 def _change_entries(patch: Patch, change: Any) -> None:
-    """Make manifests of other entries than were listed."""
+    """Change the listed entries before they become a manifest."""
     of = Manifest.of
     patch.setattr(Manifest, "of", lambda entries: of(change(entries)))

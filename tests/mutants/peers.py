@@ -31,7 +31,7 @@ from tests.mutants.seams import Patch, breaks, replacing, wrapping
 @breaks("NS-DL-05")
 @wrapping(delivery.Delivery, "run")
 def asks_the_hub_about_anchors(original: Any, self: Any) -> None:
-    """Let the hub deliver what no peer has, at the branch."""
+    """Download an unconfirmed expected digest from the hub's branch if no peer has it."""
     resolved = self.grant.resolved
     if not resolved.revision:
         grant = replace(self.grant, resolved=replace(resolved, revision="main"))

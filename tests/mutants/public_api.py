@@ -100,7 +100,7 @@ def accepts_every_setting(patch: Patch) -> None:
 
 @breaks("OP-SET-01")
 def needs_no_driver(patch: Patch) -> None:
-    """Deliver by node where no plugin is installed."""
+    """Allow Node delivery although no plugin is installed."""
     patch.setattr(settings_store.SettingsStore, "_lacks_driver", lambda *_: False)
 
 

@@ -106,7 +106,7 @@ def writes_any_progress_every_30_seconds(patch: Patch) -> None:
 
 @breaks("NS-RES-17")
 def writes_every_step_at_once(patch: Patch) -> None:
-    """Write each five percent as they come."""
+    """Write every five percent of progress without waiting 30 seconds."""
     patch.setattr(reporting, "PROGRESS_SECONDS", 0.0)
 
 

@@ -68,7 +68,7 @@ def wrapping(owner: object, name: str) -> Callable[[Callable[..., Any]], Mutatio
 
 
 def _check_arguments(new: Callable[..., Any], original: Callable[..., Any]) -> None:
-    """Fail at once where a function has got a new argument: its mutant would only crash."""
+    """Fail if the patched function has gained an argument, because its mutant would only crash."""
     taken = signature(original).parameters.values()
     positional = [None for one in taken if one.kind is one.POSITIONAL_OR_KEYWORD]
     needed = [one for one in taken if one.default is one.empty]
@@ -80,7 +80,7 @@ def _check_arguments(new: Callable[..., Any], original: Callable[..., Any]) -> N
 
 
 class Overridden:
-    """A port with some of its calls or facts replaced."""
+    """A port with some of its methods or attributes replaced."""
 
     def __init__(self, port: Any, **calls: Any) -> None:
         self._port = port
@@ -101,7 +101,7 @@ def change_ports(patch: Patch, **changes: Callable[[Any], Any]) -> None:
 
 
 def change_chart(patch: Patch, change: Callable[[Any], None]) -> None:
-    """Install what the chart renders with every object changed in place."""
+    """Apply a change to every object of the rendered chart before it is installed."""
 
     def rendered(*args: Any, **named: Any) -> list[Any]:
         found = copy.deepcopy(render(*args, **named))

@@ -95,7 +95,7 @@ def reads_the_top_folder_only(patch: Patch) -> None:
 @breaks("MP-POD-05")
 @wrapping(Mounter, "unpublish")
 def keeps_a_tree_for_its_mounts(original: Any, self: Any, *given: Any) -> None:
-    """Throw a tree away with its last mount, the warm-up Pod's too."""
+    """Delete a tree when its last mount ends, even that of a warm-up Pod."""
     original(self, *given)
     store = self.cache
     for marker in store.trees.markers():
@@ -133,7 +133,7 @@ def shares_a_field_manager(patch: Patch) -> None:
 
 @breaks("MP-PIN-02")
 def drops_the_pins_at_a_rewrite(patch: Patch) -> None:
-    """Take the pins for a stranger's fields. They return at once, so only a watch shows it."""
+    """Remove the pins whenever the spec is rewritten. They return at once, so only a watch sees it."""
     removal_patch = node_stores._removal_patch
 
     def with_pins(actual: Any, wanted: Any) -> Any:

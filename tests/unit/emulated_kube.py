@@ -58,7 +58,7 @@ class EmulatedWatch:
         self.reader = threading.get_native_id()  # the thread that opens a watch reads it
 
     def __iter__(self) -> Iterator[WatchEvent]:
-        """Yield the server's events, then the planned ones."""
+        """Yield the server's events, then those that the test has appended."""
         for event in self._stream:
             if not self.silent:
                 yield parse_watch_event(event.line())
@@ -221,7 +221,7 @@ class EmulatedKube:
     def create(
         self, resource: Resource, body: Json, namespace: str = "", *, subresource: str = ""
     ) -> Json:
-        """Create an object, or answer a review as planned."""
+        """Create an object, or answer a review with the response that the test has set."""
         kind = self._called("create", resource)
         if resource.plural.endswith("reviews"):
             answer: Json = body | self._planned(self.reviews, resource.plural)

@@ -200,7 +200,7 @@ class FakeDisk:
 
 
 def open_files() -> dict[int, str]:
-    """Return what this process's descriptors lead to, while other threads close theirs."""
+    """Return the targets of this process's file descriptors, skipping any that are being closed."""
     found = {}
     for link in Path("/proc/self/fd").iterdir():
         with suppress(FileNotFoundError):

@@ -1,4 +1,4 @@
-"""One failure has one cause and one remedy, whichever party fails and whenever it is asked."""
+"""A network failure gets the same cause and remedy for every server and every kind of request."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ PAGE = {"Content_Type": "text/html"}
 
 
 def answering(status: int, **headers: str) -> Handler:
-    """Return a handler with one answer, whose body must not be quoted."""
+    """Return a handler that always sends one response, whose body no error message may quote."""
     return lambda _seen, wire: wire.respond(status, b"<p>canary", **headers)
 
 
@@ -56,7 +56,7 @@ def resetting(_seen: ReceivedRequest, wire: ResponseWriter) -> str:
 
 
 def serving(handler: Handler, *, tls: bool = False) -> Callable[[ExitStack], str]:
-    """Return what starts a server and gives its URL."""
+    """Return a function that starts a server and gives its URL."""
     return lambda stack: (
         stack.enter_context(Origin(handler, tls_context_and_ca()[0] if tls else None)).url
     )
@@ -94,7 +94,7 @@ CASES = [
 
 @dataclass
 class Asked:
-    """A source of which one party fails."""
+    """A source in which one of the servers fails."""
 
     http: Http
     hub: Hub
@@ -102,7 +102,7 @@ class Asked:
     commit: str = COMMIT
 
     def requests(self, party: str) -> Iterator[Callable[[], object]]:
-        """Yield the worker's requests, of which a node makes the listing too."""
+        """Yield the requests that the worker sends. A node also sends the one for the listing."""
         hub, repository, commit = self.hub, self.repository, self.commit
         if party == "content host":
             yield lambda: hub.read_file(repository, commit, FILE, None)
@@ -112,7 +112,7 @@ class Asked:
         yield lambda: hub.list_tree(repository, commit, None)
 
     def download(self) -> AttemptFault:
-        """Return how a node's request for a file ends."""
+        """Request a file as a node does, and return the failure."""
         hub, repository = self.hub, self.repository
         url, signer = hub.file_url(repository, self.commit, FILE), hub.signer(repository, None)
         with pytest.raises((AttemptFault, RetryableFailure)) as caught:
@@ -124,7 +124,7 @@ class Asked:
 
 
 def source(party: str, url: str, stack: ExitStack) -> Asked:
-    """Return a source in which `url` plays the party."""
+    """Return a source that uses `url` as the failing server."""
     http, options = stack.enter_context(closing(Http(environment={}))), ""
     if party == "content host":
         url = serving(answering(302, Location=f"{url}/blob?signature=canary"))(stack)
@@ -181,7 +181,7 @@ def test_every_cause_has_its_own_remedy() -> None:
 
 
 def test_a_nodes_status_names_no_file() -> None:
-    """Words that nobody has declared public reach only the source's owner and the plugin's log."""
+    """A message that is not marked public reaches only the source's owner and the plugin's log."""
     fault = listing_fault(unavailable("the hub's folder canary is empty"), "")
     assert "canary" not in str(fault)
     assert "canary" in fault.detail

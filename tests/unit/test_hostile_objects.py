@@ -144,7 +144,6 @@ def assert_names_field(error: ApiError, place: FieldPath, value: object) -> None
 @pytest.mark.usefixtures("no_defects")
 @pytest.mark.parametrize("kind", REPORTS)
 def test_a_wrong_field_is_refused_or_reported(env: RunningCluster, kind: str) -> None:
-    """A rejection names the field, and a stored object gets a status."""
     client, counter = env.client, itertools.count()
     namespace = "" if kind == "ModelStore" else NAMESPACE
     stored: list[str] = []
@@ -181,8 +180,9 @@ def test_a_wrong_field_is_refused_or_reported(env: RunningCluster, kind: str) ->
 
 @pytest.mark.usefixtures("no_defects")
 @pytest.mark.parametrize("kind", ["ModelDeployment", "Instance", "InstanceType"])
-def test_a_wrong_field_of_a_consumer(env: RunningCluster, kind: str) -> None:
-    """A rejection names the field, and a stored invalid template gets an Event."""
+def test_a_wrong_field_of_a_consumer_is_refused_or_gets_an_event(
+    env: RunningCluster, kind: str
+) -> None:
     client, counter = env.client, itertools.count()
     namespace = "" if kind == "InstanceType" else NAMESPACE
     invalid_templates: set[str] = set()
@@ -211,8 +211,9 @@ def test_a_wrong_field_of_a_consumer(env: RunningCluster, kind: str) -> None:
 
 
 @pytest.mark.usefixtures("no_defects")
-def test_a_wrong_field_of_a_nodes_store(env: RunningCluster) -> None:
-    """A rejection names the field, and the plugin survives the stored specs."""
+def test_a_wrong_field_of_a_node_store_is_refused_or_tolerated_by_the_plugin(
+    env: RunningCluster,
+) -> None:
     refused = 0
     for place, value, spec in wrong_specs("NodeModelStore"):
         try:

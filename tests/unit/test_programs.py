@@ -34,8 +34,7 @@ def in_real_time(folder: Path) -> Path:
 
 @pytest.mark.needs("kernel-mounts")
 @pytest.mark.parametrize("time", ["manual", "real"])
-def test_our_programs_deliver(tmp_path: Path, time: str) -> None:
-    """The worker and plugin processes deliver an artifact to a Pod."""
+def test_the_real_processes_deliver_an_artifact_to_a_pod(tmp_path: Path, time: str) -> None:
     manifest = OURS if time == "manual" else in_real_time(tmp_path)
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", END_TO_END]
     done = subprocess.run(  # noqa: S603 - ours

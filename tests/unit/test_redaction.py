@@ -7,7 +7,7 @@ import sys
 from gpustack_delivery.redaction import WITHHELD, Token, redact
 
 
-def test_withhold_survives_tokens_created_meanwhile() -> None:
+def test_redaction_tolerates_tokens_that_are_created_concurrently() -> None:
     """Every Kubernetes request creates a Token; a profile hook stands in for that other thread."""
     tokens = [Token("canary-4711")]
     before = sys.getprofile()

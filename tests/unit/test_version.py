@@ -10,9 +10,7 @@ from gpustack_delivery.version import commit_suffix
 
 
 @pytest.mark.needs("git")
-def test_the_suffix_follows_git(tmp_path):
-    """It agrees with git on a branch, in a worktree, detached, and with packed references."""
-
+def test_the_version_suffix_agrees_with_git_in_every_kind_of_checkout(tmp_path):
     def git(*words):
         command = ["git", "-c", "user.name=a", "-c", "user.email=a@example.com", *words]
         return subprocess.check_output(command, cwd=tmp_path, text=True).strip()  # noqa: S603

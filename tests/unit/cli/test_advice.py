@@ -23,7 +23,7 @@ INDEX = "model.safetensors.index.json"
 
 @pytest.fixture
 def hub(monkeypatch, tmp_path):
-    """A hub that the environment leads to."""
+    """A hub that is set as the endpoint in the environment."""
     hub = HuggingFaceHub().start()
     monkeypatch.setenv("HF_ENDPOINT", hub.url)
     monkeypatch.setenv("HF_HOME", str(tmp_path))
@@ -61,8 +61,9 @@ def denial(pasted):
         ("models--acme--m/snapshots/COMMIT/m-F16.gguf", "COMMIT", ["m-F16.gguf"]),
     ],
 )
-def test_following_the_advice_on_an_address(hub, capsys, tmp_path, pasted, revision, meant):
-    """Both a command and an artifact keep its revision, and its file, folder or quantization."""
+def test_the_advice_for_a_pasted_address_selects_the_same_files(
+    hub, capsys, tmp_path, pasted, revision, meant
+):
     repository = hub.add_repository("acme/m", dict.fromkeys(ALL, b"first"))
     commit = repository.commit(dict.fromkeys(ALL, b"COMMIT"), branch="main")
     for branch in ("main", "v2", "refs/pr/1"):
@@ -101,8 +102,8 @@ def test_following_the_advice_on_an_address(hub, capsys, tmp_path, pasted, revis
         ),
     ],
 )
-def test_every_other_part_of_an_address_is_named(pasted, said):
-    """What may be a credential is not quoted."""
+def test_the_advice_names_the_parts_of_an_address_that_it_leaves_out(pasted, said):
+    """It does not quote a part that may be a credential."""
     assert said in denial(pasted)
     assert "canary" not in denial(pasted)
 
@@ -117,7 +118,7 @@ def test_every_other_part_of_an_address_is_named(pasted, said):
     ],
 )
 def test_a_password_or_a_local_folder_is_not_taken_for_the_repository(pasted):
-    """No advice is better than advice that names another model."""
+    """Giving no advice is better than naming another model."""
     assert "perhaps" not in denial(pasted)
 
 
@@ -126,14 +127,14 @@ def test_a_password_or_a_local_folder_is_not_taken_for_the_repository(pasted):
     [("registry.example/acme/m:v1", True), ("https://modelscope.ai/models/acme/m", False)],
 )
 def test_the_advice_says_that_an_unknown_server_gets_the_token(capsys, pasted, is_unknown):
-    """Any address with two names in it looks like that of a mirror."""
+    """Any URL with two path segments looks like a repository at a mirror."""
     assert main(["manifest", pasted]) == 2
     said = capsys.readouterr().err
     assert "--endpoint" in said
     assert ("gets your token" in said) is is_unknown
 
 
-def test_following_the_advice_on_copies(hub, capsys, tmp_path):
+def test_the_advice_on_duplicate_weights_leaves_out_a_whole_format(hub, capsys, tmp_path):
     """Mistral's format goes with the files by which vLLM detects it."""
     weights = bytes(1 << 20)
     kept = {"config.json": b"{}", "tokenizer.json": b"{}", "model.safetensors": weights}
@@ -159,7 +160,7 @@ def test_each_command_reads_the_index(hub, capsys, tmp_path, command, missing):
     assert re.findall(r'lacks? "([^"]+)"', capsys.readouterr().err) == missing
 
 
-def test_an_index_that_is_not_sent_fails_nothing(hub, capsys):
+def test_an_unavailable_shard_index_does_not_fail_the_command(hub, capsys):
     """It is read only for a warning."""
     hub.add_repository("acme/m", {INDEX: b"{}"} | dict.fromkeys(SHARDS, b"weights"))
     hub.faults.add(Status(403), at="resolve", path="*index*")
@@ -168,7 +169,7 @@ def test_an_index_that_is_not_sent_fails_nothing(hub, capsys):
 
 
 @pytest.mark.parametrize("form", ["json", "yaml"])
-def test_data_cannot_control_the_terminal(capsys, form):
+def test_printed_data_has_no_control_characters(capsys, form):
     """Letters of other scripts stay readable in ordinary data."""
     write_data({"path": "a\x9b\u202e"}, form)
     assert capsys.readouterr().out.isascii()

@@ -34,7 +34,6 @@ def test_doctor_asks_for_root(tmp_path, monkeypatch):
 
 
 def test_no_watermarks_are_guessed_without_kubelets_directory(tmp_path, monkeypatch):
-    """`gc` and `doctor` report this fault."""
     fail(monkeypatch, "stat", tmp_path, errno.EACCES)
     with pytest.raises(HostFault, match="kubelet's directory cannot be read: Permission denied"):
         effective_watermarks(Mock(), Mock(), tmp_path, tmp_path / "cache")

@@ -20,7 +20,6 @@ ROOT = Path(__file__).parents[3]
 def test_overview_lists_every_command(
     arguments: list[str], capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Without a command, or asked for help, it lists all of them."""
     with pytest.raises(SystemExit) as end:
         main(arguments)
     assert end.value.code == 0
@@ -37,10 +36,9 @@ def test_overview_lists_every_command(
         (["export"], "required: TARGET;"),
     ],
 )
-def test_usage_errors(
+def test_usage_errors_name_the_mistake(
     arguments: list[str], message: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """An unknown command lists the valid ones; a misplaced or missing argument is named."""
     with pytest.raises(SystemExit) as end:
         main(arguments)
     assert end.value.code == 2
@@ -49,15 +47,13 @@ def test_usage_errors(
 
 @pytest.mark.parametrize("name", sorted(COMMANDS))
 def test_every_command_has_help(name: str, capsys: pytest.CaptureFixture[str]) -> None:
-    """Each command can be loaded and lists its flags."""
     with pytest.raises(SystemExit) as end:
         main([name, "--help"])
     assert end.value.code == 0
     assert f"gpustack-delivery {name}" in capsys.readouterr().out
 
 
-def test_an_unknown_flag_is_one_line(capsys: pytest.CaptureFixture[str]) -> None:
-    """It names the command and the flag and says where the flags are listed; status 2."""
+def test_an_unknown_flag_gives_one_line_and_status_two(capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit) as end:
         main(["verify", "--no-such\nflag"])
     assert end.value.code == 2
@@ -66,8 +62,7 @@ def test_an_unknown_flag_is_one_line(capsys: pytest.CaptureFixture[str]) -> None
     )
 
 
-def test_version(capsys: pytest.CaptureFixture[str]) -> None:
-    """--version prints the package's version."""
+def test_version_prints_the_packages_version(capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit) as end:
         main(["--version"])
     assert end.value.code == 0
@@ -85,8 +80,9 @@ def test_version(capsys: pytest.CaptureFixture[str]) -> None:
         ("manifest REA", "README.md"),
     ],
 )
-def test_bash_completes(words: str, offered: str, capsys: pytest.CaptureFixture[str]) -> None:
-    """Commands, flags, choices and file names are completed."""
+def test_bash_completes_commands_flags_choices_and_files(
+    words: str, offered: str, capsys: pytest.CaptureFixture[str]
+) -> None:
     assert main(["completion", "bash"]) == 0
     typed = ["gpustack-delivery", *words.split()]
     script = (
@@ -103,10 +99,9 @@ def test_bash_completes(words: str, offered: str, capsys: pytest.CaptureFixture[
     assert (done.stdout, done.stderr) == (f"{offered}\n", "")
 
 
-def test_the_kubectl_plugin_calls_itself_so(
+def test_help_of_the_kubectl_plugin_uses_its_own_name(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its usage and its examples can be typed as they stand."""
     monkeypatch.setattr(sys, "argv", ["kubectl-gpustack", "models", "--help"])
     with pytest.raises(SystemExit):
         kubectl_plugin()
@@ -164,6 +159,5 @@ def test_a_broken_pipe_is_silent(tmp_path: Path) -> None:
 def test_flags_may_stand_between_arguments(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """As with kubectl."""
     assert main(["export", "-", "--cache-root", str(tmp_path), f"sha256:{'0' * 64}"]) == 2
     assert "is not a model cache" in capsys.readouterr().err

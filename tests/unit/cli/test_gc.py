@@ -163,10 +163,9 @@ def test_a_model_whose_marker_cannot_be_read_is_removed(node, monkeypatch, resta
     node.mount(digest)
 
 
-def test_watermarks_and_pins_are_the_nodes_own(
+def test_watermarks_and_pins_come_from_the_node_store(
     node: NodeHarness, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """They are read from its NodeModelStore."""
     digest = node.start_with_mount()
     node.unpublish()
     node.configure(pinned=[digest])
@@ -196,10 +195,9 @@ def test_watermarks_and_pins_are_the_nodes_own(
         (["--dry-run", "--cache-root", "{cache}", "--high", "8", "--low", "8"], "less than"),
     ],
 )
-def test_wrong_input_is_one_line(
+def test_wrong_input_gives_a_one_line_error(
     flags: list[str], expected: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """The message says what is accepted."""
     for folder in ("published", "partial"):
         (tmp_path / folder).mkdir()
     (tmp_path / "layout").write_bytes(b"gpustack-model-store v1\n")
@@ -218,7 +216,7 @@ def test_a_shared_filesystem_is_recognized_by_its_device(tmp_path: Path) -> None
 
 
 def test_a_tree_without_its_marker_is_listed(node: NodeHarness) -> None:
-    """It goes at any usage, once no Pod mounts it."""
+    """Such a tree is removed at any disk usage, once no Pod mounts it."""
     digest = node.start_with_mount({"weights": WEIGHTS})
     (node.tree(digest).parent / "marker").unlink()
     root, usage = CacheRoot(node.cache, node.disk), FilesystemUsage(1_000_000, 0)

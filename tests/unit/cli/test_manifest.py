@@ -56,8 +56,9 @@ def test_a_slow_mirror_gets_the_longest_wait_at_once() -> None:
     assert sent.req_kwargs["timeout"] == (30, 120)
 
 
-def test_folder(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """Digest, count and size, and with --lines the manifest before them."""
+def test_a_folder_prints_its_digest_count_and_size(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     (tmp_path / "config.json").write_bytes(b"{}")
     (tmp_path / "notes.md").write_bytes(b"# notes")
     assert run([str(tmp_path), "--ignore", "*.md", "--lines"]) == 0
@@ -82,8 +83,9 @@ def test_a_doubtful_file_is_named_until_it_is_ignored(
     assert not capsys.readouterr().err
 
 
-def test_patterns_without_a_file(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """Unmatched patterns are reported on stderr."""
+def test_unmatched_patterns_are_reported_on_stderr(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     (tmp_path / "config.json").write_bytes(b"{}")
     assert run([str(tmp_path), "--ignore", "*.md,*.json", "-q"]) == 0
     captured = capsys.readouterr()
@@ -114,10 +116,9 @@ def test_folder_from_model_scope(tmp_path: Path, capsys: pytest.CaptureFixture[s
     ],
     ids=["empty", "hostile name", "unreadable", "missing"],
 )
-def test_bad_folders(
+def test_an_unusable_folder_gives_a_one_line_error(
     make: object, status: int, message: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Each is one line on standard error and a non-zero exit, and nothing else is printed."""
     folder = tmp_path / "model"
     folder.mkdir()
     make(folder)  # type: ignore[operator]
@@ -128,10 +129,9 @@ def test_bad_folders(
     assert captured.err.count("\n") == 1
 
 
-def test_repository(
+def test_a_repository_is_listed_once_with_the_environments_token(
     hub: FakeHub, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """A repository is resolved and listed once, with the token of the environment."""
     monkeypatch.setenv("HF_TOKEN", "hf_secret\n")
     assert run(["org/model@v1", "--endpoint", "http://mirror", "--allow", "*.json"]) == 0
     assert hub.calls == ["resolve org/model@v1", "list org/model@cccc"]
@@ -143,10 +143,9 @@ def test_repository(
 
 
 @pytest.mark.parametrize("value", ["a\nb", "\N{SNOWMAN}", "a\x1b"])
-def test_an_invalid_token(
+def test_an_invalid_token_is_named_by_its_variable_and_not_shown(
     hub: FakeHub, value: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """The variable is named, and its value is not shown."""
     monkeypatch.setenv("HF_TOKEN", value)
     assert run(["org/model"]) == 2
     message = "$HF_TOKEN contains invalid characters: set it again, or unset it"
@@ -165,16 +164,16 @@ def test_an_unreachable_hub_is_named(capsys: pytest.CaptureFixture[str]) -> None
     assert capsys.readouterr().err == f"gpustack-delivery manifest: {message}\n"
 
 
-def test_repository_defaults(hub: FakeHub) -> None:
-    """The defaults are the hub's default branch and anonymous access."""
+def test_the_defaults_are_the_default_branch_and_anonymous_access(hub: FakeHub) -> None:
     assert run(["org/model"]) == 0
     assert hub.calls[0] == "resolve org/model@main"
     assert hub.tokens == [None, None]
     assert hub.opened[0][1].hugging_face_endpoint == "https://huggingface.co"
 
 
-def test_model_scope_repository(hub: FakeHub, monkeypatch: pytest.MonkeyPatch) -> None:
-    """--hub picks the hub, and with it the endpoint, the default branch and whose token is used."""
+def test_the_hub_flag_selects_the_endpoint_branch_and_token(
+    hub: FakeHub, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("HF_TOKEN", "hf_secret")
     monkeypatch.setenv("MODELSCOPE_API_TOKEN", "ms_secret")
     assert run(["org/model", "--hub", "modelscope", "--endpoint", "http://mirror"]) == 0
@@ -207,10 +206,9 @@ def test_the_hub_flag_prefers_a_repository_to_a_folder(
         (["a b", "--hub", "modelscope"], "'a b' is not a repository such as"),
     ],
 )
-def test_bad_repositories(
+def test_a_bad_flag_is_reported_before_any_request(
     hub: FakeHub, arguments: list[str], message: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """A bad flag is named before any request."""
     assert run(arguments) == 2
     assert message in capsys.readouterr().err
 
@@ -233,8 +231,7 @@ def test_a_name_without_a_slash_may_be_a_mistyped_folder(
     assert capsys.readouterr().err == f"gpustack-delivery manifest: {message}\n"
 
 
-def test_ca_file(hub: FakeHub, tmp_path: Path) -> None:
-    """A CA file is handed to the hub's connection as it is."""
+def test_the_ca_file_is_passed_to_the_connection(hub: FakeHub, tmp_path: Path) -> None:
     file = tmp_path / "ca.pem"
     pem = Authority("test").certificate_pem
     file.write_text(pem)

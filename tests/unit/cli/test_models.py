@@ -56,8 +56,9 @@ def table(capsys: pytest.CaptureFixture[str], *flags: str) -> tuple[list[str], s
     return [" ".join(line.split()) for line in out.splitlines()], notes
 
 
-def test_the_cluster_by_model(env: Installation, capsys: pytest.CaptureFixture[str]) -> None:
-    """Every artifact has its nodes, pins and Pods, and so has a digest without an artifact."""
+def test_the_listing_by_model_shows_nodes_pins_and_pods(
+    env: Installation, capsys: pytest.CaptureFixture[str]
+) -> None:
     assert table(capsys, f"--kubeconfig={env.cluster.kubeconfig()}", "-A") == (
         [
             "NAMESPACE NAME MODEL REVISION SIZE STATUS NODES PINS PODS",
@@ -70,8 +71,9 @@ def test_the_cluster_by_model(env: Installation, capsys: pytest.CaptureFixture[s
     )
 
 
-def test_the_cluster_by_node(env: Installation, capsys: pytest.CaptureFixture[str]) -> None:
-    """A copy that two teams share is one row, and each node's disk follows."""
+def test_the_listing_by_node_shows_a_shared_copy_once(
+    env: Installation, capsys: pytest.CaptureFixture[str]
+) -> None:
     lines, _ = table(capsys, f"--kubeconfig={env.cluster.kubeconfig()}", "-A", "--by=node")
     both = "team-a/tiny,team-b/tiny"
     assert lines[:6] == [
@@ -87,8 +89,9 @@ def test_the_cluster_by_node(env: Installation, capsys: pytest.CaptureFixture[st
 
 @pytest.mark.parametrize("by", ["model", "node"])
 @pytest.mark.parametrize("columns", [90, 70, 55])
-def test_a_narrow_terminal(env, capsys, monkeypatch, by, columns) -> None:
-    """No line wraps, and no name of a model, an artifact's namespace or a node is cut."""
+def test_a_narrow_terminal_wraps_no_line_and_cuts_no_name(
+    env, capsys, monkeypatch, by, columns
+) -> None:
     monkeypatch.setenv("COLUMNS", str(columns))
     assert main(["models", f"--kubeconfig={env.cluster.kubeconfig()}", "-A", "--by", by]) == 0
     out = capsys.readouterr().out
@@ -99,7 +102,6 @@ def test_a_narrow_terminal(env, capsys, monkeypatch, by, columns) -> None:
 def test_a_tenant_sees_counts_and_its_own_pods_nodes(
     env: Installation, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """It is told what it may not see, and where to look in place of the whole cluster."""
     ann = tenant(env, "ann", "modelartifacts", "modelprefetches", "pods")
     lines, notes = table(capsys, ann, "-n", "team-a")
     assert lines[1] == "tiny acme/tiny main@… 10.0 KiB Ready 2 warm server"
@@ -121,10 +123,9 @@ def test_what_is_hidden_is_null_and_not_empty(
 
 
 @pytest.mark.parametrize("by", ["model", "node"])
-def test_a_namespace_as_data(
+def test_yaml_and_json_agree_and_show_only_the_namespace(
     env: Installation, capsys: pytest.CaptureFixture[str], by: str
 ) -> None:
-    """YAML and JSON say the same, and nothing of other namespaces."""
     flags = ["models", f"--kubeconfig={env.cluster.kubeconfig()}", "-n", "team-a", "--by", by]
     assert main([*flags, "-o", "yaml"]) == 0
     text = capsys.readouterr().out
@@ -139,7 +140,7 @@ def test_a_namespace_as_data(
 
 
 def test_an_unused_model_comes_with_the_command_that_removes_it(capsys):
-    """Nothing else takes it off a disk that has room."""
+    """The plugin removes no model by itself while the disk has room."""
     with installed() as one:
         one.embedded.start_plugin(one.cluster.add_node("node-a"))
         one.artifact("tiny", "team-a")

@@ -32,7 +32,7 @@ FILES = {
 
 @pytest.fixture
 def hub(monkeypatch, tmp_path):
-    """A hub with the private repository acme/model, which the environment leads to."""
+    """A hub with the private repository acme/model, set as the endpoint in the environment."""
     hub = HuggingFaceHub().start()
     hub.add_token("hf_planted", "a")
     hub.add_repository("acme/model", FILES | {"README.md": b"#"}, private=True, readers=["a"])
@@ -55,7 +55,7 @@ def interrupted_pull(hub, *flags):
 
 
 def imitate(filesystem, monkeypatch):
-    """Make the calls fail that a kind of filesystem lacks; `deep` is the second of two disks."""
+    """Make the calls fail that a kind of filesystem lacks. The folder `deep` is on a second disk."""
 
     def refuse(owner, name, code):
         original = getattr(owner, name)
@@ -122,7 +122,6 @@ def test_names_that_the_filesystem_confuses_are_refused(hub, capsys, monkeypatch
 
 
 def test_a_failed_pull_shows_no_file_and_is_resumed(hub, capsys):
-    """What had arrived is not asked for again."""
     rule = hub.faults.add(Status(403), at="resolve", path="*z*.safetensors")
     assert pull("--concurrency", "1") == 1
     assert "kept for the next run" in capsys.readouterr().err
@@ -134,15 +133,13 @@ def test_a_failed_pull_shows_no_file_and_is_resumed(hub, capsys):
 
 
 def test_a_wrong_byte_never_reaches_the_folder(hub, capsys):
-    """The pull fails, and says so in one line."""
     hub.faults.add(Flip(1000), at="cdn")
     assert pull("-q") == 1
     assert len(capsys.readouterr().err.splitlines()) == 1
     assert not Path("out/a.safetensors").exists()
 
 
-def test_the_users_files_stay(hub, capsys):
-    """One of the same name is replaced only when asked."""
+def test_an_existing_file_is_replaced_only_with_overwrite(hub, capsys):
     Path("out").mkdir()
     mine = {"config.json": b"[]", "notes.txt": b"mine"}
     for name, content in mine.items():
@@ -154,8 +151,7 @@ def test_the_users_files_stay(hub, capsys):
     assert files() == mine | FILES
 
 
-def test_import_takes_the_medium(hub, capsys):
-    """The imported tree has the digest that the pull printed."""
+def test_import_accepts_an_export_that_pull_wrote(hub, capsys):
     Path("cache/published").mkdir(parents=True)
     Path("cache/layout").write_text("gpustack-model-store v1\n")
     assert pull("--medium", "-q") == 0
@@ -164,8 +160,7 @@ def test_import_takes_the_medium(hub, capsys):
     assert capsys.readouterr().out == f"{digest}: imported\n"
 
 
-def test_what_cannot_succeed_downloads_nothing(hub, capsys, monkeypatch):
-    """Another digest, and a full disk."""
+def test_a_wrong_digest_or_a_full_disk_fails_before_the_download(hub, capsys, monkeypatch):
     assert pull("--expected-digest", "sha256:" + "0" * 64) == 1
     monkeypatch.setattr(KernelDisk, "usage", lambda *_: Mock(total_bytes=10, used_bytes=1))
     assert pull() == 1
@@ -185,8 +180,7 @@ def test_what_cannot_succeed_downloads_nothing(hub, capsys, monkeypatch):
         ("usb", f"{'a' * 64}/tree/config.json", "add --medium"),
     ],
 )
-def test_a_target_where_nothing_would_find_the_files(hub, capsys, target, present, why):
-    """It is refused before the download."""
+def test_an_unsuitable_target_is_refused_before_the_download(hub, capsys, target, present, why):
     if present:
         Path(target, present).parent.mkdir(parents=True)
         Path(target, present).write_bytes(LAYOUT)
@@ -195,15 +189,13 @@ def test_a_target_where_nothing_would_find_the_files(hub, capsys, target, presen
     assert not hub.requests.entries()
 
 
-def test_the_authorities_of_the_hubs_client_count(hub, capsys, monkeypatch):
-    """As for `hf` and the demo."""
+def test_the_ca_variables_of_the_hubs_client_are_honoured(hub, capsys, monkeypatch):
     monkeypatch.setenv("REQUESTS_CA_BUNDLE", "missing.pem")
     assert pull() == 2
     assert "$REQUESTS_CA_BUNDLE cannot be read" in capsys.readouterr().err
 
 
-def test_a_branch_that_moved_costs_only_what_changed(hub):
-    """Of what had arrived, a file with a new content of the same size is not taken."""
+def test_after_a_branch_moves_only_changed_files_are_downloaded(hub):
     interrupted_pull(hub)
     changed = FILES | {"config.json": b"[]"}
     hub.find_repository("acme/model").commit(changed)
@@ -212,8 +204,7 @@ def test_a_branch_that_moved_costs_only_what_changed(hub):
     assert asked(hub, "a.safetensors") == 1
 
 
-def test_a_branch_that_moved_costs_a_medium_only_what_changed(hub, capsys):
-    """Nothing of the first revision is left for `import` to complain of."""
+def test_after_a_branch_moves_an_export_downloads_only_changed_files(hub, capsys):
     interrupted_pull(hub, "--medium")
     changed = FILES | {"config.json": b"[]"}
     hub.find_repository("acme/model").commit(changed)
@@ -227,8 +218,7 @@ def test_a_branch_that_moved_costs_a_medium_only_what_changed(hub, capsys):
 
 @pytest.mark.parametrize("flags", [(), ("--medium",)])
 @pytest.mark.parametrize("other", [["acme/other"], ["acme/model", "--allow", "*.json"]])
-def test_another_pull_leaves_an_unfinished_one_alone(hub, other, flags):
-    """Another model, or other files of the same one; also when it finds its files complete."""
+def test_a_pull_of_other_files_leaves_an_unfinished_pull_alone(hub, other, flags):
     hub.add_repository("acme/other", {"other.json": b"[]"})
     interrupted_pull(hub, *flags)
     for _ in range(2):
@@ -239,7 +229,6 @@ def test_another_pull_leaves_an_unfinished_one_alone(hub, other, flags):
 
 
 def test_an_unfinished_pull_is_no_part_of_a_folders_digest(hub, capsys):
-    """Another model has been pulled into the folder since."""
     interrupted_pull(hub)
     hub.add_repository("acme/other", {"other.json": b"[]"})
     capsys.readouterr()
@@ -248,8 +237,7 @@ def test_an_unfinished_pull_is_no_part_of_a_folders_digest(hub, capsys):
     assert pulled == listed
 
 
-def test_overwrite_takes_over_what_another_request_has_begun(hub):
-    """Its files are used if they are right, and nothing of it is left."""
+def test_overwrite_reuses_and_removes_another_unfinished_pull(hub):
     interrupted_pull(hub)
     hub.add_repository("acme/next", FILES | {"config.json": b"[]"})
     assert main(["pull", "acme/next", "out", "--overwrite"]) == 0
@@ -267,8 +255,7 @@ def test_a_file_that_differs_is_hashed_once(hub, monkeypatch):
     assert files() == FILES
 
 
-def test_a_users_file_stays_where_it_is_when_the_branch_of_a_medium_moves(hub):
-    """It lies beside the unfinished tree."""
+def test_a_users_file_in_an_export_survives_a_moved_branch(hub):
     interrupted_pull(hub, "--medium")
     (mine := next(Path("out").iterdir()) / "manifest.json").write_text("mine")
     hub.find_repository("acme/model").commit(FILES | {"config.json": b"[]"})
@@ -278,7 +265,6 @@ def test_a_users_file_stays_where_it_is_when_the_branch_of_a_medium_moves(hub):
 
 @pytest.mark.parametrize("name", ["tree/config.json", "manifest.json"])
 def test_a_changed_file_of_a_medium_is_replaced_only_when_asked(hub, capsys, name):
-    """As in a plain folder."""
     assert pull("--medium") == 0
     before, changed = files(), next(Path("out").iterdir()) / name
     changed.write_text("mine")
@@ -291,8 +277,9 @@ def test_a_changed_file_of_a_medium_is_replaced_only_when_asked(hub, capsys, nam
 
 @pytest.mark.parametrize("flags", [(), ("--medium",)])
 @pytest.mark.parametrize("filesystem", ["local", "with links only", "with neither", "two disks"])
-def test_a_file_that_appears_at_the_last_moment_stays(hub, capsys, monkeypatch, filesystem, flags):
-    """It is saved while the files are moved. Nothing has to be downloaded again afterwards."""
+def test_a_file_that_the_user_saves_during_the_final_move_is_kept(
+    hub, capsys, monkeypatch, filesystem, flags
+):
     name, mine = "deep/z é.safetensors", []
     set_mode = plain_folders.set_mode
 
@@ -314,8 +301,9 @@ def test_a_file_that_appears_at_the_last_moment_stays(hub, capsys, monkeypatch, 
 
 @pytest.mark.parametrize("flags", [(), ("--overwrite",)])
 @pytest.mark.parametrize("mine", ["deep", "config.json/notes.txt"])
-def test_what_stands_in_the_way_is_named_before_the_download(hub, capsys, mine, flags):
-    """A file where the model has a folder, or the reverse, is never replaced."""
+def test_a_conflict_between_file_and_folder_is_reported_before_the_download(
+    hub, capsys, mine, flags
+):
     Path("out", mine).parent.mkdir(parents=True)
     Path("out", mine).write_bytes(b"mine")
     assert pull(*flags) == 2
@@ -324,7 +312,6 @@ def test_what_stands_in_the_way_is_named_before_the_download(hub, capsys, mine, 
 
 
 def test_a_model_may_have_a_folder_that_looks_like_an_unfinished_pull(hub):
-    """Somebody has uploaded one."""
     odd = {f".pull-{'0' * 64}/state/left.json": b"{}"}
     hub.add_repository("acme/odd", odd)
     assert main(["pull", "acme/odd", "out"]) == 0
@@ -343,7 +330,7 @@ def test_files_and_folders_follow_the_umask(hub, umask):
     assert modes == {0o777 & ~umask, 0o666 & ~umask}
 
 
-def test_a_medium_without_modes_is_written(hub, monkeypatch):
+def test_an_export_is_written_where_chmod_fails(hub, monkeypatch):
     """A FAT or SMB mount that belongs to another user refuses every chmod."""
     for name in ("chmod", "fchmod"):
         monkeypatch.setattr(os, name, Mock(side_effect=PermissionError(errno.EPERM, "no modes")))
@@ -351,8 +338,7 @@ def test_a_medium_without_modes_is_written(hub, monkeypatch):
     assert files() == FILES
 
 
-def test_a_deep_path_costs_no_more_than_its_depth(hub, monkeypatch):
-    """Also in a folder that is reached by a symlink."""
+def test_the_cost_of_a_deep_path_is_proportional_to_its_depth(hub, monkeypatch):
     depth = 200
     hub.add_repository("acme/deep", {"d/" * depth + "file": b"x"})
     Path("elsewhere").mkdir()
@@ -362,8 +348,7 @@ def test_a_deep_path_costs_no_more_than_its_depth(hub, monkeypatch):
     assert lstat.call_count < 20 * depth
 
 
-def test_import_names_an_unfinished_pull(hub, capsys):
-    """It is not damaged."""
+def test_import_reports_an_unfinished_pull_as_unfinished_not_damaged(hub, capsys):
     Path("cache/published").mkdir(parents=True)
     Path("cache/layout").write_bytes(LAYOUT)
     hub.faults.add(Status(403), at="resolve", path="*z*.safetensors")
@@ -373,8 +358,7 @@ def test_import_names_an_unfinished_pull(hub, capsys):
 
 
 @pytest.mark.parametrize("flags", [(), ("--medium",)])
-def test_pulls_at_once_download_one_copy(hub, flags):
-    """The later ones wait, and find the files."""
+def test_concurrent_pulls_download_one_copy(hub, flags):
     with ThreadPoolExecutor() as pool:
         assert set(pool.map(lambda _: pull("-q", *flags), range(4))) == {0}
     assert len(files()) == len(FILES) + len(flags)
@@ -384,7 +368,7 @@ def test_pulls_at_once_download_one_copy(hub, flags):
 @pytest.mark.parametrize("flags", [(), ("--medium",)])
 @pytest.mark.parametrize("pin", ["commit", "digest"])
 def test_a_pinned_pull_over_a_complete_folder_needs_no_hub(hub, capsys, pin, flags):
-    """Whatever else the folder holds; but one wrong byte makes it fail."""
+    """Unrelated files in the folder do not matter, but one wrong byte makes the pull fail."""
     assert pull("-o", "json", *flags) == 0
     said = json.loads(capsys.readouterr().out)
     words = ["pull", "acme/model", "out", "--ignore", "*.md", "-o", "json", "--overwrite", *flags]
@@ -404,7 +388,6 @@ def test_a_pinned_pull_over_a_complete_folder_needs_no_hub(hub, capsys, pin, fla
 
 
 def test_a_folder_that_has_the_digest_is_enough_while_the_hub_is_down(hub, capsys):
-    """No pinned pull has been there before. What one leaves does not change the digest."""
     assert pull("-q") == 0
     digest = capsys.readouterr().out.strip()
     rule = hub.faults.add(Status(503), at="any")
@@ -417,7 +400,7 @@ def test_a_folder_that_has_the_digest_is_enough_while_the_hub_is_down(hub, capsy
 
 
 def test_a_mount_without_locks_or_a_size_is_written(hub, monkeypatch):
-    """As Lustre and mounted buckets can be."""
+    """Lustre and mounted buckets can lack both."""
     monkeypatch.setattr("fcntl.flock", Mock(side_effect=OSError(errno.ENOSYS, "no locks")))
     monkeypatch.setattr(KernelDisk, "usage", lambda *_: Mock(total_bytes=0, used_bytes=0))
     assert pull() == 0
@@ -425,7 +408,7 @@ def test_a_mount_without_locks_or_a_size_is_written(hub, monkeypatch):
 
 
 def test_a_subfolder_may_be_another_disk(hub, monkeypatch):
-    """No rename reaches it, and the copy's temporary name is not one of the user's."""
+    """Files cannot be renamed across disks, and the temporary copy must not replace a user's file."""
     imitate("two disks", monkeypatch)
     Path("out/deep").mkdir(parents=True)
     Path("out/deep/.pull-copy").write_bytes(b"mine")
@@ -433,15 +416,13 @@ def test_a_subfolder_may_be_another_disk(hub, monkeypatch):
     assert files() == FILES | {"deep/.pull-copy": b"mine"}
 
 
-def test_a_disk_that_fails_is_named_as_the_folder(hub, capsys, monkeypatch):
-    """The user has no node."""
+def test_a_disk_failure_names_the_folder_and_not_a_node(hub, capsys, monkeypatch):
     monkeypatch.setattr(KernelDisk, "sync_file", Mock(side_effect=OSError(errno.EIO, "broken")))
     assert pull() == 1
     assert capsys.readouterr().err.endswith("out cannot be written: broken\n")
 
 
 def test_a_refusal_says_whose_token_was_sent(hub, capsys, monkeypatch):
-    """At the listing and at a file; the older variable counts too."""
     monkeypatch.delenv("HF_TOKEN")
     monkeypatch.setenv("HF_HOME", "nowhere")
     assert pull() == 1
@@ -453,7 +434,7 @@ def test_a_refusal_says_whose_token_was_sent(hub, capsys, monkeypatch):
 
 
 def test_an_expired_login_is_renewed_by_hf_or_not_sent(hub, capsys, monkeypatch):
-    """A public model needs none."""
+    """A public model must still download if the login cannot be renewed."""
     monkeypatch.delenv("HF_TOKEN")
     for name in ("HF_HOME", "PATH"):
         monkeypatch.setenv(name, str(Path.cwd()))

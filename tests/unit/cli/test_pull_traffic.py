@@ -128,14 +128,12 @@ def test_a_mistyped_folder_starts_no_download(hub, capsys):
 
 @pytest.mark.usefixtures("hub")
 def test_the_bandwidth_limit_reaches_the_scheduler(monkeypatch):
-    """It is written like the nodes' Setting."""
     monkeypatch.setattr("gpustack_delivery.cli.pull.Scheduler", made := Mock(wraps=Scheduler))
     assert pull("--bandwidth", "20Mi") == 0
     assert made.call_args.kwargs["bytes_per_second"] == 20 << 20
 
 
 def test_the_suggested_flags_can_be_pasted(hub, capsys):
-    """Without them, every file is still downloaded."""
     weights = dict.fromkeys(["model.safetensors", "pytorch_model.bin"], bytes(1 << 20))
     hub.add_repository("acme/twice", weights | {"config.json": b"{}"})
     assert main(["pull", "acme/twice", "all"]) == 0

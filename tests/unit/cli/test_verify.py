@@ -125,7 +125,6 @@ def test_every_damage_is_named(
     damage: Callable[[Path], object],
     expected: str,
 ) -> None:
-    """The output names the digest and the file, and the exit status is 1."""
     tree = node.tree(digest)
     chmod_all(tree, 0o755, 0o644)
     damage(tree.parent)
@@ -140,7 +139,7 @@ def test_every_damage_is_named(
 
 @pytest.mark.parametrize("place", ["config.json", "w", "."])
 def test_a_changed_mode_is_restored(node: NodeHarness, digest: str, place: str) -> None:
-    """It says nothing about the content, so it must not cost a node its only copy."""
+    """A mode says nothing about the content, so it must not cost a node its only copy."""
     path = node.tree(digest) / place
     before = path.stat().st_mode
     path.chmod(0o777)
@@ -154,7 +153,6 @@ def test_progress_is_shown_on_a_terminal(
     capsys: pytest.CaptureFixture[str],
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The progress goes to stderr and is erased at the end."""
     monkeypatch.setattr(sys.stderr, "isatty", lambda: True)
     assert verify(node) == 0
     out, err = capsys.readouterr()
@@ -163,8 +161,9 @@ def test_progress_is_shown_on_a_terminal(
     assert out.startswith("1 tree, 3 files, ")
 
 
-def test_json_output(node: NodeHarness, digest: str, capsys: pytest.CaptureFixture[str]) -> None:
-    """Each tree has its file count, size and damages."""
+def test_json_output_has_each_trees_file_count_size_and_damages(
+    node: NodeHarness, digest: str, capsys: pytest.CaptureFixture[str]
+) -> None:
     (node.tree(digest) / "config.json").unlink()
     assert verify(node, "--output=json") == 1
     assert json.loads(capsys.readouterr().out) == [
@@ -203,18 +202,18 @@ def test_bad_input_is_one_line_and_status_two(
     assert output.err.count("\n") == 1
 
 
-def test_another_layout_is_refused(
+def test_a_cache_with_another_layout_version_is_refused(
     node: NodeHarness, digest: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """This version cannot verify the format of another."""
     (node.cache / "layout").write_text("gpustack-model-store v9\n")
     assert verify(node) == 2
     assert "another layout" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("damaged", [False, True])
-def test_a_tree_that_goes_while_it_is_hashed(node, digest, monkeypatch, capsys, damaged):
-    """A collected tree is not reported. One that the plugin has discarded still is."""
+def test_a_tree_removed_during_hashing_is_reported_only_if_damaged(
+    node, digest, monkeypatch, capsys, damaged
+):
     trees, start = node.plugin._cache.trees, Hashing.start
 
     def take_away(*arguments):
@@ -229,7 +228,7 @@ def test_a_tree_that_goes_while_it_is_hashed(node, digest, monkeypatch, capsys, 
 
 
 def test_a_large_file_needs_little_memory(node: NodeHarness) -> None:
-    """A file is hashed in pieces: 400 MB of holes under 300 MB of address space."""
+    """A sparse file of 400 MB is hashed within 300 MB of address space."""
     size = 400 << 20
     entry = ManifestEntry("big", size, "sha256:" + "0" * 64)
     manifest = Manifest.of([entry])

@@ -59,7 +59,6 @@ def test_prints_the_volume(
 
 
 def test_a_missing_or_unresolved_artifact_is_an_error() -> None:
-    """The message has the artifact's name or its condition."""
     kube = cluster(REFUSED)
     with pytest.raises(ConfigurationFault, match=r"AccessDenied: no right$"):
         find_mountable(kube, "team-a", "tiny")

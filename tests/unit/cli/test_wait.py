@@ -33,7 +33,7 @@ def env() -> Iterator[Installation]:
 
 
 def waited(env: Installation, flags: list[str], *steps: tuple[str, Callable[[], object]]) -> str:
-    """Run the command to a good end; each step acts once the output has its words."""
+    """Run the command until it succeeds. Each step runs once its text appears in the output."""
     args = load("wait")[1].parse_args(["-n", "team-a", "--timeout=1000h", *flags])
     with pytest.MonkeyPatch.context() as patch, ThreadPoolExecutor(1) as pool:
         patch.setattr(sys, "stdout", out := io.StringIO())
@@ -50,8 +50,7 @@ def waited(env: Installation, flags: list[str], *steps: tuple[str, Callable[[], 
     return out.getvalue()
 
 
-def test_a_pod_through_all_that_comes_before_it(env: Installation) -> None:
-    """A tenant follows a Pod that does not exist yet, then lacks its artifact, then its bytes."""
+def test_a_pod_is_followed_from_before_its_creation_until_it_is_ready(env: Installation) -> None:
     env.hub.add_repository("acme/late", {"weights": bytes(4096)})
     ann = tenant(env, "ann", "pods", "events", "modelartifacts", "modelartifacts/progress")
     env.hub.faults.add(Stall(0))
@@ -66,8 +65,7 @@ def test_a_pod_through_all_that_comes_before_it(env: Installation) -> None:
     assert shown.endswith("pod/late: ready on node-a\n")
 
 
-def test_a_prefetch_and_its_artifact(env: Installation) -> None:
-    """Names may be those that `kubectl apply -o name` prints."""
+def test_a_prefetch_and_an_artifact_are_awaited_by_their_kubectl_names(env: Installation) -> None:
     flags = [f"--kubeconfig={env.cluster.kubeconfig()}", "--nodes=1"]
     shown = waited(
         env,
@@ -78,16 +76,14 @@ def test_a_prefetch_and_its_artifact(env: Installation) -> None:
     assert "artifact/tiny: resolved, ready on 1 node\n" in shown
 
 
-def test_pods_by_their_label(env: Installation) -> None:
-    """The right to list Pods is enough."""
+def test_waiting_by_label_needs_only_the_permission_to_list_pods(env: Installation) -> None:
     add_pod(env, "one", {"artifactName": "tiny"})
     assert "pod/one: ready on" in waited(env, [tenant(env, "bob", "pods"), "-l", "app=server"])
 
 
-def test_what_never_heals_fails_at_once(
+def test_a_permanent_failure_ends_the_wait_at_once(
     env: Installation, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """A wrong revision, a Pod that waits for it, and an old UID need no time-out."""
     source = {"huggingFace": {"repository": "acme/tiny", "revision": "nosuch"}}
     body = {"apiVersion": API, "kind": "ModelArtifact", "spec": {"source": source}}
     env.cluster.client.create(body | {"metadata": {"name": "wrong", "namespace": "team-b"}})
@@ -105,8 +101,9 @@ def test_what_never_heals_fails_at_once(
         assert capsys.readouterr().err.startswith(f"gpustack-delivery wait: {target}: {words}")
 
 
-def test_a_time_out_and_a_refusal(env: Installation, capsys: pytest.CaptureFixture[str]) -> None:
-    """Both end with 1 and say why."""
+def test_a_timeout_and_a_refusal_exit_with_one_and_say_why(
+    env: Installation, capsys: pytest.CaptureFixture[str]
+) -> None:
     assert main(["wait", f"--kubeconfig={env.cluster.kubeconfig()}", "po/x", "--timeout=0s"]) == 1
     assert capsys.readouterr().err.endswith("timed out; pod/x: not in the namespace default yet\n")
     assert main(["wait", f"--kubeconfig={env.cluster.kubeconfig('eve')}", "pod/x"]) == 1
@@ -119,8 +116,10 @@ class Terminal(io.StringIO):
 
 
 @pytest.mark.parametrize("stream", [io.StringIO, Terminal])
-def test_speed_and_time_left(stream: type[io.StringIO], monkeypatch: pytest.MonkeyPatch) -> None:
-    """A log has a line every ten seconds and a terminal a bar; neither gets others' escapes."""
+def test_progress_shows_the_speed_and_the_time_left(
+    stream: type[io.StringIO], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A log gets a line every ten seconds, and a terminal a bar. Both escape control characters."""
     monkeypatch.setenv("TERM", "xterm")
     monkeypatch.setenv("COLUMNS", "120")
     monkeypatch.setattr(sys, "stdout", out := stream())

@@ -81,15 +81,14 @@ def env():
         ("volume tiny", "model.csi.gpustack.ai"),
     ],
 )
-def test_a_command_for_a_cluster(env, command, expected):
-    """It reaches the API server over TLS, and succeeds."""
+def test_cluster_commands_work_without_linux(env, command, expected):
     flags = [f"--kubeconfig={env.cluster.kubeconfig()}", "--namespace=team-a"]
     assert expected in on_macos(*command.split(), *flags, NOW=str(env.clock.now()))
 
 
 @pytest.mark.parametrize("filesystem", [{}, {"ON_SMB": "1"}], ids=["apfs", "smb"])
 def test_pull_syncs_every_file_and_folder(hub, tmp_path, filesystem):
-    """The folder lies behind a symlink, as /tmp does."""
+    """The folder is behind a symlink, as /tmp is on macOS."""
     (tmp_path / "private").mkdir()
     (tmp_path / "tmp").symlink_to("private")
     folder = tmp_path / "tmp/model"
@@ -102,7 +101,6 @@ def test_pull_syncs_every_file_and_folder(hub, tmp_path, filesystem):
 
 
 def test_pull_verifies_every_byte(hub, tmp_path):
-    """No file appears after one wrong bit."""
     hub.faults.add(Flip(1000), at="cdn")
     assert "digest" in on_macos("pull", "acme/model", tmp_path, status=1)
     assert [path.name[:6] for path in tmp_path.iterdir()] == [".pull-"]
@@ -121,7 +119,7 @@ def test_pull_resumes_and_manifest_and_checksums_agree(hub, tmp_path):
 
 
 def test_pull_needs_no_more_than_256_open_files(hub, tmp_path):
-    """That is the default limit of macOS; the concurrency is the highest."""
+    """That is the default limit of macOS. The test uses the highest concurrency."""
     many = {f"{number}.bin": pattern(70_000, number) for number in range(300)}
     hub.add_repository("acme/many", many)
     on_macos("pull", "acme/many", tmp_path, "--medium", "--concurrency=64")
@@ -137,7 +135,6 @@ def test_completion_lists_every_command():
 
 @pytest.mark.parametrize("command", [*sorted(COMMANDS.keys() - PORTABLE), "doctor --node-name=a"])
 def test_the_other_commands_say_that_they_need_linux(command, monkeypatch, capsys):
-    """They do so in one line."""
     monkeypatch.setattr(platforms, "IS_LINUX", False)
     assert main(command.split()) == 2
     (line,) = capsys.readouterr().err.splitlines()

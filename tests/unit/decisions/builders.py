@@ -48,7 +48,7 @@ def artifact(
 
 
 def claimed() -> ModelArtifact:
-    """Return an artifact of a claim, which nothing delivers to nodes."""
+    """Return an artifact whose source is a PersistentVolumeClaim."""
     return ModelArtifact.from_wire(
         {
             "metadata": {"name": "model", "namespace": "team-a"},
@@ -70,12 +70,12 @@ def prefetch(
 
 
 def entry(state: ModelState = ModelState.READY, **facts: Any) -> ModelEntry:
-    """Return what a node lists of the digest."""
+    """Return an entry of a node's `status.models`."""
     return ModelEntry(**{"digest": DIGEST, "state": state, "size_bytes": SIZE, **facts})
 
 
 def pod(node: str, phase: str = "Running", *, attempt: int = 1, **facts: Any) -> WarmUpPod:
-    """Return a warm-up Pod rendered as one would be now."""
+    """Return a warm-up Pod that matches the current template."""
     name = f"pod-{node}-{attempt}"
     terminating = facts.pop("terminating", False)
     metadata = Metadata(name, "team-a", f"uid-{name}", terminating=terminating)
@@ -84,5 +84,5 @@ def pod(node: str, phase: str = "Running", *, attempt: int = 1, **facts: Any) ->
 
 
 def rendering(image: str = "image", *taints: Taint) -> WarmUpTemplate:
-    """Return what Pods are rendered from."""
+    """Return a template for warm-up Pods."""
     return WarmUpTemplate(artifact(), image, taints)

@@ -71,7 +71,7 @@ class ArtifactLifecycle:
         return plan(self.artifact, self.credential, self.schedule, self.now, self.interval)
 
     def mark_resolving(self) -> ArtifactLifecycle:
-        """Store the announcement."""
+        """Store the initial status, Resolved=Unknown."""
         self.artifact = replace(self.artifact, status=mark_resolving(self.artifact, self.now))
         return self
 
@@ -103,7 +103,7 @@ HEALTHY = "True/Resolved False/Healthy"
 
 
 def settled(**facts: Any) -> ArtifactLifecycle:
-    """Return an artifact the hub resolved at 1000."""
+    """Return an artifact that was resolved at time 1000."""
     lifecycle = ArtifactLifecycle(**facts).mark_resolving()
     lifecycle.conclude(LISTING)
     return lifecycle

@@ -57,8 +57,9 @@ HEX = "a" * 64
         ("", "", ""),
     ],
 )
-def test_pasted_repositories(pasted: str, repository: str, revision: str) -> None:
-    """A pasted URL or command is denied, with the corrected name if it can be guessed."""
+def test_a_pasted_url_is_denied_with_the_corrected_name(
+    pasted: str, repository: str, revision: str
+) -> None:
     assert not is_repository(pasted)
     source = {"huggingFace": {"repository": pasted, "revision": "main"}}
     (denial,) = validate_artifact({"source": source}, image_volumes=True)
@@ -94,7 +95,7 @@ def test_pasted_repositories(pasted: str, repository: str, revision: str) -> Non
         ("https://files.example/model.gguf", "a file on a web server"),
     ],
 )
-def test_what_is_no_model_at_a_hub_is_called_by_its_name(pasted: str, named: str) -> None:
+def test_a_denial_says_what_a_non_model_address_refers_to(pasted: str, named: str) -> None:
     """A corrected spelling would send the reader to a repository that does not exist."""
     source = {"huggingFace": {"repository": pasted, "revision": "main"}}
     (denial,) = validate_artifact({"source": source}, image_volumes=True)
@@ -109,8 +110,9 @@ def test_what_is_no_model_at_a_hub_is_called_by_its_name(pasted: str, named: str
         ({"oci": {"reference": "ollama://llama3"}}, "names Ollama"),
     ],
 )
-def test_other_sources_name_other_places_too(source: dict[str, object], said: str) -> None:
-    """A source's own URL is only misspelled."""
+def test_bucket_and_registry_sources_recognize_urls_of_other_services(
+    source: dict[str, object], said: str
+) -> None:
     (denial,) = validate_artifact({"source": source}, image_volumes=True)
     assert denial.message.startswith(said)
 
@@ -125,8 +127,7 @@ def test_other_sources_name_other_places_too(source: dict[str, object], said: st
         f"a:1@sha256:{HEX}",
     ],
 )
-def test_images(reference: str) -> None:
-    """A registry, a path, a tag and a digest, of which only the path is required."""
+def test_valid_image_references_are_accepted(reference: str) -> None:
     assert is_image(reference)
     assert is_image(reference, pinned=True) is reference.endswith(HEX)
 
@@ -135,6 +136,5 @@ def test_images(reference: str) -> None:
     "reference",
     ["", "docker://python", "https://r.example/x", "r.example/X", "python:", "a b", "a@sha256:1"],
 )
-def test_invalid_images(reference: str) -> None:
-    """Schemes, capitals in the path and incomplete references are rejected."""
+def test_invalid_image_references_are_rejected(reference: str) -> None:
     assert not is_image(reference)

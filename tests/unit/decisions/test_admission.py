@@ -33,7 +33,7 @@ HUB = {"repository": "Qwen/Qwen2.5-0.5B", "revision": "main"}
 
 
 def fields(spec: dict[str, Any]) -> list[str]:
-    """Return the fields a new artifact is refused by, on a cluster that mounts images."""
+    """Return the fields for which a new artifact is denied, on a cluster with image volumes."""
     return [denial.field for denial in validate_artifact(spec, image_volumes=True)]
 
 
@@ -53,16 +53,14 @@ def fields(spec: dict[str, Any]) -> list[str]:
         {"source": {"image": {"reference": f"registry:5000/a/b@{DIGEST}"}}},
     ],
 )
-def test_good_artifacts_pass(spec: dict[str, Any]) -> None:
-    """Every kind of source has a form that passes."""
+def test_a_valid_artifact_of_each_source_is_admitted(spec: dict[str, Any]) -> None:
     assert fields(spec) == []
 
 
 @pytest.mark.parametrize(
     "source", [{}, {"huggingFace": HUB, "image": {"reference": "x"}}, {"ftp": {}}, None]
 )
-def test_exactly_one_source(source: Any) -> None:
-    """None, two, and one this version does not know are refused together."""
+def test_a_spec_needs_exactly_one_known_source(source: Any) -> None:
     assert fields({"source": source}) == ["spec.source"]
 
 
@@ -86,8 +84,7 @@ def test_exactly_one_source(source: Any) -> None:
         "https://huggingface.co/a/b",
     ],
 )
-def test_repositories_refused(repository: str) -> None:
-    """A repository is one or two plain names."""
+def test_invalid_repository_names_are_denied(repository: str) -> None:
     spec = {"source": {"huggingFace": HUB | {"repository": repository}}}
     assert fields(spec) == ["spec.source.huggingFace.repository"]
 
@@ -96,19 +93,16 @@ def test_repositories_refused(repository: str) -> None:
     "revision",
     ["", "a b", "a\tb", "a\x7f", "a\u00a0b", "r" * 256, "https://hf.co/a/b/tree/main", "v1.*"],
 )
-def test_revisions_refused(revision: str) -> None:
-    """A revision is one word; after defaulting it is never empty."""
+def test_invalid_revisions_are_denied(revision: str) -> None:
     spec = {"source": {"modelScope": HUB | {"revision": revision}}}
     assert fields(spec) == ["spec.source.modelScope.revision"]
 
 
-def test_valid_revisions() -> None:
-    """Slashes and other scripts may name a branch."""
+def test_a_revision_may_have_slashes_and_non_latin_letters() -> None:
     assert fields({"source": {"huggingFace": HUB | {"revision": "refs/pr/1-ünïcode"}}}) == []
 
 
-def test_secret_name_is_an_objects_name() -> None:
-    """A Secret that cannot exist is refused though the Secret itself is not read."""
+def test_an_invalid_secret_name_is_denied() -> None:
     spec = {"source": {"huggingFace": HUB | {"secretRef": {"name": "My_Token"}}}}
     assert fields(spec) == ["spec.source.huggingFace.secretRef.name"]
 
@@ -122,8 +116,7 @@ def test_secret_name_is_an_objects_name() -> None:
         ({"claimName": "w", "path": "a" * 1025}, "path"),
     ],
 )
-def test_claims_refused(claim: dict[str, str], field: str) -> None:
-    """A claim's path stays below its root."""
+def test_an_invalid_claim_name_or_path_is_denied(claim: dict[str, str], field: str) -> None:
     spec = {"source": {"persistentVolumeClaim": claim}}
     assert fields(spec) == [f"spec.source.persistentVolumeClaim.{field}"]
 
@@ -132,13 +125,11 @@ def test_claims_refused(claim: dict[str, str], field: str) -> None:
     "reference", ["a:latest", "a", f"a b@{DIGEST}", "a@sha256:" + "A" * 64, f"@{DIGEST}"]
 )
 def test_images_must_be_pinned(reference: str) -> None:
-    """Tags, spaces and malformed digests are refused."""
     spec = {"source": {"image": {"reference": reference}}}
     assert fields(spec) == ["spec.source.image.reference"]
 
 
 def test_images_need_a_cluster_that_mounts_them() -> None:
-    """On an older or unknown cluster an image source is refused with what to do instead."""
     (denial,) = validate_artifact(
         {"source": {"image": {"reference": f"a@{DIGEST}"}}}, image_volumes=False
     )
@@ -155,13 +146,13 @@ def test_images_need_a_cluster_that_mounts_them() -> None:
         ({"expectedDigest": "sha256:" + "A" * 64}, "spec.expectedDigest"),
     ],
 )
-def test_invalid_patterns_and_expected_digests(extra: dict[str, Any], field: str) -> None:
-    """The denial names the field."""
+def test_invalid_patterns_and_expected_digests_are_denied_by_field(
+    extra: dict[str, Any], field: str
+) -> None:
     assert fields({"source": {"huggingFace": HUB}, **extra}) == [field]
 
 
-def test_default_revision() -> None:
-    """An absent or empty revision gets its hub's default; a given one and other sources none."""
+def test_a_missing_revision_gets_the_hubs_default_branch() -> None:
     patch = default_revision({"source": {"modelScope": {"repository": "a"}}})
     assert patch == [{"op": "add", "path": "/spec/source/modelScope/revision", "value": "master"}]
     patch = default_revision({"source": {"huggingFace": {"repository": "a", "revision": ""}}})
@@ -181,7 +172,6 @@ def test_the_spec_is_immutable() -> None:
 
 
 def test_only_the_worker_writes_artifact_status() -> None:
-    """Anyone but the worker itself is refused, cluster administrators included."""
     assert validate_artifact_status(Requester("worker"), "worker") == ()
     (denial,) = validate_artifact_status(Requester("admin\n" * 99), "worker")
     assert denial.message.startswith("only the worker writes a ModelArtifact's status")
@@ -189,8 +179,8 @@ def test_only_the_worker_writes_artifact_status() -> None:
     assert "\n" not in denial.message
 
 
-def test_token_without_node_needs_its_pod() -> None:
-    """On 1.29 the Pod is looked up; an ambiguous node counts as absent."""
+def test_a_token_without_a_node_name_requires_a_pod_lookup() -> None:
+    """Kubernetes 1.29 does not name the node. Several names count as none."""
     assert validate_store_status(Requester(PLUGIN, POD), "node-a", PLUGIN) == BoundPod(
         "plugin-x", "uid-1"
     )
@@ -231,8 +221,9 @@ def test_other_users_and_unbound_tokens_are_denied(requester: Requester, begins:
         (PodFacts("uid-1", ""), False),
     ],
 )
-def test_bound_pod(found: PodFacts | None, *, allowed: bool) -> None:
-    """The Pod exists, is that very one, and runs on the object's node."""
+def test_the_tokens_pod_must_exist_with_its_uid_on_the_same_node(
+    found: PodFacts | None, *, allowed: bool
+) -> None:
     denials = validate_bound_pod(BoundPod("plugin-x", "uid-1"), found, "node-a")
     assert (denials == ()) is allowed
     assert all(denial.message.startswith(OWN_NODE) for denial in denials)

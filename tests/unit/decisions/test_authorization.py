@@ -85,8 +85,9 @@ def test_a_request_that_keeps_every_rule_is_granted() -> None:
         ({"access": AccessType.NO_CAPABILITY}, "volume capability"),
     ],
 )
-def test_a_request_without_its_parts_is_malformed(change: dict[str, object], missing: str) -> None:
-    """The CSI specification's required fields are told apart from our own rules."""
+def test_a_request_without_a_required_csi_field_is_malformed(
+    change: dict[str, object], missing: str
+) -> None:
     with pytest.raises(Malformed, match=missing):
         check_required_fields(replace(REQUEST, **change))  # type: ignore[arg-type]
 
@@ -119,7 +120,6 @@ def test_a_request_without_its_parts_is_malformed(change: dict[str, object], mis
     ],
 )
 def test_each_volume_rule_is_enforced(change: dict[str, object], rule: str) -> None:
-    """The message names the one violated rule."""
     with pytest.raises(Refused, match=rule):
         authorize(replace(REQUEST, **change), KUBELET, artifact())  # type: ignore[arg-type]
 
@@ -139,13 +139,11 @@ def test_each_volume_rule_is_enforced(change: dict[str, object], rule: str) -> N
     ],
 )
 def test_each_artifact_rule_is_enforced(found: ModelArtifact | None, rule: str) -> None:
-    """The artifact is checked as stored in the API server."""
     with pytest.raises(Refused, match=rule):
         authorize(REQUEST, KUBELET, found)
 
 
 def test_an_empty_digest_never_matches_an_empty_digest() -> None:
-    """An artifact without a digest grants nothing to a Pod that names none."""
     with pytest.raises(Refused, match="manifestDigest"):
         authorize(replace(REQUEST, manifest_digest=""), KUBELET, artifact(digest=""))
 
@@ -171,13 +169,14 @@ def test_a_symlinked_kubelet_directory_is_accepted() -> None:
         ("", False),
     ],
 )
-def test_is_under_resolves_dots(path: str, *, inside: bool) -> None:
-    """Strictly below the directory, and absolute."""
+def test_is_under_needs_an_absolute_path_that_stays_below_the_folder(
+    path: str, *, inside: bool
+) -> None:
     assert is_under(path, PurePosixPath("/a/b")) is inside
 
 
 @pytest.mark.parametrize("by_name", [False, True])
-def test_two_empty_digests_do_not_match(*, by_name: bool) -> None:
+def test_an_artifact_without_a_digest_is_refused_in_both_volume_forms(*, by_name: bool) -> None:
     request = replace(REQUEST, manifest_digest="", by_name=by_name)
     with pytest.raises(Refused, match="the volume has none"):
         authorize(request, KUBELET, artifact(digest=""))

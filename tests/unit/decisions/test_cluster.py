@@ -1,4 +1,4 @@
-"""What a cluster of a version can do."""
+"""Which Kubernetes versions support image volumes."""
 
 from __future__ import annotations
 

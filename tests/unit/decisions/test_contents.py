@@ -23,12 +23,10 @@ def describe(*paths, size_bytes=1000):
         (["v3/a.bin", "v3/config.json", "LICENSE"], "in the subfolder 'v3/'"),
     ],
 )
-def test_what_was_hardly_meant_is_named(paths, said):
-    """A tool's folder is named once."""
+def test_unintended_files_cause_a_warning(paths, said):
     assert said in describe(*paths)
 
 
-def test_a_pointer_is_told_from_a_model():
-    """An ordinary model gets no warning."""
+def test_git_lfs_pointers_cause_a_warning_but_real_weights_do_not():
     assert "'a.safetensors' may be only Git LFS" in describe("a.safetensors", size_bytes=134)
     assert not describe("a.safetensors", ".gitattributes", "unet/b.bin", "data.zip")

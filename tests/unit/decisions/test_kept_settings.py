@@ -23,7 +23,7 @@ BOTH = {CA: "hub-ca", HIGH: "90"}
 
 
 def after(*secrets, environment=None):
-    """Return what is kept after each of these, with a restart of the worker between them."""
+    """Return the saved copy after a series of changes, each followed by a worker's restart."""
     kept = KeptSettings()
     for secret in secrets:
         patch = in_force(secret, kept, environment or {}).kept.to_wire()
@@ -45,13 +45,12 @@ def after(*secrets, environment=None):
         ([StoredSettings(), StoredSettings("new", BOTH)], {}),
     ],
 )
-def test_what_is_lost(later, lost):
-    """Everything outlives its Secret, and a protection its key too, until it is taken back."""
+def test_which_settings_stay_in_force_without_their_secret_or_key(later, lost):
     assert after(StoredSettings("uid", BOTH), *later).lost_values == lost
 
 
 def test_a_value_that_moves_to_its_seed_is_not_lost():
-    """The same value is in force, and a later worker can tell when that ends."""
+    """The same value stays in force, and a later worker notices if the seed is removed."""
     seeds = {settings.CA_BUNDLE.seed_variable: "hub-ca"}
     assert not after(StoredSettings("uid", BOTH), StoredSettings("uid"), environment=seeds).lost
     assert after(StoredSettings(), environment=seeds).protecting == {CA}
@@ -62,7 +61,7 @@ def test_a_value_that_moves_to_its_seed_is_not_lost():
     [(settings.TRUST_EXPECTED_DIGEST, "true"), (settings.REFUSED_SOURCE, "Keep")],
 )
 def test_a_strict_value_does_not_fall_back_to_a_loose_seed(setting, loose):
-    """Without that seed its key can simply go, and so can a loose value's."""
+    """The saved value is kept only if it is strict and the seed is not."""
     seeds, gone = {setting.seed_variable: loose}, StoredSettings("uid")
     strict = StoredSettings("uid", {setting.name: setting.default})
     assert after(strict, gone, environment=seeds).lost_values == strict.values
@@ -71,7 +70,7 @@ def test_a_strict_value_does_not_fall_back_to_a_loose_seed(setting, loose):
 
 
 def test_no_invalid_value_is_copied():
-    """More people may read the copy than the Secret, and a revert must end the mistake."""
+    """More people may read the saved copy than the Secret, and the value may hold a password."""
     stored = {POLICY: "canary", settings.HTTPS_PROXY.name: "http://me:canary@proxy.example"}
     stored[settings.LOW_WATERMARK.name] = "90"  # above the default high watermark
     assert not after(StoredSettings("uid", stored), StoredSettings()).values
@@ -84,7 +83,7 @@ def test_removing_an_invalid_policy_brings_back_the_last_valid_one():
     assert after(*history).lost_values == valid
 
 
-def test_the_placeholder_of_an_earlier_release_ends():
+def test_a_saved_placeholder_policy_of_an_earlier_release_is_dropped():
     """It would refuse every artifact."""
     names = frozenset({POLICY})
     before = KeptSettings({POLICY: "an invalid value"}, "uid", names, names, exists=True)
@@ -92,8 +91,7 @@ def test_the_placeholder_of_an_earlier_release_ends():
     assert (later.values, before.ended(later, {})) == ({}, [POLICY])
 
 
-def test_a_seed_that_comes_back_is_noticed():
-    """The stored default had switched it off."""
+def test_a_protection_that_a_seed_switches_on_again_is_reported():
     seeds = {settings.CA_BUNDLE.seed_variable: "hub-ca"}
     before = after(StoredSettings("uid", {CA: ""}), environment=seeds)
     assert before.returned(in_force(StoredSettings("uid"), before, seeds).kept) == {
@@ -114,7 +112,6 @@ def test_a_seed_that_comes_back_is_noticed():
     ],
 )
 def test_an_invalid_protection_does_not_fall_back_to_the_default(mistyped, blocked):
-    """That holds at the installation and later, and only for the sources that it applies to."""
     for copy in (KeptSettings(), after(StoredSettings("uid"))):
         assert in_force(StoredSettings("uid", mistyped), copy, {}).blocked.keys() == blocked
 
@@ -130,12 +127,12 @@ def test_an_invalid_protection_does_not_fall_back_to_the_default(mistyped, block
         ([StoredSettings("uid", {PROXY: PROXIED[PROXY]}, frozenset({NO_PROXY}))], {}),
     ],
 )
-def test_exceptions_stay_and_end_with_their_proxy(later, lost):
+def test_no_proxy_stays_in_force_as_long_as_its_proxy(later, lost):
     """Otherwise internal sources would be reached through the proxy."""
     assert after(StoredSettings("uid", PROXIED), *later).lost_values == lost
 
 
-def test_exceptions_end_when_a_seeded_proxy_is_switched_off():
+def test_no_proxy_is_dropped_when_a_seeded_proxy_is_switched_off():
     """Otherwise the alert for a lost Setting would go on without any proxy."""
     seeds = {settings.HTTPS_PROXY.seed_variable: "http://seed.example"}
     history = [StoredSettings("uid", one) for one in (PROXIED, {}, {PROXY: ""})]
@@ -171,7 +168,7 @@ def histories(group):
 @pytest.mark.slow
 @pytest.mark.parametrize("group", GROUPS)
 def test_every_reader_decides_as_the_leader_did(group):
-    """Over all histories, the saved copy suffices, and no accident splits a group."""
+    """In every history the saved copy gives the same result, and paired Settings stay together."""
     names = GROUPS[group][0]
     for copy, secret, environment, now in histories(group):
         step = copy, secret, environment

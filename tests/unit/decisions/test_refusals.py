@@ -37,8 +37,8 @@ def errors(**fields):
 
 
 @pytest.mark.parametrize("body", OF_PROXIES)
-def test_a_proxys_answer_is_an_outage(body):
-    """Whatever its status. Only the contract's hubs, and a 401 for a login, go by that alone."""
+def test_an_error_from_a_proxy_is_an_outage(body):
+    """The status code alone decides only for model hubs, and for a 401 from a registry's login."""
     refusals = {
         (server, status)
         for server in ServerKind
@@ -78,8 +78,9 @@ def test_a_proxys_answer_is_an_outage(body):
         (ServerKind.TOKEN_SERVICE, 400, xml("ExpiredTokenException"), OUTAGE),
     ],
 )
-def test_a_servers_own_error(server, status, body, reason):
-    """It refuses unless it asks for patience. After a redirect elsewhere it is not the server's."""
+def test_a_servers_own_error_is_a_refusal_unless_transient_or_redirected(
+    server, status, body, reason
+):
     assert judge(server, HttpResponse(status, {}, body, "")) is reason
     assert judge(server, HttpResponse(status, {}, body, "", left_origin=True)) is OUTAGE
 
@@ -114,8 +115,8 @@ def test_each_request_to_a_registry_is_judged(failing, status, body, password, r
     assert caught.value.reason is reason
 
 
-def test_no_client_makes_a_denial_of_its_own():
-    """The two exceptions judge no status: a malformed credential, and a hub's masked listing."""
+def test_source_clients_leave_denials_to_the_shared_classifier():
+    """The two exceptions involve no status code: a malformed credential and a masked listing."""
     made = [
         path.name
         for folder in ("sources", "worker")

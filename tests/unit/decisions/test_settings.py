@@ -19,12 +19,10 @@ from gpustack_delivery.vocabulary import settings
 
 
 def test_defaults_pass_their_checks() -> None:
-    """The built-in defaults are a valid configuration."""
     assert check(effective({}, {})) == {}
 
 
-def test_layers() -> None:
-    """A stored value beats the seed, the seed beats the default, an empty seed counts as none."""
+def test_a_stored_value_overrides_the_seed_and_the_seed_the_default() -> None:
     high, low = settings.HIGH_WATERMARK, settings.LOW_WATERMARK
     environment = {high.seed_variable: "90\r\n", low.seed_variable: ""}
     values = effective({high.name: "85"}, environment)
@@ -78,8 +76,9 @@ def test_layers() -> None:
     ],
     ids=lambda value: value.name if isinstance(value, settings.Setting) else "",
 )
-def test_checks(setting: settings.Setting, good: list[str], bad: list[str]) -> None:
-    """Every Setting takes what it documents and refuses everything else by its own name."""
+def test_each_setting_accepts_only_its_documented_values(
+    setting: settings.Setting, good: list[str], bad: list[str]
+) -> None:
     for value in good:
         assert check(effective({setting.name: value}, {})) == {}, value
     for value in bad:
@@ -125,8 +124,9 @@ def test_checks(setting: settings.Setting, good: list[str], bad: list[str]) -> N
         (settings.HTTPS_PROXY, ["http://wpad/proxy.pac", "http://proxy:1?a"], "the proxy alone"),
     ],
 )
-def test_implausible_values(setting: settings.Setting, wrong: list[str], expected: str) -> None:
-    """They are rejected in an edit; stored ones still apply and are reported."""
+def test_implausible_values_are_rejected_in_an_edit_but_apply_if_stored(
+    setting: settings.Setting, wrong: list[str], expected: str
+) -> None:
     for value in wrong:
         values = effective({setting.name: value}, {})
         assert check(values) == {}, value
@@ -145,8 +145,7 @@ def test_watermarks_are_validated_together() -> None:
     }
 
 
-def test_bandwidth_value() -> None:
-    """A bandwidth is parsed to bytes per second."""
+def test_a_bandwidth_is_parsed_to_bytes_per_second() -> None:
     assert parse_bandwidth("200Mi") == 200 * 2**20
 
 
@@ -155,8 +154,7 @@ def test_no_proxy_is_normalized() -> None:
     assert parse_no_proxy("Localhost; 10.0.0.* .example.\r\n") == "localhost,10.0.0.0/24,.example"
 
 
-def test_seeds() -> None:
-    """A bad seed is named with its variable, its Setting and the check; good ones pass."""
+def test_an_invalid_seed_is_reported_with_its_variable_and_setting() -> None:
     check_seeds({})
     with pytest.raises(ConfigurationFault) as fault:
         check_seeds({settings.DOWNLOAD_CONCURRENCY.seed_variable: "many"})
@@ -166,7 +164,6 @@ def test_seeds() -> None:
     )
 
 
-def test_revalidate_interval() -> None:
-    """The interval is given in seconds."""
+def test_the_revalidation_interval_is_parsed_to_seconds() -> None:
     name = settings.REVALIDATE_INTERVAL.name
     assert revalidate_seconds({name: "90m"}) == 5400

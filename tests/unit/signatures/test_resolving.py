@@ -33,7 +33,7 @@ REFUSED = "False/NotSigned True/NotSigned"
 
 
 class SignedHub(FakeHub):
-    """Has the signature of `FILES`; like Hugging Face it lists only weights by SHA-256."""
+    """A hub with a signature for `FILES`. Like Hugging Face, it has SHA-256 only for weights."""
 
     def __init__(self, files: Mapping[str, bytes]) -> None:
         super().__init__()
@@ -77,8 +77,7 @@ def message(run: ArtifactHarness) -> str:
 
 
 @pytest.mark.parametrize("text", ["", policy(KEY.signer, namespaces=["other"])], ids=["none", "b"])
-def test_without_a_requirement_nothing_is_read(text: str) -> None:
-    """The status has no third condition."""
+def test_no_signature_is_read_without_a_requirement(text: str) -> None:
     with running(SignedHub(FILES), text) as run:
         run.create()
         assert run.condition_summary == HEALTHY
@@ -86,7 +85,6 @@ def test_without_a_requirement_nothing_is_read(text: str) -> None:
 
 
 def test_a_signature_is_verified_once_and_without_the_weights() -> None:
-    """A revalidation does not read it again."""
     with running(SignedHub(FILES)) as run:
         run.create()
         run.advance(DAY)
@@ -108,7 +106,7 @@ def test_the_signer_is_not_read_from_a_message() -> None:
 
 
 @pytest.mark.parametrize("revision", ["main", COMMIT])
-def test_a_rotation_shows_who_survives_it(revision: str) -> None:
+def test_the_status_lists_the_new_signer_during_a_key_rotation(revision: str) -> None:
     """The new signature is in a later commit, and counts only for the same files."""
     new, hub = Key("next"), SignedHub(FILES)
     later = SignedHub({})
@@ -141,8 +139,9 @@ def test_a_rotation_shows_who_survives_it(revision: str) -> None:
     [(b"x", ".gitattributes", "no signed file"), (bytes(2 << 20), "*", "leaves out '.gitattr")],
     ids=["alone", "large"],
 )
-def test_what_needs_no_signature_is_no_model(attributes: bytes, allowed: str, why: str) -> None:
-    """Weights under such a name do not pass with a copied signature."""
+def test_weights_cannot_hide_under_a_name_that_is_exempt_from_signing(
+    attributes: bytes, allowed: str, why: str
+) -> None:
     with running(SignedHub(FILES | {".gitattributes": attributes})) as run:
         run.create(allowPatterns=[allowed])
         assert run.condition_summary == REFUSED
@@ -154,8 +153,10 @@ def test_what_needs_no_signature_is_no_model(attributes: bytes, allowed: str, wh
     [(b"x", ".gitattributes", REFUSED), (bytes(2 << 20), "*", REFUSED), (b"x", "*", SIGNED)],
     ids=["alone", "large", "honest"],
 )
-def test_what_an_earlier_release_called_signed_is_judged_again(attributes, allowed, after) -> None:
-    """That release let such files pass at any size, and by themselves."""
+def test_signers_recorded_by_an_earlier_release_are_verified_again(
+    attributes, allowed, after
+) -> None:
+    """That release exempted some file names from signing, whatever the files' size."""
     hub = SignedHub(FILES | {".gitattributes": attributes})
     with running(hub, "") as run:
         run.create(allowPatterns=[allowed])
@@ -183,7 +184,7 @@ def test_seeking_a_second_signer_does_not_replace_the_check_of_access() -> None:
     ("path", "why"), [("result.sigstore", "rename it"), (".kaggle/signing.json", "keyless")]
 )
 def test_a_signature_under_another_name_is_pointed_out(path: str, why: str) -> None:
-    """NGC and Kaggle have their own."""
+    """NGC and Kaggle use other file names for their signatures."""
     with running(FakeHub({"weights.bin": 1, path: 1})) as run:
         run.create()
         assert why in message(run)
@@ -198,8 +199,10 @@ def test_a_signature_under_another_name_is_pointed_out(path: str, why: str) -> N
         ({"weights.bin": b"weights"}, "config.json", "lacks the signed 'config.json'"),
     ],
 )
-def test_a_file_that_differs_is_named(files: dict[str, bytes], path: str, why: str) -> None:
-    """Patterns that leave it out, and the signature too, select a signed model."""
+def test_a_file_that_differs_from_the_signature_is_named(
+    files: dict[str, bytes], path: str, why: str
+) -> None:
+    """The model resolves once the patterns exclude that file."""
     with running(SignedHub(files)) as run:
         run.create()
         assert (run.condition_summary, run.resolved) == (REFUSED, {})
@@ -220,8 +223,9 @@ def test_a_hub_cannot_show_the_signed_file_and_list_another() -> None:
 
 
 @pytest.mark.parametrize(("hub", "after"), [(SignedHub(FILES), SIGNED), (FakeHub(), REFUSED)])
-def test_a_new_policy_judges_what_has_resolved(hub: FakeHub, after: str) -> None:
-    """Without the policy, the artifact is back."""
+def test_a_new_policy_applies_to_resolved_artifacts_until_it_is_removed(
+    hub: FakeHub, after: str
+) -> None:
     with running(hub, "") as run:
         run.create()
         demand(run, trusting(KEY))
@@ -234,7 +238,7 @@ def test_a_new_policy_judges_what_has_resolved(hub: FakeHub, after: str) -> None
     "text", [trusting(), trusting(Key("release")), trusting(KEY)[:-1]], ids=["gone", "new", "cut"]
 )
 def test_a_withdrawn_key_revokes_without_the_hub(text: str) -> None:
-    """So do another key of the same name and a broken policy; `Keep` does not bring it back."""
+    """A replaced key and an invalid policy revoke too, even with the Setting value `Keep`."""
     with running(SignedHub(FILES)) as run:
         run.create()
         run.hub.down()
@@ -250,8 +254,9 @@ def test_a_withdrawn_key_revokes_without_the_hub(text: str) -> None:
 
 
 @pytest.mark.parametrize("policy_first", [True, False])
-def test_an_expected_digest_does_not_stand_in(*, policy_first: bool) -> None:
-    """The artifact resolves when the hub is back with the signature."""
+def test_an_expected_digest_is_no_fallback_where_signatures_are_required(
+    *, policy_first: bool
+) -> None:
     hub = SignedHub(FILES)
     hub.down()
     with running(hub, trusting(KEY) if policy_first else "") as run:
@@ -267,8 +272,8 @@ def test_an_expected_digest_does_not_stand_in(*, policy_first: bool) -> None:
         assert run.condition_summary == SIGNED
 
 
-def test_an_image_is_refused() -> None:
-    """It has no listing to compare."""
+def test_an_image_source_is_refused_where_signatures_are_required() -> None:
+    """An image has no file listing to compare with a signature."""
     with running(FakeHub(), "") as run:
         run.create({"image": {"reference": "registry.example/model@sha256:" + "0" * 64}})
         demand(run, trusting(KEY))
@@ -278,7 +283,7 @@ def test_an_image_is_refused() -> None:
         assert run.condition_summary == HEALTHY
 
 
-def test_both_hubs_clients_and_the_tables_serve_a_signed_model() -> None:
+def test_a_signed_model_resolves_through_both_hub_clients() -> None:
     """Each client downloads `model.sig` in its own way."""
     with installed() as installation:
         client, files = installation.cluster.client, FILES | {"model.sig": KEY.sign(FILES)}

@@ -43,22 +43,21 @@ from gpustack_delivery.vocabulary.wire import (
         ("+1T", 10**12),
     ],
 )
-def test_quantities(text: str | int, amount: Fraction | int) -> None:
-    """Every suffix and both exponent forms have their exact value."""
+def test_every_form_of_quantity_has_its_exact_value(
+    text: str | int, amount: Fraction | int
+) -> None:
     assert parse(text) == amount
 
 
 @pytest.mark.parametrize(
     "text", ["", "Gi", "1 Gi", "1gi", "1KiB", "0x1", "1e", "1e9999", "٣", "1" * 65, "1Gi\n", True]
 )
-def test_invalid_quantities(text: str | int) -> None:
-    """The message shows a valid example."""
+def test_an_invalid_quantity_is_rejected_with_an_example(text: str | int) -> None:
     with pytest.raises(ValueError, match="200Gi"):
         parse(text)
 
 
 def test_bytes_round_up_and_are_never_negative() -> None:
-    """A part of a byte needs a whole one."""
     assert parse_bytes("1500m") == 2
     with pytest.raises(ValueError, match="negative"):
         parse_bytes("-1")
@@ -66,7 +65,6 @@ def test_bytes_round_up_and_are_never_negative() -> None:
 
 @given(st.integers(0, 2**63 - 1))
 def test_binary_format_reads_back(size: int) -> None:
-    """No byte is lost between a number and its text."""
     assert parse_bytes(format_binary(size)) == size
 
 
@@ -96,22 +94,19 @@ def test_binary_format_is_canonical() -> None:
         (".5h", 1800),
     ],
 )
-def test_durations(text: str, seconds: float) -> None:
-    """Go's spellings have their value."""
+def test_go_durations_are_parsed(text: str, seconds: float) -> None:
     assert parse_duration(text) == pytest.approx(seconds)
 
 
 @pytest.mark.parametrize(
     "text", ["", "1", "h", "1d", "1h 30m", "1h\n", "9999999h", "1" * 63 + "hh"]
 )
-def test_invalid_durations(text: str) -> None:
-    """Bare numbers, unknown units and centuries are refused."""
+def test_invalid_durations_are_rejected(text: str) -> None:
     with pytest.raises(ValueError, match=r"duration|longer"):
         parse_duration(text)
 
 
-def test_times() -> None:
-    """Times are cut to the second, read with any zone, and refused without one."""
+def test_times_have_whole_seconds_and_need_a_zone() -> None:
     assert format_time(1790316000.9) == "2026-09-25T06:00:00Z"
     assert format_micro_time(1790316000.25) == "2026-09-25T06:00:00.250000Z"
     assert parse_time("2026-09-25T08:00:00+02:00") == 1790316000

@@ -15,8 +15,7 @@ READY = Condition("Ready", "True", "Serving", "all well", 100.0, 3)
 LOW = Condition("CapacityLow", "False", "WithinWatermarks", "", 100.0)
 
 
-def test_round_trip() -> None:
-    """Conditions come back as they were written, an empty message included."""
+def test_conditions_survive_a_round_trip() -> None:
     wire = write_conditions((READY, LOW))
     assert wire[1] == {
         "type": "CapacityLow",
@@ -29,19 +28,16 @@ def test_round_trip() -> None:
 
 
 def test_same_status_keeps_its_time_and_place() -> None:
-    """A new reason and message replace the old ones in place."""
     wanted = Condition("Ready", "True", "Serving", "capped")
     ready, low = assign((READY, LOW), wanted, now=500.7)
     assert (ready.message, ready.transition_time, low) == ("capped", 100.0, LOW)
 
 
-def test_new_status_is_stamped() -> None:
-    """A changed status carries the time of the change, cut to the second."""
+def test_a_changed_status_gets_a_new_transition_time() -> None:
     assert assign((READY,), Condition("Ready", "False", "Off"), now=500.7)[0].transition_time == 500
 
 
-def test_restamp() -> None:
-    """A caller may ask for a new stamp although the status stays."""
+def test_restamp_renews_the_time_of_an_unchanged_status() -> None:
     again = assign((READY,), Condition("Ready", "True", "Other"), now=500, restamp=True)
     assert again[0].transition_time == 500
 

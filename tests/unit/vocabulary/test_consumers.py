@@ -8,8 +8,7 @@ from gpustack_delivery.vocabulary.metadata import Metadata
 METADATA = {"name": "chat", "namespace": "team", "labels": None, "deletionTimestamp": "x"}
 
 
-def test_model_deployment() -> None:
-    """A deployment names its model's artifact and its roles' InstanceTypes."""
+def test_a_deployment_names_its_artifact_and_instance_types() -> None:
     body = {
         "metadata": METADATA,
         "spec": {
@@ -25,15 +24,13 @@ def test_model_deployment() -> None:
     assert ModelDeployment.from_wire({"metadata": {}}).artifact_names == ()
 
 
-def test_instance() -> None:
-    """An instance names the artifacts of its additional volumes; other volumes name none."""
+def test_an_instance_names_the_artifacts_of_its_model_volumes() -> None:
     volumes = [{"model": {"artifactRef": {"name": "qwen"}}}, {"claim": {}}, {"model": None}]
     instance = Instance.from_wire({"metadata": {}, "spec": {"additionalVolumes": volumes}})
     assert instance.artifact_names == ("qwen",)
 
 
-def test_instance_type() -> None:
-    """An InstanceType says which nodes it covers."""
+def test_an_instance_type_says_which_nodes_it_covers() -> None:
     spec = {"acceleratable": True, "acceleratorGroup": "nvidia-a10", "os": "linux", "arch": "amd64"}
     found = InstanceType.from_wire({"metadata": {"name": "a10"}, "spec": spec})
     assert found == InstanceType(
@@ -45,8 +42,7 @@ def test_instance_type() -> None:
     )
 
 
-def test_empty_objects() -> None:
-    """An object without a spec uses nothing."""
+def test_an_object_without_a_spec_uses_nothing() -> None:
     assert ModelDeployment.from_wire({}).artifact_name == ""
     assert Instance.from_wire({}).artifact_names == ()
     assert not InstanceType.from_wire({}).acceleratable

@@ -99,10 +99,9 @@ RECORDS: list[tuple[str, str, Callable[[Json], Json]]] = [
 
 
 @pytest.mark.parametrize(("plural", "part", "round_trip"), RECORDS)
-def test_records_carry_every_field(
+def test_every_field_survives_a_round_trip(
     plural: str, part: str, round_trip: Callable[[Json], Json]
 ) -> None:
-    """A full object survives its record: each field is read, and written as it was."""
     wire = sample(part, schema(plural)["properties"][part])
     assert round_trip(wire) == wire
 
@@ -159,8 +158,7 @@ def _required(name: str, node: Json) -> Any:
 
 
 @pytest.mark.parametrize("plural", KINDS)
-def test_names(plural: str) -> None:
-    """Group, version, scope, names, columns and the status subresource are as agreed."""
+def test_each_crd_has_the_expected_names_scope_and_subresource(plural: str) -> None:
     crd = load(plural)
     resource: Resource = KINDS[plural]
     spec, names = crd["spec"], crd["spec"]["names"]
@@ -234,14 +232,12 @@ def field(plural: str, path: str) -> Json:
         ("modelartifacts", ".spec.source.persistentVolumeClaim.path", {"maxLength": 1024}),
     ],
 )
-def test_bounds(plural: str, path: str, bounds: Json) -> None:
-    """The published bounds are in the schema."""
+def test_the_schemas_have_the_documented_bounds(plural: str, path: str, bounds: Json) -> None:
     node = field(plural, path)
     assert {key: node.get(key) for key in bounds} == bounds
 
 
 def test_expected_digest_pattern_agrees_with_is_digest() -> None:
-    """The schema's pattern and `is_digest` accept the same values."""
     assert field("modelartifacts", ".spec.expectedDigest")["pattern"] == "^sha256:[0-9a-f]{64}$"
     assert is_digest(SAMPLES["expectedDigest"])
 
@@ -264,7 +260,7 @@ def test_invalid_units_are_rejected_with_an_example(plural: str, spec: Json, exp
     assert [expected in cause for cause in broken] == ([True] if expected else [])
 
 
-def test_the_columns_of_a_prefetch() -> None:
+def test_the_printer_columns_of_a_prefetch_are_stable() -> None:
     """Scripts read them, although the contract does not fix their names."""
     specs = {crd["spec"]["names"]["kind"]: crd["spec"] for crd in emulated_kube.definitions()}
     columns = specs["ModelPrefetch"]["versions"][0]["additionalPrinterColumns"]

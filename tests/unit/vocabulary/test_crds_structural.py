@@ -69,8 +69,7 @@ def _list_faults(path: str, node: dict[str, Any]) -> Iterator[str]:
 
 
 @pytest.mark.parametrize("crd", CRDS, ids=lambda crd: crd["spec"]["names"]["plural"])
-def test_definition_is_established(crd: dict[str, Any]) -> None:
-    """Its schemas are structural, its names fit together, and its columns lead into the schema."""
+def test_each_crd_is_structural_and_consistent(crd: dict[str, Any]) -> None:
     spec = crd["spec"]
     assert crd["metadata"]["name"] == f"{spec['names']['plural']}.{spec['group']}"
     (version,) = spec["versions"]

@@ -19,7 +19,6 @@ GIT = "gitsha1:" + "0" * 40
 
 
 def test_no_files_encode_to_the_header() -> None:
-    """An empty set is only the header line, with a digest of its own."""
     manifest = Manifest.of([])
     assert manifest.encode() == b"gpustack-manifest v1\n"
     assert manifest.digest == (
@@ -53,7 +52,6 @@ def test_bad_paths_refuse_the_whole_manifest(path: str) -> None:
     ],
 )
 def test_bad_digests_are_refused(digest: str) -> None:
-    """A digest is sha256 or gitsha1 with exactly its lowercase hex digits."""
     with pytest.raises(HubFault, match="digest"):
         Manifest.of([ManifestEntry("a", 1, digest)])
 
@@ -153,6 +151,5 @@ def test_order_of_listing_never_matters(entries: list[ManifestEntry], order: ran
     ("text", "verdict"),
     [(SHA256, True), (SHA256.upper(), False), (SHA256 + "\n", False), ("", False), (GIT, False)],
 )
-def test_is_digest(text: str, *, verdict: bool) -> None:
-    """A manifest digest is sha256 in lowercase and nothing else."""
+def test_a_manifest_digest_is_lowercase_sha256(text: str, *, verdict: bool) -> None:
     assert is_digest(text) is verdict

@@ -45,14 +45,12 @@ def test_same_as_fnmatchcase(pattern: str, name: str) -> None:
         ("?", "\N{GRINNING FACE}", True),
     ],
 )
-def test_named_cases(pattern: str, name: str, *, matches: bool) -> None:
-    """The documented corners: case, brackets, trailing slashes, dots, code points."""
+def test_documented_edge_cases_of_patterns(pattern: str, name: str, *, matches: bool) -> None:
     assert Patterns(allow=(pattern,)).keeps(name) is matches
     assert Patterns(ignore=(pattern,)).keeps(name) is not matches
 
 
 def test_ignore_wins_and_order_stays() -> None:
-    """An ignored file is out though an allow pattern keeps it; the rest keeps its order."""
     entries = [ManifestEntry(path, 0, "") for path in ("b.bin", "a.json", "b.json")]
     kept = Patterns(("*.json", "b*"), ("b.j*",)).filter(entries)
     assert [entry.path for entry in kept] == ["b.bin", "a.json"]

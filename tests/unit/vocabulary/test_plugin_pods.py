@@ -5,8 +5,7 @@ from __future__ import annotations
 from gpustack_delivery.vocabulary.plugin_pods import PluginPod
 
 
-def test_a_pod_is_read_from_what_kubelet_writes() -> None:
-    """Ready until it is being deleted."""
+def test_a_plugin_pod_is_ready_until_it_is_being_deleted() -> None:
     port = {"name": "peer-sync", "containerPort": 7}
     body = {
         "metadata": {"name": "plugin"},

@@ -18,15 +18,14 @@ def resolved_wire(status: str = "True") -> dict[str, object]:
     }
 
 
-def test_is_resolved_needs_condition_and_facts() -> None:
-    """An artifact may be mounted only while the condition holds and the facts are there."""
+def test_is_resolved_needs_the_condition_and_status_resolved() -> None:
     assert artifact.ArtifactStatus.from_wire(resolved_wire()).is_resolved
     assert not artifact.ArtifactStatus.from_wire(resolved_wire("False")).is_resolved
     assert not artifact.ArtifactStatus.from_wire(resolved_wire() | {"resolved": None}).is_resolved
 
 
 def test_a_digest_without_source_came_from_a_hub() -> None:
-    """A resolution older than digestSource was made by a hub; a claim's has neither."""
+    """Statuses from before `digestSource` existed always came from a hub."""
     status = artifact.ArtifactStatus.from_wire(resolved_wire())
     assert status.resolved is not None
     assert status.resolved.digest_source is artifact.DigestSource.HUB
@@ -44,12 +43,10 @@ def test_unknown_status_members_survive() -> None:
 
 
 def test_unknown_source_reads_as_none() -> None:
-    """A source of a newer version is nothing this version resolves."""
     assert artifact.ArtifactSpec.from_wire({"source": {"ftp": {}}}).source is None
 
 
-def test_default_revisions() -> None:
-    """Each hub has its own default branch, also for an object that no webhook has completed."""
+def test_each_hub_has_its_own_default_revision() -> None:
     for hub, branch in (("huggingFace", "main"), ("modelScope", "master")):
         assert HubKind(hub).default_revision == branch
         source = artifact.read_source({hub: {"repository": "org/model"}})
@@ -57,8 +54,7 @@ def test_default_revisions() -> None:
         assert source.revision == branch
 
 
-def test_zero_percent_is_a_measurement() -> None:
-    """A download that has just begun is at 0 percent; no download has no percentage."""
+def test_zero_percent_differs_from_no_download() -> None:
     assert artifact.NodeCounts(downloading=1, downloading_percent=0).to_wire() == {
         "ready": 0,
         "downloading": 1,
@@ -75,14 +71,12 @@ def test_explicit_zero_is_an_override() -> None:
     assert stores.StoreSpec.from_wire({"nodeSelector": {}}).bytes_per_second is None
 
 
-def test_zero_used_bytes_is_a_measurement() -> None:
-    """A measured zero is written; an unmeasured footprint is absent."""
+def test_zero_used_bytes_differs_from_unmeasured() -> None:
     assert stores.BindingStatus(used_bytes=0).to_wire() == {"usedBytes": "0"}
     assert stores.BindingStatus().to_wire() == {}
 
 
-def test_kubelet_absent_or_empty() -> None:
-    """A kubelet that was never read is absent; one that sets nothing is empty."""
+def test_unread_kubelet_thresholds_differ_from_empty_ones() -> None:
     base = node_store.NodeStoreSpec(
         node_store.Watermarks(80, 70), node_store.DownloadLimits(8), node_store.HubAccess("h")
     )
@@ -102,6 +96,7 @@ def test_kubelet_absent_or_empty() -> None:
         prefetch.ModelPrefetch,
     ],
 )
-def test_whole_objects_read(record: type[artifact.ModelArtifact]) -> None:
-    """Every kind reads from an object that has nothing but a name."""
+def test_every_kind_is_read_from_an_object_with_only_a_name(
+    record: type[artifact.ModelArtifact],
+) -> None:
     assert record.from_wire({"metadata": {"name": "x"}}).metadata.name == "x"

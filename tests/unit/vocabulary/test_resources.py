@@ -21,6 +21,7 @@ from gpustack_delivery.vocabulary.resources import MODEL_ARTIFACTS, NODES, PODS,
         ),
     ],
 )
-def test_paths(resource: Resource, parts: tuple[str, ...], path: str) -> None:
-    """Every part is escaped once; a namespace counts only where objects live in one."""
+def test_paths_are_escaped_once_and_namespaced_only_where_needed(
+    resource: Resource, parts: tuple[str, ...], path: str
+) -> None:
     assert resource.path(*parts) == path

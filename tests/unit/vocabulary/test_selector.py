@@ -26,8 +26,7 @@ LABELS = {"zone": "a", "gpu": ""}
         ({"matchExpressions": [{"key": "none", "operator": "DoesNotExist"}]}, True),
     ],
 )
-def test_operators(wire: dict[str, Any], *, matches: bool) -> None:
-    """Requirements hold together, with Kubernetes' meaning of each operator."""
+def test_operators_have_their_kubernetes_meaning(wire: dict[str, Any], *, matches: bool) -> None:
     assert Selector.from_wire(wire).matches(LABELS) is matches
 
 
@@ -42,7 +41,6 @@ def test_operators(wire: dict[str, Any], *, matches: bool) -> None:
     ],
 )
 def test_malformed_selectors_select_nothing(requirement: Requirement) -> None:
-    """An expression that is not well formed is invalid and matches no labels."""
     selector = Selector((requirement,))
     assert not selector.is_valid
     assert not selector.matches(LABELS)

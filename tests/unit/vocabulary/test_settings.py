@@ -15,12 +15,10 @@ from gpustack_delivery.vocabulary.settings import (
 
 
 def test_names_are_distinct() -> None:
-    """No Setting hides another."""
     assert len({setting.name for setting in SETTINGS}) == len(SETTINGS)
 
 
-def test_secret_values() -> None:
-    """Known keys are decoded and trimmed; unknown keys are ignored; no Secret stores nothing."""
+def test_known_keys_of_the_secret_are_decoded_and_trimmed() -> None:
     data = {
         HIGH_WATERMARK.name: base64.b64encode(b" 85\n").decode(),
         "something-else": "eA==",
@@ -42,8 +40,7 @@ def test_garbage_reads_as_a_value_no_check_accepts() -> None:
     }
 
 
-def test_unknown_seeds() -> None:
-    """Typos map to the nearest Setting; service links and unrelated variables are ignored."""
+def test_a_misspelled_seed_maps_to_the_nearest_setting() -> None:
     near = {
         "GPUSTACK_HIGH_WATERMARK",
         "GPUSTACK_MODEL_STORE_HIGH_WATERMARKS",

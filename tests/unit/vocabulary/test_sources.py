@@ -26,10 +26,9 @@ BUCKET = {"endpoint": "lake", "bucket": "models"}
         ("oci", {"reference": f"r.example/a/b:v1@{DIGEST}"}, "r.example/a/b", DIGEST, "a/b"),
     ],
 )
-def test_a_valid_source(
+def test_a_valid_source_is_admitted_unchanged(
     kind: str, member: dict[str, str], repository: str, revision: str, name: str
 ) -> None:
-    """It is admitted as it is written, with patterns too."""
     spec = {"source": {kind: member}, "ignorePatterns": ["*.md"]}
     assert (default_revision(spec), validate_artifact(spec, image_volumes=False)) == ([], ())
     source = HubSource.from_wire(HubKind(kind), member)
@@ -47,15 +46,14 @@ def test_a_valid_source(
         ("oci", "reference", "r/a/../b"),
     ],
 )
-def test_an_invalid_source(kind: str, field: str, value: str) -> None:
-    """The denial names the field."""
+def test_an_invalid_source_is_denied_by_field(kind: str, field: str, value: str) -> None:
     spec = {"source": {kind: BUCKET | {field: value}}}
     (denial,) = validate_artifact(spec, image_volumes=False)
     assert denial.field == f"spec.source.{kind}.{field}"
 
 
 def test_the_setting_is_normalized() -> None:
-    """Entries may stand on lines of their own, and one without a name has its host's."""
+    """Entries may be on separate lines, and one without a name is named after its host."""
     text = "a=https://S3.example/  region=eu\n http://minio:9000,\n"
     normal = "a=https://s3.example region=eu, minio:9000=http://minio:9000"
     assert hub_parser(HubKind.S3)(text) == normal == hub_parser(HubKind.S3)(normal)
@@ -72,8 +70,7 @@ def test_the_setting_is_normalized() -> None:
         ("https://a.example addressing=secret", "does not match path|virtual"),
     ],
 )
-def test_a_wrong_setting(text: str, why: str) -> None:
-    """The message says what is wrong, and quotes nothing."""
+def test_an_invalid_setting_is_explained_but_not_quoted(text: str, why: str) -> None:
     with pytest.raises(ValueError, match=why) as caught:
         hub_parser(HubKind.S3)(text)
     assert "secret" not in str(caught.value)
@@ -109,16 +106,14 @@ def user(name: str) -> dict[str, str]:
         ("oci", "r/a", {".dockerconfigjson": "[]"}, None),
     ],
 )
-def test_secrets(
+def test_a_secret_gives_only_the_credential_for_its_source(
     kind: str, repository: str, secret: Mapping[str, str], parts: list[str] | None
 ) -> None:
-    """A Secret gives the credential that is meant for the source, or none."""
     token = HubSource(HubKind(kind), repository).credential(secret)
     assert (token and [part.reveal() for part in token.parts()]) == parts
 
 
-def test_each_part_of_a_credential_is_redacted() -> None:
-    """So is a signature that was made from it."""
+def test_each_part_of_a_credential_and_its_signature_are_redacted() -> None:
     secret = {"AWS_ACCESS_KEY_ID": "canary-id", "AWS_SECRET_ACCESS_KEY": "canary-key"}
     token = HubSource(HubKind.S3, "").credential(secret)
     assert "canary" not in redact(f"{token} canary-key, canary-id, Signature=canary1")
@@ -127,7 +122,7 @@ def test_each_part_of_a_credential_is_redacted() -> None:
 @pytest.mark.parametrize(
     "text", ["HF_TOKEN=hf_a\r\n", '\ufeffexport HF_TOKEN="hf_a"\n', "Bearer hf_a", "hf_a\n"]
 )
-def test_a_token_is_taken_out_of_its_line(text: str) -> None:
+def test_a_token_is_stripped_of_a_pasted_prefix(text: str) -> None:
     """People make the Secret from an env file, or from the header that they tried with curl."""
     token = HubSource(HubKind.HUGGING_FACE, "a/b").credential({"token": text})
     assert token is not None

@@ -52,7 +52,7 @@ def cluster() -> Iterator[Cluster]:
     ],
     ids=["valid", "soon", "its CA", "expired", "not due", "overdue", "a later CA", "no PEM"],
 )
-def test_the_dates(cluster, capsys, served, bundle, expected):
+def test_the_finding_depends_on_the_certificates_expiry(cluster, capsys, served, bundle, expected):
     data = {"tls.crt": b64encode(served).decode(), "ca.crt": b64encode(bundle).decode()}
     metadata = {"name": "own", "namespace": NAMESPACE}
     secret = {"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": data}
@@ -62,5 +62,5 @@ def test_the_dates(cluster, capsys, served, bundle, expected):
     assert bool(found) == bool(expected)
 
 
-def test_a_secret_that_is_missing(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_missing_secret_is_reported(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
     assert run_doctor(cluster, capsys)["certificate"].startswith("the Secret own does not exist")

@@ -88,8 +88,9 @@ def env() -> Iterator[Installation]:
         yield env
 
 
-def test_a_healthy_cluster(env: Installation, capsys: pytest.CaptureFixture[str]) -> None:
-    """Doctor prints one line per check, exits with 0 and changes nothing."""
+def test_a_healthy_cluster_passes_and_is_not_changed(
+    env: Installation, capsys: pytest.CaptureFixture[str]
+) -> None:
     before = env.cluster.client.list(API, "ModelArtifact")
     given = arguments(f"--kubeconfig={env.cluster.kubeconfig()}")
     assert doctor.run(given, env.clock) == 0, capsys.readouterr().out
@@ -99,16 +100,16 @@ def test_a_healthy_cluster(env: Installation, capsys: pytest.CaptureFixture[str]
     assert env.cluster.client.list(API, "ModelArtifact") == before
 
 
-def test_clock_skew(env: Installation, capsys: pytest.CaptureFixture[str]) -> None:
-    """The cluster's manual clock differs from this machine's."""
+def test_clock_skew_is_reported(env: Installation, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["doctor", f"--kubeconfig={env.cluster.kubeconfig()}"]) == 1
     (found,) = re.findall(r"(?s)PROBLEM.*?\nok", capsys.readouterr().out)
     assert found.startswith("PROBLEM clock: this machine is ")
     assert found.endswith("\n     -> synchronize both clocks with NTP\nok")
 
 
-def test_an_unreachable_hub(env: Installation, capsys: pytest.CaptureFixture[str]) -> None:
-    """The worker's error is shown with the artifact's name."""
+def test_an_unreachable_hub_is_reported_with_the_artifacts_name(
+    env: Installation, capsys: pytest.CaptureFixture[str]
+) -> None:
     env.hub.faults.add(Status(503), at="any")
     env.artifact("qwen", "team-a")
 
@@ -126,8 +127,9 @@ def test_an_unreachable_hub(env: Installation, capsys: pytest.CaptureFixture[str
     env.hub.faults.clear()
 
 
-def test_invalid_settings(env: Installation, capsys: pytest.CaptureFixture[str]) -> None:
-    """An invalid value and a misspelled name are reported."""
+def test_invalid_and_misspelled_settings_are_reported(
+    env: Installation, capsys: pytest.CaptureFixture[str]
+) -> None:
     client = env.cluster.client
     before = client.get("v1", "Secret", "gpustack-settings", namespace=NAMESPACE)["data"]
     wrong = {"model-store-low-watermark": "NjAl", "model-store-high-watermarks": "ODU="}
@@ -140,8 +142,9 @@ def test_invalid_settings(env: Installation, capsys: pytest.CaptureFixture[str])
     client.patch("v1", "Secret", "gpustack-settings", {"data": gone}, namespace=NAMESPACE)
 
 
-def test_a_user_without_permissions(env: Installation, capsys: pytest.CaptureFixture[str]) -> None:
-    """Forbidden checks are reported, and the others still run."""
+def test_forbidden_checks_are_reported_and_the_others_still_run(
+    env: Installation, capsys: pytest.CaptureFixture[str]
+) -> None:
     output = run_doctor(env.cluster, capsys, f"--kubeconfig={env.cluster.kubeconfig('ann')}")
     assert not output["API server"] + output["clock"]
     refused = {name: text for name, text in output.items() if name not in ("API server", "clock")}
@@ -151,8 +154,9 @@ def test_a_user_without_permissions(env: Installation, capsys: pytest.CaptureFix
         assert text.endswith("run doctor as a cluster administrator")
 
 
-def test_an_empty_cluster(capsys: pytest.CaptureFixture[str]) -> None:
-    """The chart and its CRDs get a line each, which no other check repeats."""
+def test_a_missing_chart_and_missing_crds_are_each_reported_once(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
     with Cluster() as cluster:
         found = {name: text for name, text in run_doctor(cluster, capsys).items() if text}
     assert found.pop("definitions") == (
@@ -163,8 +167,8 @@ def test_an_empty_cluster(capsys: pytest.CaptureFixture[str]) -> None:
     assert not found
 
 
-def test_outdated_crds(capsys: pytest.CaptureFixture[str]) -> None:
-    """Helm does not upgrade CRDs, so a missing field is reported."""
+def test_a_crd_that_lacks_a_field_is_reported(capsys: pytest.CaptureFixture[str]) -> None:
+    """Helm does not upgrade CRDs."""
     with Cluster() as cluster:
         cluster.apply(CHART / "crds")
         old = yaml.safe_load((CHART / "crds" / "modelstores.yaml").read_text(encoding="utf-8"))
@@ -176,8 +180,9 @@ def test_outdated_crds(capsys: pytest.CaptureFixture[str]) -> None:
         )
 
 
-def test_an_unreachable_worker(capsys: pytest.CaptureFixture[str]) -> None:
-    """The remedy depends on the cause: no ready Pod, a blocked port or an untrusted CA."""
+def test_the_remedy_for_an_unreachable_worker_depends_on_the_cause(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
     with Cluster() as cluster:
         Embedded(cluster).install()
         cluster.settle()
@@ -218,8 +223,9 @@ def test_advice_for_a_closed_port_follows_the_values(capsys: pytest.CaptureFixtu
     )
 
 
-def test_ineffective_chart_values(capsys: pytest.CaptureFixture[str]) -> None:
-    """An unknown seed variable and a selector that matches no node are reported."""
+def test_an_unknown_seed_and_a_selector_without_nodes_are_reported(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
     values = {"worker": {"env": [{"name": "GPUSTACK_HIGH_WATERMARK", "value": "85"}]}}
     with Cluster() as cluster:
         Embedded(cluster, values=values).install()
@@ -284,10 +290,9 @@ def half_ready() -> Iterator[Cluster]:
         ),
     ],
 )
-def test_a_pod_that_is_not_ready(
+def test_an_unready_pod_is_reported_with_its_reason_and_commands(
     half_ready: Cluster, capsys: pytest.CaptureFixture[str], status: dict[str, Any], why: str
 ) -> None:
-    """The finding has the Pod's name, the reason and the commands to inspect it."""
     create(half_ready, pod("w-2", "worker"), status)
     assert run_doctor(half_ready, capsys)["worker"] == (
         f"1 of 2 Pods are not ready, such as w-2 on n: {why}; correct that cause; for details: "
@@ -295,10 +300,9 @@ def test_a_pod_that_is_not_ready(
     )
 
 
-def test_pods_that_admission_refuses(
+def test_pods_that_admission_refuses_are_reported_from_the_event(
     half_ready: Cluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """The reason comes from an Event, and the remedy is a command."""
     event = {"apiVersion": "v1", "kind": "Event", "reason": "FailedCreate", "message": REFUSED}
     about = {"kind": "ReplicaSet", "name": "w-5d", "namespace": NAMESPACE}
     metadata = {"name": "w-5d.17", "namespace": NAMESPACE}
@@ -309,10 +313,9 @@ def test_pods_that_admission_refuses(
     )
 
 
-def test_a_server_that_is_not_kubernetes(
+def test_a_server_that_is_not_kubernetes_is_recognized(
     capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
-    """Another HTTP server at the kubeconfig's address is recognized."""
     with Origin(lambda _seen, wire: wire.respond(200, b"welcome")) as origin:
         kubeconfig = write_kubeconfig(tmp_path, origin.url)
         assert main(["doctor", f"--kubeconfig={kubeconfig}"]) == 1
@@ -332,10 +335,9 @@ def test_an_exception_in_a_check_is_a_finding(caplog: pytest.LogCaptureFixture) 
     assert found.message == "internal error in this check: ValueError"
 
 
-def test_an_old_or_unreachable_api_server(
+def test_an_old_or_unreachable_api_server_skips_the_other_checks(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    """All other checks are skipped."""
     with Cluster(kubernetes="1.29") as cluster:
         monkeypatch.setattr(checks, "_OLDEST_MINOR", 30)
         output = run_doctor(cluster, capsys)

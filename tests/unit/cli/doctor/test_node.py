@@ -93,8 +93,9 @@ def doctor_on_node(running: DoctorOnNode, monkeypatch: pytest.MonkeyPatch) -> Do
     return running
 
 
-def test_a_healthy_node(doctor_on_node: DoctorOnNode, capsys: pytest.CaptureFixture[str]) -> None:
-    """All checks pass with the plugin's own permissions."""
+def test_a_healthy_node_passes_with_the_plugins_permissions(
+    doctor_on_node: DoctorOnNode, capsys: pytest.CaptureFixture[str]
+) -> None:
     assert doctor.run(arguments(*doctor_on_node.flags()), doctor_on_node.installation.clock) == 0
     lines = capsys.readouterr().out.splitlines()
     assert [line[:3] for line in lines if line[0] != " "] == ["ok "] * 12
@@ -104,13 +105,12 @@ def test_a_healthy_node(doctor_on_node: DoctorOnNode, capsys: pytest.CaptureFixt
     )
 
 
-def test_kubelets_directory(
+def test_a_wrong_or_unshared_kubelet_folder_is_reported(
     doctor_on_node: DoctorOnNode,
     capsys: pytest.CaptureFixture[str],
     monkeypatch: pytest.MonkeyPatch,
     tmp_path: Path,
 ) -> None:
-    """A wrong directory and missing mount propagation are reported."""
     findings = doctor_on_node.findings(capsys, kubelet_dir=tmp_path)
     assert findings["kubelet directory"].startswith(
         f"{tmp_path} is not kubelet's directory; set modelManager.kubeletDir"
@@ -127,13 +127,12 @@ def test_kubelets_directory(
     assert ": mount --make-rshared /" in findings["kubelet directory"]
 
 
-def test_the_caches_disk(
+def test_a_missing_read_only_or_full_cache_disk_is_reported(
     doctor_on_node: DoctorOnNode,
     capsys: pytest.CaptureFixture[str],
     monkeypatch: pytest.MonkeyPatch,
     tmp_path: Path,
 ) -> None:
-    """A missing, read-only or full filesystem and a lack of inodes are reported."""
     findings = doctor_on_node.findings(capsys, cache_root=tmp_path / "none")
     assert findings["cache"].startswith(
         f"{tmp_path}/none cannot be read: No such file or directory; "
@@ -162,10 +161,9 @@ def test_models_are_not_other_data_before_the_first_report(
     assert "other data" not in str(raised.value)
 
 
-def test_missing_permissions_and_node_store(
+def test_missing_permissions_and_a_missing_node_store_are_reported(
     doctor_on_node: DoctorOnNode, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Each is reported with its remedy."""
     cluster = doctor_on_node.installation.cluster
     cluster.client.create(
         {
@@ -187,13 +185,12 @@ def test_missing_permissions_and_node_store(
     assert "hub" not in findings
 
 
-def test_a_machine_without_a_kubeconfig(
+def test_local_checks_run_without_a_kubeconfig(
     doctor_on_node: DoctorOnNode,
     capsys: pytest.CaptureFixture[str],
     monkeypatch: pytest.MonkeyPatch,
     tmp_path: Path,
 ) -> None:
-    """The checks that need no API server still run."""
     monkeypatch.setenv("HOME", str(tmp_path))
     for name in ("KUBECONFIG", "KUBERNETES_SERVICE_HOST"):
         monkeypatch.delenv(name, raising=False)
@@ -203,8 +200,9 @@ def test_a_machine_without_a_kubeconfig(
     assert not any(findings.values())
 
 
-def test_hub_connectivity(doctor_on_node: DoctorOnNode, capsys: pytest.CaptureFixture[str]) -> None:
-    """A refused connection, a firewall's page and a missing CA bundle are reported."""
+def test_hub_connection_failures_are_reported(
+    doctor_on_node: DoctorOnNode, capsys: pytest.CaptureFixture[str]
+) -> None:
     endpoint = doctor_on_node.installation.hub.url
     with refusing_address() as address:
         refusing = f"http://{address}"
@@ -224,10 +222,9 @@ def test_hub_connectivity(doctor_on_node: DoctorOnNode, capsys: pytest.CaptureFi
     doctor_on_node.set_hub_settings(endpoint)
 
 
-def test_an_unreachable_download_host(
+def test_an_unreachable_download_host_is_reported(
     doctor_on_node: DoctorOnNode, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """The host that the hub redirects downloads to is checked too."""
     installation = doctor_on_node.installation
     installation.artifact("qwen", "team-a")
     installation.resolved("qwen", "team-a")
@@ -261,8 +258,9 @@ def test_hub_connectivity_through_a_proxy(
     doctor_on_node.set_hub_settings(hub)
 
 
-def test_named_servers(doctor_on_node: DoctorOnNode, capsys: pytest.CaptureFixture[str]) -> None:
-    """Each S3 endpoint and registry is asked; any answer will do."""
+def test_each_s3_endpoint_and_registry_is_checked_for_any_response(
+    doctor_on_node: DoctorOnNode, capsys: pytest.CaptureFixture[str]
+) -> None:
     installation = doctor_on_node.installation
 
     def name(s3: str, oci: str) -> None:
@@ -278,8 +276,7 @@ def test_named_servers(doctor_on_node: DoctorOnNode, capsys: pytest.CaptureFixtu
     assert findings["oci"] == ""
 
 
-def test_a_slow_disk(tmp_path, monkeypatch) -> None:
-    """The warning has the measured rate; the first slow write is the last, and nothing is left."""
+def test_a_slow_disk_is_reported_with_its_rate_after_one_write(tmp_path, monkeypatch) -> None:
     times = iter([0.0, 2.0])
     monkeypatch.setattr(disk, "SystemClock", lambda: SimpleNamespace(monotonic=times.__next__))
     found = check("disk speed", partial(disk.check_speed, tmp_path))

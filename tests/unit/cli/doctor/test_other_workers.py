@@ -41,10 +41,9 @@ RELEASE = deployment("again", {"name": "gpustack-delivery", "component": "worker
         (RELEASE, "Deployment default/again"),
     ],
 )
-def test_a_second_worker(
+def test_a_second_worker_is_reported_without_advice_to_overwrite_its_crds(
     other: dict[str, Any], named: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Both are named; the operator's CRDs are never to be overwritten with ours."""
     with Cluster() as cluster:
         Embedded(cluster).install()
         cluster.apply(other)
@@ -54,8 +53,7 @@ def test_a_second_worker(
     assert ("definitions" in output) == (other is RELEASE)
 
 
-def test_the_operator_alone(capsys: pytest.CaptureFixture[str]) -> None:
-    """Its worker is no problem, and nothing tells the reader to install ours."""
+def test_the_operator_alone_is_no_problem(capsys: pytest.CaptureFixture[str]) -> None:
     with Cluster() as cluster:
         cluster.apply(CHART / "crds")
         cluster.apply([OPERATOR, WEBHOOKS])

@@ -1,4 +1,4 @@
-"""Outages that once had no signal: each is a line of `doctor`, and a metric for its alert."""
+"""Outages that are easy to miss. Each must show in `doctor`, and in a metric for its alert."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def until_counted(env: Installation, series: str) -> None:
 
 
 def test_refused_pods_are_warnings(env: Installation, capsys: Capture) -> None:
-    """So is one that runs, but names an artifact that was recreated. Only --strict fails."""
+    """A running Pod whose artifact was recreated is a warning too. Only --strict fails on them."""
     env.mounted("running", "tiny", "team-a")
     env.cluster.client.delete(API, "ModelArtifact", "tiny", namespace="team-a")
     env.until(lambda: not env.cluster.client.list(API, "ModelArtifact"), "it is gone")
@@ -72,8 +72,9 @@ def test_refused_pods_are_warnings(env: Installation, capsys: Capture) -> None:
     assert doctor.run(arguments(flag, "--strict"), env.clock) == 1
 
 
-def test_a_node_whose_plugin_is_gone(env: Installation, capsys: Capture) -> None:
-    """Its NodeModelStore still says Ready; one Pod cannot start and another cannot end."""
+def test_a_node_whose_plugin_is_gone_is_reported_with_its_stuck_pods(
+    env: Installation, capsys: Capture
+) -> None:
     env.files(add_pod(env, "ending", {"artifactName": "tiny"}))
     env.embedded._plugins[0].stop()
     env.cluster.client.delete("v1", "Pod", "ending", namespace="team-a")
@@ -87,10 +88,9 @@ def test_a_node_whose_plugin_is_gone(env: Installation, capsys: Capture) -> None
     ]
 
 
-def test_a_refused_pod_that_kubelet_never_releases(
+def test_a_terminating_pod_is_not_diagnosed_by_its_old_mount_error(
     env: Installation, capsys: Capture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its last mount error, that the Pod starts once the artifact exists, is no longer the news."""
     add_pod(env, "stuck", {"artifactName": "deleted"})
     env.cluster.settle()
     # The emulated kubelet lacks the bug, and would remove a deleted Pod.
@@ -103,8 +103,9 @@ def test_a_refused_pod_that_kubelet_never_releases(
     assert "the Pod starts" not in found
 
 
-def test_a_pod_whose_download_fails(env: Installation, capsys: Capture) -> None:
-    """The hub's failure is the installation's problem as soon as a Pod waits on it."""
+def test_a_failed_download_is_a_problem_once_a_pod_waits_for_it(
+    env: Installation, capsys: Capture
+) -> None:
     env.hub.faults.add(Status(503))
     add_pod(env, "waiting", {"artifactName": "tiny"})
     env.until(lambda: run_doctor(env.cluster, capsys)["Pods"], "the failure", 20)
@@ -113,11 +114,9 @@ def test_a_pod_whose_download_fails(env: Installation, capsys: Capture) -> None:
     )
 
 
-def test_a_pod_on_a_dead_cache(
+def test_a_pod_on_a_failed_cache_is_reported_without_advice_to_recreate_it(
     env: Installation, capsys: Capture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It is not to be recreated there, and its line ends with the outage."""
-
     def probe(*_: object, **__: object) -> None:
         raise HostFault("it does not answer") from OSError(errno.EIO, "")
 
@@ -132,8 +131,10 @@ def test_a_pod_on_a_dead_cache(
     assert not run_doctor(env.cluster, capsys)["Pods"]
 
 
-def test_absent_objects_without_a_record_of_helm(env: Installation, capsys: Capture) -> None:
-    """As under Argo CD. Delivery goes on without these, so nothing else misses them."""
+def test_absent_objects_are_found_without_a_helm_release(
+    env: Installation, capsys: Capture
+) -> None:
+    """Argo CD leaves no Helm release. Delivery works without these objects, which hides the loss."""
     client, admission = env.cluster.client, "admissionregistration.k8s.io/v1"
     client.delete(admission, "MutatingWebhookConfiguration", "zz-gpustack-delivery-pods")
     name = "gpustack-delivery-worker"
@@ -144,8 +145,7 @@ def test_absent_objects_without_a_record_of_helm(env: Installation, capsys: Capt
     )
 
 
-def test_an_installation_with_other_names() -> None:
-    """With fullnameOverride, the worker's own Secret is not named after the release either."""
+def test_objects_are_found_under_fullname_override() -> None:
     namespace = {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": NAMESPACE}}
     held = {"name": "other-webhook", "namespace": NAMESPACE, "finalizers": ["example.com/backup"]}
     secret = {"apiVersion": "v1", "kind": "Secret", "metadata": held}
@@ -162,8 +162,7 @@ def test_an_installation_with_other_names() -> None:
     assert "absent: ResourceQuota other-priority-classes" in absent
 
 
-def test_a_ca_bundle_that_does_not_exist(env: Installation, capsys: Capture) -> None:
-    """It stops every node; an invalid value is counted too."""
+def test_a_missing_ca_bundle_is_reported_and_counted(env: Installation, capsys: Capture) -> None:
     env.set_settings({"model-artifact-ca-bundle": "nosuch"})
     until_counted(env, 'gpustack_worker_nodes{state="NotReady"}')
     assert "kubectl create configmap nosuch" in run_doctor(env.cluster, capsys)["Settings"]
@@ -171,8 +170,9 @@ def test_a_ca_bundle_that_does_not_exist(env: Installation, capsys: Capture) -> 
     until_counted(env, "gpustack_worker_invalid_settings")
 
 
-def test_a_setting_that_has_vanished(env: Installation, capsys: Capture) -> None:
-    """The command stores the value that is still in force."""
+def test_a_vanished_setting_comes_with_the_command_to_store_it_again(
+    env: Installation, capsys: Capture
+) -> None:
     env.cluster.client.delete("v1", "Secret", "gpustack-settings", namespace=NAMESPACE)
     line = run_doctor(env.cluster, capsys)["Settings"]
     assert "stays in force for model-artifact-huggingface-endpoint; " in line
@@ -190,8 +190,9 @@ def test_a_hub_that_gives_no_response_is_named(env: Installation, capsys: Captur
     assert f"team-a/new: asking {address}: a connection that was refused" in line
 
 
-def test_an_artifact_with_only_its_expected_digest(env: Installation, capsys: Capture) -> None:
-    """It is Resolved, and nothing can deliver it."""
+def test_an_expected_digest_that_no_node_has_is_reported(
+    env: Installation, capsys: Capture
+) -> None:
     env.hub.faults.add(Status(503), at="any")
     spec = {
         "source": {"huggingFace": {"repository": "a/b"}},
@@ -209,7 +210,7 @@ def test_an_artifact_with_only_its_expected_digest(env: Installation, capsys: Ca
     assert line.endswith("`gpustack-delivery import`")
 
 
-def test_lost_chart_objects_and_a_prefetch_without_nodes(
+def test_lost_chart_objects_and_a_prefetch_without_nodes_are_reported(
     env: Installation, capsys: Capture
 ) -> None:
     """The plugin stays ready without its role, as long as its watches last."""

@@ -126,7 +126,9 @@ def waiting(reason: str, message: str = "") -> Json:
 
 
 @pytest.mark.parametrize(("field", "init"), [("subPath", False), ("subPathExpr", True)])
-def test_a_sub_path_that_the_model_lacks(scene: Scene, field: str, *, init: bool) -> None:
+def test_a_sub_path_that_the_model_lacks_is_reported(
+    scene: Scene, field: str, *, init: bool
+) -> None:
     status = waiting("CreateContainerConfigError", NO_SUB_PATH.format("model"))
     scene.add_pod(status, (MODEL | {field: "acme/m"},), init=init)
     assert scene.findings()["Pods"].startswith(
@@ -135,8 +137,8 @@ def test_a_sub_path_that_the_model_lacks(scene: Scene, field: str, *, init: bool
 
 
 @pytest.mark.parametrize("moment", ["creating", "failed", "backing off", "never restarted"])
-def test_a_mount_point_that_the_model_lacks(scene: Scene, moment: str) -> None:
-    """The runtime's error is in another place at each moment."""
+def test_a_mount_point_that_the_model_lacks_is_reported(scene: Scene, moment: str) -> None:
+    """The runtime's error moves between the fields of the container's status."""
     failed = scene.exited("StartError", 128, message=NO_MOUNT_POINT)
     phase, status = {
         "creating": ("Pending", waiting("CreateContainerError", NO_MOUNT_POINT)),
@@ -166,20 +168,19 @@ def test_other_errors_are_quoted(scene: Scene, reason: str, message: str, *, mou
 
 
 @pytest.mark.parametrize("status", [waiting("CrashLoopBackOff"), {"state": {"running": {}}}])
-def test_a_container_that_keeps_exiting(scene: Scene, status: Json) -> None:
-    """The worker's guess about the model's mount is passed on."""
+def test_a_crash_loop_is_reported_with_the_workers_hint(scene: Scene, status: Json) -> None:
     scene.add_pod(status | {"lastState": scene.exited("Error"), "restartCount": 3}, init=True)
     scene.add_event("MountedAtClientHome", "move the mount")
     assert "keeps exiting, last with status 1 (Error); move the mount" in scene.findings()["Pods"]
 
 
-def test_a_pod_that_is_stuck_with_its_sandbox(scene: Scene) -> None:
+def test_a_pod_that_is_stuck_with_its_sandbox_is_reported(scene: Scene) -> None:
     scene.add_pod(waiting("ContainerCreating"))
     scene.add_event("Failed", "context deadline exceeded")
     assert "cannot start (default/p): Failed: context deadline" in scene.findings()["Pods"]
 
 
-def test_progress_does_not_hide_another_volume(scene: Scene) -> None:
+def test_download_progress_does_not_hide_the_failure_of_another_volume(scene: Scene) -> None:
     scene.add_pod(waiting("ContainerCreating"), mounted=False)
     failure = 'MountVolume.SetUp failed for volume "extra" : configmap "x" not found'
     scene.add_event("FailedMount", failure, age=30)
@@ -203,7 +204,9 @@ def test_a_normal_event_does_not_hide_a_failure(scene: Scene, reason: str, later
     ("reason", "later"),
     [("FailedMount", "Pulling"), ("FailedAttachVolume", "SuccessfulAttachVolume")],
 )
-def test_another_volumes_failure_that_has_ended(scene: Scene, reason: str, later: str) -> None:
+def test_a_past_failure_of_another_volume_is_not_reported(
+    scene: Scene, reason: str, later: str
+) -> None:
     """While it pulls the image, kubelet may not have reported the sandbox yet."""
     scene.add_pod(waiting("ContainerCreating"), mounted=False)
     scene.add_event(reason, 'it failed for volume "extra" : timed out', age=30)
@@ -212,15 +215,15 @@ def test_another_volumes_failure_that_has_ended(scene: Scene, reason: str, later
 
 
 @pytest.mark.parametrize("reason", ["Unschedulable", "SchedulingGated"])
-def test_a_new_pod_that_gets_no_node(scene: Scene, reason: str) -> None:
+def test_a_new_unschedulable_pod_is_reported(scene: Scene, reason: str) -> None:
     unscheduled = scene.condition("PodScheduled", "False", age=1)
     conditions = [unscheduled | {"reason": reason, "message": "0/1 nodes"}]
     scene.add_pod_with_status({"phase": "Pending", "conditions": conditions}, node="")
     assert scene.findings()["Pods"].startswith("warning: 1 Pod cannot start (default/p): 0/1 nodes")
 
 
-def test_a_new_pod_with_a_warning(scene: Scene) -> None:
-    """It is not ok, but neither is it a problem yet: a new node gets Pods before its plugin."""
+def test_a_new_pods_warning_event_is_not_a_problem_yet(scene: Scene) -> None:
+    """A new node gets Pods before it has its plugin."""
     conditions = [scene.condition("PodScheduled", age=5)]
     scene.add_pod_with_status({"phase": "Pending", "conditions": conditions})
     assert scene.findings()["Pods"] == ""
@@ -231,7 +234,9 @@ def test_a_new_pod_with_a_warning(scene: Scene) -> None:
 
 
 @pytest.mark.parametrize(("age", "reported"), [(5, True), (3600, False)])
-def test_a_pod_that_kubelet_rejected(scene: Scene, age: float, *, reported: bool) -> None:
+def test_a_pod_that_kubelet_rejected_is_reported(
+    scene: Scene, age: float, *, reported: bool
+) -> None:
     """Such a Pod has failed without any container's status, and stays until it is collected."""
     message = "Pod was rejected: Allocate failed due to no healthy devices present"
     status = {"phase": "Failed", "reason": "UnexpectedAdmissionError", "message": message}
@@ -242,7 +247,7 @@ def test_a_pod_that_kubelet_rejected(scene: Scene, age: float, *, reported: bool
 @pytest.mark.parametrize(
     "state", ["pulling", "initializing", "loading", "rebooted", "succeeded", "failed", "long ago"]
 )
-def test_a_pod_that_is_starting_or_has_finished(scene: Scene, state: str) -> None:
+def test_a_pod_that_is_starting_or_has_finished_is_no_problem(scene: Scene, state: str) -> None:
     running = {"state": {"running": {}}}
     after_reboot = running | {"lastState": scene.exited("Unknown", 255), "restartCount": 5}
     phase, status = {
@@ -278,10 +283,9 @@ def test_only_a_refusal_after_the_resolution_shows_an_outdated_plugin(
     ("condition", "status", "trouble"),
     [("Ready", "Unknown", "the node is not ready"), ("DiskPressure", "True", "the node has DiskP")],
 )
-def test_a_nodes_trouble_comes_before_its_symptoms(
+def test_a_node_condition_is_reported_before_its_symptoms(
     scene: Scene, condition: str, status: str, trouble: str
 ) -> None:
-    """Neither a probe, nor the network, nor a reboot is blamed."""
     create(scene.cluster, our_pod("plugin", "model-manager", "a"))
     scene.add_pod(waiting("ContainerCreating"), mounted=False)
     scene.set_node(condition, status)
@@ -294,7 +298,7 @@ def test_a_nodes_trouble_comes_before_its_symptoms(
     assert trouble in found["Pods"]
 
 
-def test_a_plugin_that_is_ahead_of_the_api_server(scene: Scene) -> None:
+def test_a_plugin_that_is_ahead_of_the_api_server_is_reported(scene: Scene) -> None:
     """A restore of etcd has taken back a change that the plugin had applied."""
     store = scene.cluster.client.get(API, "NodeModelStore", "a")
     store["status"]["observedGeneration"] = store["metadata"]["generation"] + 1
@@ -302,7 +306,7 @@ def test_a_plugin_that_is_ahead_of_the_api_server(scene: Scene) -> None:
     assert "rollout restart daemonset/gpustack-delivery-model-manager" in scene.findings()["nodes"]
 
 
-def test_a_node_that_has_nothing_to_do_with_models(scene: Scene) -> None:
+def test_a_node_without_models_or_plugin_is_ignored(scene: Scene) -> None:
     node = {"apiVersion": "v1", "kind": "Node", "metadata": {"name": "windows"}}
     create(scene.cluster, node, {"conditions": [scene.condition("Ready", "False")]})
     assert scene.findings()["node conditions"] == ""

@@ -9,7 +9,7 @@ from gpustack_delivery.cli.doctor.printing import print_finding
 from gpustack_delivery.cli.shell import command
 
 
-def test_words_stay_whole_and_a_shell_reads_the_command_back(capsys, monkeypatch) -> None:
+def test_wrapping_splits_no_word_and_keeps_commands_pasteable(capsys, monkeypatch) -> None:
     """A server's line breaks do not show, and its control characters are escaped."""
     monkeypatch.setenv("COLUMNS", "50")
     name = "team-a/vllm-llama-3-70b-6d5f8c7b9-abcde"
@@ -36,7 +36,7 @@ def test_a_command_within_a_sentence_is_not_wrapped(capsys, monkeypatch) -> None
 
 
 def test_each_value_in_a_command_is_one_argument() -> None:
-    """An empty one does not let its flag take the next word."""
+    """An unquoted empty value would make its flag consume the next word."""
     names = ["a b", "$(date);", "it's", "{}"]
     line = command("kubectl get pod -n {} {}", "", names)
     assert shlex.split(line) == ["kubectl", "get", "pod", "-n", "", *names]

@@ -36,7 +36,7 @@ TINY = {"artifactName": "tiny"}
 
 
 class Operator:
-    """Someone whose Pod `serving` has the model `tiny` on node-a."""
+    """An administrator whose Pod `serving` has the model `tiny` on node-a."""
 
     def __init__(self, env: Installation, capsys: pytest.CaptureFixture[str]) -> None:
         self.env, self.client, self.capsys = env, env.cluster.client, capsys
@@ -137,7 +137,6 @@ def test_a_damaged_pod_is_deleted_only_after_the_repair(
 def test_a_damaged_pod_stays_while_no_new_one_would_start(
     operator: Operator, obstacle: str
 ) -> None:
-    """An intact copy is not enough."""
     operator.damage()
     operator.new_pod_gets()
     operator.told("Pods", "kubectl delete")
@@ -158,8 +157,7 @@ def test_replicas_are_not_deleted_together(operator: Operator) -> None:
     assert advice.endswith(": kubectl delete pod -n team-a serving")
 
 
-def test_a_volume_with_the_uid_of_a_deleted_artifact(operator: Operator) -> None:
-    """The new volume keeps the digest, and starts before the old Pod ends."""
+def test_a_volume_with_a_stale_uid_is_replaced_without_downtime(operator: Operator) -> None:
     env = operator.env
     env.mounted("old", "tiny", "team-a")
     operator.client.delete(API, "ModelArtifact", "tiny", namespace="team-a")
@@ -175,7 +173,7 @@ def test_a_volume_with_the_uid_of_a_deleted_artifact(operator: Operator) -> None
     assert operator.new_pod_gets(TINY | {"manifestDigest": operator.digest}) == FILES
 
 
-def test_a_plugin_that_missed_a_restore_of_etcd(operator: Operator) -> None:
+def test_restarting_repairs_a_plugin_that_missed_an_etcd_restore(operator: Operator) -> None:
     """The artifact comes back without a watch event, as it does if the revision is not raised."""
     env, store = operator.env, operator.env.cluster.api.store
     stored = next(one for key, one in store._collections.items() if "modelartifacts" in str(key))
@@ -198,7 +196,6 @@ def test_a_plugin_that_missed_a_restore_of_etcd(operator: Operator) -> None:
 
 
 def test_restarting_kubelet_leaves_running_pods_alone(operator: Operator) -> None:
-    """That holds even for a Pod whose artifact is gone."""
     operator.lose_the_hub()
     operator.client.delete(API, "ModelArtifact", "tiny", namespace="team-a")
     operator.until_gone("ModelArtifact", "tiny")
@@ -207,8 +204,7 @@ def test_restarting_kubelet_leaves_running_pods_alone(operator: Operator) -> Non
     assert operator.env.files(operator.serving) == FILES
 
 
-def test_deleting_the_store_of_a_node_without_a_plugin(operator: Operator) -> None:
-    """The cache stays, so it is no loss if the plugin returns after all."""
+def test_deleting_the_store_of_a_node_without_a_plugin_keeps_its_cache(operator: Operator) -> None:
     operator.lose_the_hub()
     operator.plugin.stop()
     operator.follow(operator.told("nodes", "kubectl delete"))
@@ -217,8 +213,7 @@ def test_deleting_the_store_of_a_node_without_a_plugin(operator: Operator) -> No
     assert operator.new_pod_gets() == FILES
 
 
-def test_replacing_a_csi_driver_that_cannot_work(operator: Operator) -> None:
-    """The worker removes the NodeModelStores meanwhile, but no model is lost."""
+def test_replacing_a_broken_csi_driver_loses_no_model(operator: Operator) -> None:
     operator.lose_the_hub()
     (driver,) = operator.client.list("storage.k8s.io/v1", "CSIDriver")
     name = driver["metadata"]["name"]
@@ -230,8 +225,7 @@ def test_replacing_a_csi_driver_that_cannot_work(operator: Operator) -> None:
     assert operator.new_pod_gets() == operator.env.files(operator.serving) == FILES
 
 
-def test_a_deleted_artifact_that_a_deployment_holds(operator: Operator) -> None:
-    """The deployment has a running Pod afterwards, and the deletion ends."""
+def test_a_held_artifact_is_released_without_stopping_its_deployment(operator: Operator) -> None:
     env, client = operator.env, operator.client
     template = {"spec": {"containers": [{"name": "main", "image": "x"}]}}
     role = {"name": "serve", "replicas": 1, "template": template}
@@ -256,8 +250,7 @@ def test_a_deleted_artifact_that_a_deployment_holds(operator: Operator) -> None:
     assert env.files(replacements()[0]) == FILES
 
 
-def test_leaving_out_a_file_that_the_source_sends_wrongly(operator: Operator) -> None:
-    """The hub is up. The advice says what that costs."""
+def test_the_advice_to_ignore_a_corrupt_file_works_and_names_its_cost(operator: Operator) -> None:
     env = operator.env
     env.hub.add_repository("acme/other", {"weights.bin": b"weights", "README.md": b"hello"})
     env.hub.faults.add(Flip(0), path="README.md")
@@ -273,8 +266,7 @@ def test_leaving_out_a_file_that_the_source_sends_wrongly(operator: Operator) ->
     assert operator.new_pod_gets({"artifactName": "less"}) == {"weights.bin": b"weights"}
 
 
-def test_deleting_a_node_that_is_gone_for_good(operator: Operator) -> None:
-    """Its findings end, and the other node keeps its model."""
+def test_deleting_a_dead_node_ends_its_findings(operator: Operator) -> None:
     env = operator.env
     lost = env.cluster.add_node("node-b")
     plugin = env.embedded.start_plugin(lost)
@@ -291,8 +283,9 @@ def test_deleting_a_node_that_is_gone_for_good(operator: Operator) -> None:
 
 
 @pytest.mark.parametrize("node_is_gone", [False, True])
-def test_ending_a_pod_whose_node_has_no_plugin(operator: Operator, *, node_is_gone: bool) -> None:
-    """The plugin's return ends it and keeps the model. Without a machine, force does."""
+def test_a_pod_without_a_plugin_ends_when_it_returns_or_by_force(
+    operator: Operator, *, node_is_gone: bool
+) -> None:
     operator.lose_the_hub()
     operator.plugin.stop()
     operator.client.delete("v1", "Pod", "serving", namespace="team-a")
@@ -321,8 +314,7 @@ def test_making_kubelets_directory_a_shared_mount(tmp_path: Path) -> None:
     assert subprocess.check_output(command, text=True).split() == ["False", "True"]  # noqa: S603
 
 
-def test_uninstalling_a_second_release(operator: Operator) -> None:
-    """Helm deletes its objects and runs its Job. The first release goes on working."""
+def test_uninstalling_a_second_release_leaves_the_first_working(operator: Operator) -> None:
     env, client = operator.env, operator.client
     # Helm installs a second release only without the objects whose names the first one has.
     second = ours({"modelManager": {"enabled": False}}, release="again").values()
@@ -341,7 +333,7 @@ def test_uninstalling_a_second_release(operator: Operator) -> None:
     assert operator.new_pod_gets({"artifactName": "next"}) == env.files(operator.serving) == FILES
 
 
-def test_a_new_filesystem_after_an_export(operator: Operator, tmp_path: Path) -> None:
+def test_a_model_survives_an_export_to_a_new_filesystem(operator: Operator, tmp_path: Path) -> None:
     """That is the advice when inodes run out. An empty folder stands for the new filesystem."""
     cache, export = operator.node.cache_root, str(tmp_path / "export")
     operator.lose_the_hub()
@@ -357,8 +349,7 @@ def test_a_new_filesystem_after_an_export(operator: Operator, tmp_path: Path) ->
     assert operator.new_pod_gets() == FILES
 
 
-def test_moving_other_data_off_the_disk(operator: Operator) -> None:
-    """The hub is up. The waiting Pod starts by itself."""
+def test_moving_other_data_off_the_disk_lets_the_pod_start(operator: Operator) -> None:
     env, files = operator.env, {"weights.bin": b"weights"}
     env.hub.add_repository("acme/other", files)
     env.artifact("other", "team-a", "acme/other")
@@ -371,10 +362,9 @@ def test_moving_other_data_off_the_disk(operator: Operator) -> None:
     assert env.files(operator.serving) == FILES
 
 
-def test_a_plugin_whose_service_account_was_recreated(
+def test_restarting_repairs_a_plugin_whose_service_account_was_recreated(
     operator: Operator, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The new plugin knows an artifact that was created while the old one got 401."""
     env, client = operator.env, operator.client
     old_token = env.cluster.kubeconfig(f"system:serviceaccount:{NAMESPACE}:{PLUGIN_ACCOUNT}")
     account = client.get("v1", "ServiceAccount", PLUGIN_ACCOUNT, namespace=NAMESPACE)
@@ -392,8 +382,7 @@ def test_a_plugin_whose_service_account_was_recreated(
     assert operator.new_pod_gets({"artifactName": "next"}) == env.files(operator.serving) == FILES
 
 
-def test_an_artifact_without_the_refused_token(operator: Operator) -> None:
-    """The hub is up, and the repository is public."""
+def test_a_public_model_resolves_once_the_refused_token_is_dropped(operator: Operator) -> None:
     metadata = {"name": "locked", "namespace": "team-a"}
     secret = {"apiVersion": "v1", "kind": "Secret", "data": secret_data({"token": "expired"})}
     operator.client.create(secret | {"metadata": metadata})
@@ -405,10 +394,9 @@ def test_an_artifact_without_the_refused_token(operator: Operator) -> None:
     assert operator.new_pod_gets({"artifactName": "open"}) == FILES
 
 
-def test_leaving_a_node_whose_cache_is_unavailable(
+def test_a_pod_can_leave_a_node_whose_cache_is_unavailable(
     operator: Operator, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """While no source answers, the new Pod waits. The old one ends although its cache is dead."""
     env, probe = operator.env, CacheRoot.probe
 
     def fail_on_node_a(root: CacheRoot, *args: Any, **kwargs: Any) -> Any:

@@ -31,8 +31,7 @@ def register(cluster: Cluster, node: str) -> None:
     cluster.client.create(kind | {"metadata": {"name": node}, "spec": spec})
 
 
-def test_a_node_that_is_not_ready(capsys: pytest.CaptureFixture[str]) -> None:
-    """Nodes are grouped by problem, including those whose report only looks ready."""
+def test_unready_nodes_are_grouped_by_problem(capsys: pytest.CaptureFixture[str]) -> None:
     with Cluster() as cluster:
         install_without_webhooks(cluster)
         since = {"status": "True", "lastTransitionTime": "2026-01-01T00:00:00Z", "message": ""}
@@ -59,8 +58,7 @@ def test_a_node_that_is_not_ready(capsys: pytest.CaptureFixture[str]) -> None:
         ]
 
 
-def test_failures_of_single_models(capsys: pytest.CaptureFixture[str]) -> None:
-    """Unresolved artifacts and failed downloads are named, but do not fail the installation."""
+def test_failures_of_single_models_are_only_warnings(capsys: pytest.CaptureFixture[str]) -> None:
     since = {"lastTransitionTime": "2026-01-01T00:00:00Z", "message": ""}
     ready = since | {"type": "Ready", "status": "True", "reason": "Serving"}
     denied = since | {"type": "Resolved", "status": "False", "reason": "SecretNotFound"}
@@ -119,8 +117,9 @@ def test_a_volume_that_no_container_mounts_is_not_lost(capsys: pytest.CaptureFix
     assert "default/router" not in found
 
 
-def test_conditions_and_figures_that_no_list_names(capsys: pytest.CaptureFixture[str]) -> None:
-    """A new condition gets its line, and so do a strained disk and an artifact without a status."""
+def test_unknown_conditions_slow_disks_and_missing_statuses_are_reported(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
     since = {"lastTransitionTime": "2026-01-01T00:00:00Z", "status": "True", "message": "act"}
     conditions = [since | {"type": kind, "reason": "Why"} for kind in ("Ready", "Novel")]
     capacity = {"totalBytes": 1, "storedBytes": 0, "usedPercent": 0, "churnedBytes": 3}
@@ -147,7 +146,9 @@ def test_conditions_and_figures_that_no_list_names(capsys: pytest.CaptureFixture
     ]
 
 
-def test_a_private_models_volume_without_its_secret(capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_volume_without_its_artifacts_secret_is_reported(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
     """The Pod runs, but only because its node already had the model."""
     time = "2026-01-01T00:00:00Z"
     condition = {"type": "Resolved", "status": "True", "reason": "Resolved", "message": ""}

@@ -30,7 +30,6 @@ def parsed(*flags: str) -> argparse.Namespace:
 
 
 def test_the_defaults_are_the_documented_ones(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The node's name comes from the environment of the Pod."""
     monkeypatch.setenv("KUBERNETES_NODE_NAME", "node-a")
     monkeypatch.delenv("KUBERNETES_POD_NAMESPACE", raising=False)
     options = process.options_of(parsed())

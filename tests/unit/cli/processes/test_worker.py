@@ -21,8 +21,7 @@ def options(*flags: str) -> WorkerOptions:
     return process._options(parser.parse_args([*required, *flags]))
 
 
-def test_own_token(tmp_path: Path) -> None:
-    """The file is read on each use and may disappear."""
+def test_the_token_file_is_read_on_each_use(tmp_path: Path) -> None:
     file = tmp_path / "token"
     file.write_text("secret\n")
     own_token = options("--token-file", str(file)).own_token

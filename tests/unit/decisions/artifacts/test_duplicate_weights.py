@@ -86,7 +86,7 @@ def test_following_the_advice_leaves_out_the_copies_and_nothing_else(needed, cop
     assert not describe_left_out(followed, [one.path for one in files])
 
 
-def test_the_advice_names_the_loaders_that_lose_the_model():
+def test_the_advice_names_the_loaders_that_need_the_omitted_format():
     """Mistral's model cards ask for the flag that needs the other format."""
     said = describe(listing(f"config.json:0 {SHARDS} consolidated.safetensors tf_model.h5"))
     assert "--load-format mistral), TensorFlow, you can keep" in said
@@ -118,8 +118,8 @@ def test_the_advice_names_the_loaders_that_lose_the_model():
         "onnx/encoder_model.onnx onnx/decoder_model.onnx",
     ],
 )
-def test_in_doubt_nothing_is_said(files):
-    """An equal name proves no copy, and neither does a format that the model cannot do without."""
+def test_uncertain_duplicates_cause_no_warning(files):
+    """A matching name does not prove a copy, and a format that the model needs is never one."""
     assert not describe(listing(f"config.json:0 {files}"))
 
 

@@ -81,8 +81,7 @@ def test_an_unreadable_secret_is_no_outage_of_the_hub() -> None:
     assert lifecycle.condition_summary == "False/SourceUnavailable True/SourceUnavailable"
 
 
-def test_claim() -> None:
-    """A claim resolves by existing, is revoked by not existing, and has no digest."""
+def test_a_claim_is_resolved_while_it_exists() -> None:
     lifecycle = ArtifactLifecycle(CLAIM).mark_resolving()
     assert lifecycle.plan() == Step(ResolutionAction.FIND_CLAIM)
     missing = StepFailure(
@@ -97,16 +96,14 @@ def test_claim() -> None:
     assert lifecycle.condition_summary == "True/Resolved True/SourceUnavailable"
 
 
-def test_image() -> None:
-    """A pinned image resolves without a request."""
+def test_a_pinned_image_resolves_without_a_request() -> None:
     lifecycle = ArtifactLifecycle(IMAGE).mark_resolving()
     assert lifecycle.plan() == Step(ResolutionAction.CONCLUDE, StepSuccess())
     assert lifecycle.conclude(StepSuccess()).requeue_seconds is None
     assert lifecycle.resolved == Resolved(1000)
 
 
-def test_unknown_source() -> None:
-    """A source of a newer version is reported, not guessed at."""
+def test_an_unknown_source_is_reported() -> None:
     lifecycle = ArtifactLifecycle({"ftp": {}}).mark_resolving()
     step = lifecycle.plan()
     assert isinstance(step.outcome, StepFailure)

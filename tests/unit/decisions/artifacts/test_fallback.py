@@ -1,4 +1,4 @@
-"""An artifact that took its expected digest: the way back, the pace and its health."""
+"""The retries, health and recovery of an artifact that fell back to its expected digest."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ NO_COPY = "True/Resolved True/SourceUnavailable"
 
 
 def fallen_back(**counts: int) -> ArtifactLifecycle:
-    """Return an artifact that has just taken its expected digest."""
+    """Return an artifact that has just fallen back to its expected digest."""
     lifecycle = ArtifactLifecycle(expected=DIGEST).mark_resolving()
     lifecycle.conclude(DOWN)
     lifecycle.now += 60
@@ -52,7 +52,7 @@ def ask(lifecycle: ArtifactLifecycle, outcome: Outcome) -> float:
     return wait
 
 
-def test_the_same_digest_makes_an_ordinary_artifact() -> None:
+def test_a_fallback_ends_when_the_hub_lists_the_same_digest() -> None:
     """While a Pod waits, the hub is asked every minute."""
     lifecycle = fallen_back(failed=1)
     assert lifecycle.condition_summary == NO_COPY
@@ -74,8 +74,7 @@ def test_an_air_gapped_artifact_stays_healthy_and_asks_rarely() -> None:
     assert lifecycle.condition_summary == HEALTHY
 
 
-def test_health_follows_the_copies_without_a_request() -> None:
-    """An import heals it, and the loss of the last copy degrades it again."""
+def test_a_fallback_is_degraded_while_no_node_has_a_copy() -> None:
     lifecycle = fallen_back()
     assert lifecycle.condition_summary == HEALTHY
     ask(lifecycle, DOWN)
@@ -95,7 +94,9 @@ def test_health_follows_the_copies_without_a_request() -> None:
     ("answer", "reason"),
     [(DENIED, "AccessDenied"), (replace(LISTING, manifest_digest=OTHER), "DigestMismatch")],
 )
-def test_no_answer_of_the_hub_revokes(answer: Outcome, reason: str, *, keeps: bool) -> None:
+def test_no_response_of_the_hub_revokes_a_fallback(
+    answer: Outcome, reason: str, *, keeps: bool
+) -> None:
     """An air-gapped cluster that gets a mirror keeps running."""
     lifecycle = fallen_back(ready=1)
     lifecycle.keeps_refused = keeps
@@ -108,16 +109,14 @@ def test_no_answer_of_the_hub_revokes(answer: Outcome, reason: str, *, keeps: bo
     assert lifecycle.condition_summary == HEALTHY
 
 
-def test_a_waiting_pod_does_not_undercut_a_rate_limit() -> None:
-    """The hub's pause holds."""
+def test_a_waiting_pod_does_not_shorten_the_hubs_retry_after() -> None:
     lifecycle = fallen_back(failed=1)
     reason = ResolutionReason.SOURCE_UNAVAILABLE
     ask(lifecycle, StepFailure(reason, "HTTP 429", answered=True, pause_seconds=300))
     assert ask(lifecycle, LISTING) == 300
 
 
-def test_a_new_worker_asks_at_once() -> None:
-    """So an upgrade heals what an earlier release left with its expected digest."""
+def test_a_new_worker_retries_the_hub_at_once() -> None:
     lifecycle = fallen_back()
     lifecycle.now, lifecycle.schedule = lifecycle.now + 30 * DAY, None
     assert ask(lifecycle, LISTING) == 0

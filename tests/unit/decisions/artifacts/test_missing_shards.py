@@ -45,8 +45,9 @@ def warnings(paths, read, patterns=EVERYTHING):
     ],
 )
 @pytest.mark.parametrize("folder", ["", "text_encoder/"])
-def test_the_index_decides(present, named, missing, folder):
-    """The numbers in the names do not count."""
+def test_the_index_and_not_the_numbering_says_which_shards_are_missing(
+    present, named, missing, folder
+):
     said = warnings([folder + name for name in (INDEX, *present)], lambda _: index_of(named))
     assert re.findall(r'"([^"]+)"', said) == [folder + name for name in missing]
 
@@ -58,8 +59,8 @@ def test_a_leftover_index_does_not_hide_a_gap():
     assert 'may lack "output-3-of-3.safetensors"' in said
 
 
-def test_no_copy_is_left_out_while_shards_are_missing():
-    """It may be the only complete one."""
+def test_no_duplicate_is_reported_while_shards_are_missing():
+    """The apparent duplicate may be the only complete copy of the weights."""
     paths = ["config.json", "pytorch_model.bin", INDEX, "model-00001-of-00001.safetensors"]
     assert "ignorePatterns" in warnings(paths, lambda _: index_of(paths[3:]))
     assert "ignorePatterns" not in warnings(paths, lambda _: index_of([*paths[3:], "mtp.bin"]))
@@ -87,8 +88,7 @@ def test_a_shard_that_the_patterns_drop_is_not_blamed_on_the_source():
     ],
     ids=range(8),
 )
-def test_a_malformed_index_is_no_evidence(content):
-    """Nothing is said, and nothing fails."""
+def test_a_malformed_index_causes_no_warning_or_failure(content):
     assert not warnings([INDEX, shard(1)], lambda _: content)
 
 

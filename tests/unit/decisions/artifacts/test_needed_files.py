@@ -1,4 +1,4 @@
-"""What patterns leave out that the kept weights need."""
+"""Warnings about files that the selected weights need but the patterns exclude."""
 
 from __future__ import annotations
 
@@ -73,8 +73,7 @@ def test_needed_files_are_named(allow, ignore, named):
         ("a/1/model.onnx b/config.pbtxt", "a/config.pbtxt b/1/.keep", "a/2/model.onnx"),
     ],
 )
-def test_what_each_engine_needs(kept, needed, spare):
-    """What it reads beside the weights is named, and nothing else."""
+def test_the_files_that_each_engine_needs_are_named(kept, needed, spare):
     paths = f"{kept} {needed} {spare}".split()
     said = describe_patterns(Patterns(tuple(kept.split())), paths)
     assert re.findall(r'"([^"]+)"', said) == needed.split()
@@ -87,8 +86,8 @@ def test_ignoring_the_only_weights_is_named():
 
 
 @pytest.mark.parametrize(("allow", "named"), [(("*.json", "*.bin"), True), (("*.json",), False)])
-def test_an_allow_list_that_asks_for_weights_in_vain_is_named(allow, named):
-    """Its pattern matches a file of the trainer's, and so is not reported as unused."""
+def test_an_allow_list_that_selects_no_weights_is_reported(allow, named):
+    """Its pattern matches a trainer's state file, so it is not reported as unused."""
     paths = ["config.json", "training_args.bin", "model.safetensors"]
     assert ("leave out all weights" in describe_patterns(Patterns(allow), paths)) is named
 

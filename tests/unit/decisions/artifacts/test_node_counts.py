@@ -24,6 +24,8 @@ def downloading(downloaded: int, size: int = 100) -> ModelEntry:
         ([downloading(7, 0), downloading(100)], 50),
     ],
 )
-def test_percentage(entries: list[ModelEntry], percent: int) -> None:
-    """The mean is rounded down to 5%; an overrun counts as 100%, an unknown size as 0%."""
+def test_the_mean_progress_is_rounded_down_to_five_percent(
+    entries: list[ModelEntry], percent: int
+) -> None:
+    """An overrun counts as 100%, and an unknown size as 0%."""
     assert count(entries).downloading_percent == percent

@@ -1,4 +1,4 @@
-"""The counts of a delivery."""
+"""The `progress` subresource of an artifact."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ DIGEST = "sha256:" + "12" * 32
 
 
 def artifact(source: dict[str, Any], **resolved: Any) -> ModelArtifact:
-    """Return an artifact; without facts it is not resolved."""
+    """Return an artifact, which is unresolved unless a resolution is given."""
     facts = {"resolvedTime": "2026-01-01T00:00:00Z", **resolved} if resolved else None
     body = {
         "metadata": {"name": "m", "namespace": "n", "uid": "u"},
@@ -40,8 +40,7 @@ def entry(state: ModelState, size: int = 0, received: int = 0, reason: str = "")
         artifact(HUB),
     ],
 )
-def test_nothing_to_count_says_why(found: ModelArtifact) -> None:
-    """The response has zero counts and a reason, but no percentage."""
+def test_an_artifact_without_progress_gives_the_reason(found: ModelArtifact) -> None:
     wire = measure(found, {}, {}).to_wire("n", "m", 0.0)
     assert wire["reason"] == no_progress_reason(found) != ""
     assert (wire["ready"], wire["downloadingBytes"], wire["manifestDigest"]) == (0, 0, "")

@@ -32,8 +32,7 @@ from tests.unit.decisions.lifecycle import (
 )
 
 
-def test_announcement_comes_first() -> None:
-    """Before any contact the artifact says that it is being resolved, and nothing else."""
+def test_a_new_artifact_is_marked_resolving_before_any_request() -> None:
     lifecycle = ArtifactLifecycle()
     assert lifecycle.plan().action is ResolutionAction.MARK_RESOLVING
     lifecycle.mark_resolving()
@@ -42,8 +41,7 @@ def test_announcement_comes_first() -> None:
     assert lifecycle.plan() == Step(ResolutionAction.RESOLVE)
 
 
-def test_first_resolution() -> None:
-    """A listing becomes the resolution, healthy, to be checked again after the interval."""
+def test_the_first_listing_resolves_the_artifact() -> None:
     lifecycle = settled()
     assert lifecycle.condition_summary == HEALTHY
     assert lifecycle.resolved == Resolved(1000, DIGEST, DigestSource.HUB, COMMIT, 10, 999, 1000)
@@ -60,8 +58,10 @@ def test_first_resolution() -> None:
         (ResolutionReason.MANIFEST_TOO_LARGE, 600),
     ],
 )
-def test_first_refusal(verdict: ResolutionReason, delay: int) -> None:
-    """An initial denial leaves it unresolved, and is retried sooner if it may be a passing one."""
+def test_an_initial_denial_leaves_the_artifact_unresolved(
+    verdict: ResolutionReason, delay: int
+) -> None:
+    """It is retried sooner if the denial may be temporary."""
     lifecycle = ArtifactLifecycle().mark_resolving()
     conclusion = lifecycle.conclude(StepFailure(verdict, "why"))
     assert lifecycle.condition_summary == f"False/{verdict} True/{verdict}"
@@ -74,7 +74,7 @@ def test_first_refusal(verdict: ResolutionReason, delay: int) -> None:
 @pytest.mark.parametrize("source", [HUB, {"oci": {"reference": "registry.example/a/b:v1"}}])
 @pytest.mark.parametrize("way", ["revoked", "kept", "never resolved", "changing reasons"])
 def test_a_refusal_is_asked_about_less_often_as_it_ages(source: dict, way: str) -> None:
-    """Every minute for the first ten, in case it is an outage, and in the end every ten minutes."""
+    """The delay is one minute at first, in case of an outage, and grows to ten minutes."""
     lifecycle = ArtifactLifecycle(source, keeps_refused=way == "kept").mark_resolving()
     if way != "never resolved":
         lifecycle.conclude(LISTING)
@@ -88,8 +88,7 @@ def test_a_refusal_is_asked_about_less_often_as_it_ages(source: dict, way: str) 
     assert lifecycle.condition_summary == HEALTHY
 
 
-def test_a_shorter_interval_holds_at_once() -> None:
-    """A changed interval counts from the last check on, whatever was noted before."""
+def test_a_shorter_revalidation_interval_applies_at_once() -> None:
     lifecycle = settled()
     lifecycle.interval = 60
     lifecycle.now += 60
@@ -135,8 +134,7 @@ def test_a_refused_source_with_a_secret_is_revoked_all_the_same() -> None:
         assert lifecycle.condition_summary.startswith("False/"), refusal
 
 
-def test_another_reason_starts_its_own_minute() -> None:
-    """A refusal of another kind must be confirmed by itself."""
+def test_a_different_refusal_restarts_the_confirmation_period() -> None:
     lifecycle = settled()
     lifecycle.conclude(DENIED)
     lifecycle.now += 61
@@ -157,7 +155,6 @@ def test_another_reason_starts_its_own_minute() -> None:
     "refusal", [DOWN, UNREADABLE, StepFailure(ResolutionReason.INVALID_MANIFEST, "odd tree")]
 )
 def test_outages_never_revoke(refusal: StepFailure) -> None:
-    """However long the hub or the API fails, the artifact stays mountable."""
     lifecycle = settled()
     for _ in range(5):
         assert lifecycle.conclude(refusal).requeue_seconds == 60
@@ -187,8 +184,7 @@ def test_unreadable_secret_before_the_first_resolution() -> None:
     assert lifecycle.condition_summary == "Unknown/Resolving True/SourceUnavailable"
 
 
-def test_after_a_restart() -> None:
-    """Healthy public sources keep their schedule; private and unhealthy ones are checked now."""
+def test_a_restart_rechecks_only_private_and_unhealthy_artifacts() -> None:
     lifecycle = settled()
     lifecycle.schedule = None
     assert lifecycle.plan() == Step(ResolutionAction.WAIT, wait_seconds=DAY)
@@ -200,8 +196,7 @@ def test_after_a_restart() -> None:
     assert private.plan().action is ResolutionAction.PROBE
 
 
-def test_a_rested_artifact_without_due_time_waits_for_a_change() -> None:
-    """A schedule without a due time causes no request."""
+def test_an_artifact_without_a_due_time_waits_for_a_change() -> None:
     lifecycle = ArtifactLifecycle().mark_resolving()
     lifecycle.schedule = Schedule(None, "")
     assert lifecycle.plan() == Step(ResolutionAction.WAIT)
@@ -217,7 +212,6 @@ def test_a_refusal_slightly_in_the_future_counts_as_new() -> None:
 
 @pytest.mark.parametrize("last", [LISTING, DENIED, DOWN])
 def test_a_clock_that_was_set_back_postpones_nothing(last: Outcome) -> None:
-    """A check that is due years ahead is made now."""
     lifecycle = ArtifactLifecycle(now=400 * DAY).mark_resolving()
     lifecycle.conclude(LISTING)
     lifecycle.conclude(last)
@@ -256,6 +250,5 @@ def test_a_refusal_noted_ahead_of_the_clock_is_confirmed() -> None:
 
 
 def test_conditions_carry_the_generation() -> None:
-    """Every condition has observedGeneration."""
     status = settled().artifact.status
     assert {condition.observed_generation for condition in status.conditions} == {1}

@@ -47,8 +47,7 @@ FILES = (
         (",", ""),
     ],
 )
-def test_pattern_without_a_file(pattern: str, cure: str) -> None:
-    """It is reported in either list, with a suggestion if there is one."""
+def test_an_unmatched_pattern_is_reported_with_any_suggestion(pattern: str, cure: str) -> None:
     for listed, patterns in (
         ("allowPatterns", Patterns(allow=("*.safetensors", pattern))),
         ("ignorePatterns", Patterns(ignore=("*.safetensors", pattern))),
@@ -94,14 +93,12 @@ def test_matching_patterns_are_not_reported() -> None:
     assert describe_unused(Patterns(), FILES) == ""
 
 
-def test_ignored_altogether() -> None:
-    """An allow pattern whose every file is ignored keeps nothing."""
+def test_an_allow_pattern_whose_files_are_all_ignored_is_reported() -> None:
     expected = describe_unused(Patterns(("*.md", "*.txt"), ("README*",)), FILES)
     assert expected == '"*.md" in allowPatterns matches only files that ignorePatterns leave out'
 
 
 def test_at_most_eight_patterns_are_reported() -> None:
-    """The rest is summarized."""
     expected = describe_unused(Patterns(ignore=tuple(f"no{i}" for i in range(32))), FILES)
     assert expected.count("matches no file") == 8
     assert expected.endswith("; and more")

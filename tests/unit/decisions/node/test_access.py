@@ -58,10 +58,10 @@ def artifact(
         (UNRECORDED, [artifact("a", "hub"), artifact("c", "")], True),
     ],
 )
-def test_an_expected_digest_needs_more_than_itself(
+def test_an_expected_digest_alone_gives_no_access_to_a_tree(
     audience: Audience, others: list[ModelArtifact], *, allowed: bool
 ) -> None:
-    """The audience or a proved artifact must speak for namespace b; a proved digest needs none."""
+    """The tree's audience must include the namespace, or another artifact must prove the digest."""
     assert may_have(grant("b"), audience, others, trusts_digests=False) is allowed
     assert may_have(grant("b"), audience, others, trusts_digests=True)
     assert may_have(grant("b", COMMIT, "hub"), audience, others, trusts_digests=False)
@@ -81,7 +81,7 @@ def test_an_expected_digest_needs_more_than_itself(
 def test_only_proof_widens_an_audience(
     grants: list[MountGrant], of_peers: list[Audience], expected: Audience
 ) -> None:
-    """A tree is for the proved artifacts that asked, and for whom its peers had it."""
+    """A tree's audience has the namespaces that proved its digest, and the audiences from peers."""
     assert audience_of(grants, of_peers) == expected
     assert Audience.from_wire(expected.to_wire()) == expected
 
@@ -90,5 +90,4 @@ def test_only_proof_widens_an_audience(
     "wire", [{}, "Everyone", {"scope": "Later"}, {"scope": "Namespaces", "namespaces": [["a"]]}]
 )
 def test_an_unreadable_audience_admits_nobody(wire: object) -> None:
-    """Damage never opens a tree."""
     assert Audience.from_wire(wire) == NOBODY

@@ -13,8 +13,8 @@ from gpustack_delivery.decisions.node.backoff import (
 from gpustack_delivery.errors import FailureReason
 
 
-def test_a_record_with_an_absurd_count_still_means_an_hour() -> None:
-    """A damaged record may hold any count; the wait stays bounded."""
+def test_a_huge_failure_count_backs_off_for_an_hour() -> None:
+    """A damaged record may hold any count."""
     assert delay_seconds(10**9) == 3600
 
 
@@ -37,7 +37,6 @@ def test_a_failure_increases_the_backoff(reason: FailureReason) -> None:
 
 @pytest.mark.parametrize("reason", [FailureReason.INVALID_REQUEST, FailureReason.CANCELED])
 def test_invalid_configuration_and_cancellation_cause_no_backoff(reason: FailureReason) -> None:
-    """A configuration error and a cancellation count nothing and start again at once."""
     decided = backoff_after(reason, 3, now=1000.0)
     assert (decided.failures, decided.retry_at) == (3, 1000.0)
     assert not is_backing_off(reason, Backoff(4, 2000.0), 1000.0)
@@ -46,12 +45,10 @@ def test_invalid_configuration_and_cancellation_cause_no_backoff(reason: Failure
 @pytest.mark.parametrize("earlier", range(10))
 @pytest.mark.parametrize("back", [61.0, 1800.0, 86400.0, 1e9])
 def test_a_clock_that_was_set_back_makes_no_backoff_longer(earlier: int, back: float) -> None:
-    """Neither a year nor half an hour where a minute was due; a correction changes nothing."""
     last = backoff_after(FailureReason.SOURCE_UNAVAILABLE, earlier, now=2e9)
     assert is_backing_off(FailureReason.SOURCE_UNAVAILABLE, last, 2e9 - 59)
     assert not is_backing_off(FailureReason.SOURCE_UNAVAILABLE, last, 2e9 - back)
 
 
 def test_no_backoff_without_a_failure() -> None:
-    """Without a recorded failure there is no backoff."""
     assert not is_backing_off(None, Backoff(9, 5000.0), 4990.0)

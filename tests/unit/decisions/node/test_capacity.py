@@ -16,7 +16,6 @@ GIB = 2**30
 
 
 def test_a_boundary_met_exactly_fits_and_one_byte_more_does_not() -> None:
-    """80 percent of 1000 is 800, to the byte."""
     usage = FilesystemUsage(total_bytes=1000, used_bytes=700)
     assert fits(usage, 100, 80)
     assert not fits(usage, 101, 80)
@@ -32,7 +31,6 @@ def test_nothing_fits_on_a_filesystem_without_a_size() -> None:
     [(42, 100, 40), (45, 100, 45), (449, 1000, 40), (100, 100, 100), (0, 100, 0), (5, 0, 0)],
 )
 def test_usage_is_reported_in_steps_of_five(used: int, total: int, percent: int) -> None:
-    """Rounded down, and zero for a filesystem without a size."""
     assert used_percent(FilesystemUsage(total, used)) == percent
 
 
@@ -58,7 +56,7 @@ def test_usage_is_reported_in_steps_of_five(used: int, total: int, percent: int)
 def test_the_cap_stays_below_kubelets_lowest_threshold(
     thresholds: KubeletThresholds | None, cap: int
 ) -> None:
-    """On a filesystem of 1000 GiB; a threshold that no cache can stay below leaves 2 percent."""
+    """The filesystem has 1000 GiB. The cap is never less than 2 percent."""
     capped = effective(Watermarks(95, 1), thresholds, 1000 * GIB)
     assert capped.watermarks.high_percent == cap
     assert f"capped at {cap}%" in capped.note
@@ -71,13 +69,11 @@ def test_the_cap_stays_below_kubelets_lowest_threshold(
 def test_the_low_watermark_is_lowered_with_the_high_one(
     configured: tuple[int, int], expected: tuple[int, int]
 ) -> None:
-    """It stays below the high one, and where it was if it can."""
     result = effective(Watermarks(*configured), KubeletThresholds("10%", "15%", 85), 1000 * GIB)
     assert result.watermarks == Watermarks(*expected)
 
 
-def test_watermarks_below_a_cap_that_was_read_need_no_note() -> None:
-    """The Ready message stays empty when there is nothing to know."""
+def test_uncapped_watermarks_need_no_note() -> None:
     assert effective(Watermarks(75, 60), KubeletThresholds(), 1000 * GIB).note == ""
 
 
@@ -97,8 +93,7 @@ def test_assumptions_are_reported_even_without_a_cap(
     assert expected in effective(Watermarks(2, 1), thresholds, 1000 * GIB).note
 
 
-def test_a_quantity_needs_a_filesystem_size_to_become_a_share() -> None:
-    """Without one the default holds instead of a division by zero."""
+def test_a_quantity_falls_back_to_the_default_without_a_filesystem_size() -> None:
     assert effective(Watermarks(95, 90), KubeletThresholds("1Gi"), 0).watermarks.high_percent == 80
 
 

@@ -19,14 +19,12 @@ def chosen(*trees: StoredTree, **kept: set[str]) -> list[str]:
     return [tree.digest for tree in choose_trees(trees, **sets, now=NOW)]
 
 
-def test_the_oldest_use_goes_first_and_equals_by_digest() -> None:
-    """The order does not depend on how the trees were found."""
+def test_trees_are_ordered_by_last_use_and_then_by_digest() -> None:
     trees = [StoredTree("c", 1, 100.0), StoredTree("a", 1, 300.0), StoredTree("b", 1, 100.0)]
     assert chosen(*trees) == ["b", "c", "a"]
 
 
 def test_trees_in_use_pinned_or_downloading_are_no_candidates() -> None:
-    """Any one of the three protects a tree."""
     trees = [StoredTree(name, 1, 0.0) for name in "abcd"]
     assert chosen(*trees, referenced={"a"}, pinned={"b"}, downloading={"c"}) == ["d"]
 
@@ -38,13 +36,12 @@ def test_a_tree_has_ten_minutes_of_grace() -> None:
 
 
 def test_a_partial_expires_a_day_after_the_last_mount_request() -> None:
-    """Unless an attempt is writing it, or the clock is behind that request."""
+    """It is kept while an attempt writes it, or if that request seems to be in the future."""
     partials = {"old": NOW - DAY, "busy": 0.0, "fresh": NOW - DAY + 1, "ahead": NOW + 400 * DAY}
     assert choose_partials(partials, downloading={"busy"}, now=NOW) == {"old"}
 
 
-def test_a_failure_record_expires_after_a_day() -> None:
-    """Unless its digest is on the node in any form."""
+def test_a_failure_record_expires_after_a_day_unless_the_digest_is_present() -> None:
     records = {"old": NOW - DAY, "present": 0.0, "fresh": NOW - DAY + 1}
     assert choose_failures(records, present={"present"}, now=NOW) == {"old"}
 

@@ -102,7 +102,6 @@ def test_broken_selector_freezes_only_its_own_nodes() -> None:
     ],
 )
 def test_check_names_the_field(spec: NodeStoreSpec, expected: str) -> None:
-    """Each fault names its field."""
     (fault,) = check(spec)
     assert expected in fault
 
@@ -125,7 +124,6 @@ def test_check_reports_everything() -> None:
     ],
 )
 def test_unusable_thresholds_are_left_out(configuration: dict[str, object]) -> None:
-    """A malformed threshold counts as unset."""
     assert read_thresholds({"kubeletconfig": configuration}) == KubeletThresholds()
 
 

@@ -22,5 +22,5 @@ from gpustack_delivery.decisions.node.download_order import next_namespace
     ],
 )
 def test_each_namespace_gets_its_share(running: str, waiting: str, expected: str | None) -> None:
-    """Of four places, one that is free goes to the fewest, and a share is given even without."""
+    """A free slot goes to the namespace with the fewest downloads. One below its share needs none."""
     assert next_namespace(Counter(running), waiting, 4) == expected

@@ -49,8 +49,7 @@ def message(status: NodeStoreStatus, kind: str = "Ready") -> str:
     return found.message
 
 
-def test_a_serving_node_says_so_in_exactly_two_conditions() -> None:
-    """Ready and CapacityLow, stamped to the second, and the generation it applies."""
+def test_a_serving_node_reports_only_ready_and_capacity_low() -> None:
     status = content(facts(), (), now=NOW)
     assert status.observed_generation == 3
     assert status.conditions == (
@@ -90,15 +89,13 @@ def test_a_failing_cache_is_not_ready() -> None:
     )
 
 
-def test_times_are_truncated() -> None:
-    """The last use to the hour, the retry to the second; absent ones stay absent."""
+def test_last_use_is_truncated_to_the_hour_and_retry_to_the_second() -> None:
     models = facts(entry("a", last_used_time=7322.9, retry_time=61.7), entry("b"))
     cut = content(models, (), now=NOW).models
     assert [(m.last_used_time, m.retry_time) for m in cut] == [(7200.0, 61.0), (None, None)]
 
 
 def test_referenced_entries_come_first_then_the_recently_used_then_by_digest() -> None:
-    """The order in which entries are kept when there are too many."""
     models = facts(
         entry("d"),
         entry("c"),
@@ -110,7 +107,6 @@ def test_referenced_entries_come_first_then_the_recently_used_then_by_digest() -
 
 
 def test_a_long_list_is_cut_at_256_and_the_rest_is_counted() -> None:
-    """The one referenced entry survives whatever its digest."""
     many = [entry(f"{n:04}") for n in range(300)]
     status = content(facts(*many, entry("zz", referenced=True)), (), now=NOW)
     assert len(status.models) == 256
@@ -119,13 +115,11 @@ def test_a_long_list_is_cut_at_256_and_the_rest_is_counted() -> None:
 
 
 def test_the_ready_message_joins_its_notes() -> None:
-    """Cap note first, then the collection that was skipped."""
     status = content(facts(cap_note="capped", skipped="no configuration yet"), (), now=NOW)
     assert message(status) == "capped; collection skipped: no configuration yet"
 
 
-def test_saturation_is_a_condition() -> None:
-    """Above the high watermark with nothing to remove."""
+def test_a_full_cache_with_nothing_to_remove_sets_capacity_low() -> None:
     status = content(facts(nothing_to_remove=True), (), now=NOW)
     low = find(status.conditions, "CapacityLow")
     assert low is not None
@@ -133,14 +127,13 @@ def test_saturation_is_a_condition() -> None:
 
 
 @pytest.mark.parametrize("reason", list(FailureReason))
-def test_every_reason_has_a_meaning(reason: FailureReason) -> None:
-    """With or without a detail."""
+def test_every_failure_reason_has_a_description(reason: FailureReason) -> None:
     assert failure_message(reason, "") == REASON_DESCRIPTIONS[reason]
     assert failure_message(reason, "HTTP 418") == f"{REASON_DESCRIPTIONS[reason]}: HTTP 418"
 
 
 def running(received: int, stored: int = 0, size: int = 1000) -> NodeStoreStatus:
-    """Return a status with one download that has received so much."""
+    """Return a status with one running download."""
     download = entry("a", ModelState.DOWNLOADING, size_bytes=size, downloaded_bytes=received)
     return NodeStoreStatus(1, Capacity(10_000, stored, 40), (entry("b"), download))
 
@@ -167,10 +160,10 @@ def running(received: int, stored: int = 0, size: int = 1000) -> NodeStoreStatus
         ),
     ],
 )
-def test_progress_waits_for_its_thresholds_and_nothing_else_does(
+def test_only_progress_updates_are_throttled(
     before: NodeStoreStatus, after: NodeStoreStatus, seconds: float, *, write: bool
 ) -> None:
-    """30 seconds and 5 percent for progress; at once for every other difference."""
+    """Progress is written after 30 seconds and 5 percent, and any other change at once."""
     assert should_write(before, after, seconds_since_write=seconds) is write
 
 
@@ -192,7 +185,6 @@ def test_progress_is_shown_in_binary_units(received: int, size: int | None, text
 
 
 def test_a_backoff_names_reason_meaning_and_next_attempt() -> None:
-    """The Event has all that an operator needs."""
     message = failure_message(FailureReason.SOURCE_UNAVAILABLE, "HTTP 503", Cause.SERVER_ERROR)
     text = backoff_message("sha256:" + "ab" * 32, FailureReason.SOURCE_UNAVAILABLE, message, 0.0)
     assert text == (

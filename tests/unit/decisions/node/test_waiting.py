@@ -40,7 +40,7 @@ def test_a_download_ends_during_a_call(*, known: bool) -> None:
     assert {seconds: by for seconds, by in late.items() if by > 1} == {}
 
 
-def test_a_call_takes_half_a_minute_as_a_rule() -> None:
+def test_a_call_usually_takes_at_most_half_a_minute() -> None:
     """A call delays its Pod's deletion, so even the last one is rarely longer, and not by much."""
     longest = sorted(max(calls(seconds)[1], default=0) for seconds in DURATIONS)
     assert longest[len(longest) * 9 // 10] <= 30.01
@@ -66,7 +66,6 @@ def test_a_call_ends_before_its_deadline() -> None:
 
 
 def test_a_caller_with_a_short_timeout_does_not_wait() -> None:
-    """Only timeouts like kubelet's are long enough."""
     assert [WaitingCall(seconds, 1).waits for seconds in (0, 30, 120, inf)] == [
         False,
         False,
@@ -77,6 +76,6 @@ def test_a_caller_with_a_short_timeout_does_not_wait() -> None:
 
 @pytest.mark.parametrize("pause", [0.5, 1, 2, 4])
 def test_no_call_is_shortened_while_the_backoff_is_short(pause: float) -> None:
-    """Early estimates are poor where downloads share a link, and each answer doubles it."""
+    """Early estimates are poor where downloads share a link, and each response doubles the pause."""
     call = WaitingCall(CALL_SECONDS, pause)
     assert min(call.seconds_left(0, needed) for needed in DURATIONS) == 30
