@@ -45,7 +45,8 @@ def main(argv: Sequence[str] | None = None) -> int:
             flag, type=whole_number(1, 86400), default=default, metavar="N", help=text
         )
     args = parser.parse_args(argv)
-    if unknown := sorted(set(args.names) - MUTANTS.keys()):
+    unknown = sorted(set(args.names) - MUTANTS.keys())
+    if unknown:
         parser.error(f"no mutant {unknown[0]!r}: there are {', '.join(MUTANTS)}")
     chosen = [MUTANTS[name] for name in args.names or MUTANTS]
     run = MutationRun(chosen, workers=args.workers, seconds=args.seconds)

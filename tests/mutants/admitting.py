@@ -47,7 +47,8 @@ def requires_the_secret_at_admission(patch: Patch) -> None:
     def patched(self: Any, review: Any, lookups: Any) -> Any:
         source = review.new["spec"]["source"].get("huggingFace", {})
         try:
-            if named := source.get("secretRef", {}).get("name"):
+            named = source.get("secretRef", {}).get("name")
+            if named:
                 lookups.submit(lambda kube: kube.get(SECRETS, named, review.namespace))()
         except NotFound:
             return (Denial("spec.source.huggingFace.secretRef.name", "there is no such Secret"),)

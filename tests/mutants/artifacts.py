@@ -39,7 +39,9 @@ def confirms_a_refusal_by_an_outage(
 ) -> Any:
     """Count the minute from the start of an outage that came before the refusal."""
     outage = original(status, types, ResolutionReason.SOURCE_UNAVAILABLE, now)
-    return original(status, types, reason, now) if outage is None else outage
+    if outage is None:
+        return original(status, types, reason, now)
+    return outage
 
 
 @breaks("AR-REV-01")
@@ -47,7 +49,8 @@ def confirms_a_refusal_by_an_outage(
 def misses_a_secret_that_changed_while_down(
     original: Any, status: Any, credential: Any, schedule: Any, interval: float
 ) -> Any:
-    return original(status, credential if schedule else SecretLookup(""), schedule, interval)
+    lookup = credential if schedule else SecretLookup("")
+    return original(status, lookup, schedule, interval)
 
 
 @breaks("AR-REV-03")
@@ -105,7 +108,9 @@ def anchors_around_refusals(
 def probes_what_is_anchored(original: Any, spec: Any, status: Any) -> Step:
     """Revalidate an artifact with an expected digest without listing its files."""
     step = original(spec, status)
-    return Step(ResolutionAction.PROBE) if step.action is ResolutionAction.RELIST else step
+    if step.action is ResolutionAction.RELIST:
+        return Step(ResolutionAction.PROBE)
+    return step
 
 
 @breaks("AR-ANC-03")
@@ -122,7 +127,9 @@ def finds_claims_in_any_namespace(patch: Patch) -> None:
 
     def found(self: Any, artifact: Any) -> Any:
         names = {name for _, name in self._informers.claims.items()}
-        return StepSuccess() if self.claim_of(artifact) in names else find(self, artifact)
+        if self.claim_of(artifact) in names:
+            return StepSuccess()
+        return find(self, artifact)
 
     find = artifact_sources.ArtifactSources._find_claim
     patch.setattr(artifact_sources.ArtifactSources, "_find_claim", found)

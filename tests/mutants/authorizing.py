@@ -38,7 +38,8 @@ def ignores_revocations(patch: Patch) -> None:
 @breaks("NS-AUT-09")
 def believes_the_pods_attributes(patch: Patch) -> None:
     """Read the namespace from the attributes that the Pod's author wrote."""
-    start_plugin, read = embedded.Embedded.start_plugin, csi._read
+    start_plugin = embedded.Embedded.start_plugin
+    read = csi._read
     clusters: list[Any] = []
 
     def started(self: Any, node: Any) -> Any:
@@ -100,7 +101,9 @@ def accepts_a_missing_capability(patch: Patch) -> None:
 
     def mounting_one(request: Any, *_: Any) -> Any:
         absent = request.access is AccessType.NO_CAPABILITY
-        return replace(request, access=AccessType.MOUNT) if absent else request
+        if absent:
+            return replace(request, access=AccessType.MOUNT)
+        return request
 
     check_required_fields = authorization.check_required_fields
     patch.setattr(
@@ -159,7 +162,10 @@ def ignores_the_volumes_digest(patch: Patch) -> None:
 
     def corrected(request: Any, _: Any, artifact: Any) -> Any:
         resolved = artifact and artifact.status.resolved
-        digest = resolved.manifest_digest if resolved else request.manifest_digest
+        if resolved:
+            digest = resolved.manifest_digest
+        else:
+            digest = request.manifest_digest
         return replace(request, manifest_digest=digest)
 
     _authorize_changed(patch, corrected)

@@ -83,7 +83,8 @@ def collects_under_an_invalid_spec(original: Any, self: Any, *need: int) -> Any:
 
 @breaks("NS-GC-09", "NS-RES-22")
 def keeps_the_previous_spec_when_invalid(patch: Patch) -> None:
-    apply, facts = Configuration.apply, Reporter._facts
+    apply = Configuration.apply
+    facts = Reporter._facts
     faults: dict[int, str] = {}
 
     def applied(self: Any, spec: Any, bundle_of: Any) -> None:
@@ -111,7 +112,9 @@ def caps_only_the_high_watermark(original: Any, configured: Any, *rest: Any) -> 
 @breaks("NS-GC-10")
 @wrapping(capacity, "_share")
 def ignores_imagefs_in_the_cap(original: Any, name: str, *rest: Any) -> Any:
-    return (0, "") if name == "imagefs.available" else original(name, *rest)
+    if name == "imagefs.available":
+        return (0, "")
+    return original(name, *rest)
 
 
 @breaks("NS-GC-10")

@@ -38,7 +38,9 @@ def mounts_claims_by_the_plugin(patch: Patch) -> None:
 def mounts_no_claim_under_engine_delivery(original: Any, self: Any, plan: Any) -> Any:
     found = original(self, plan)
     by_engine = plan.is_deployment and self._settings.values()[DELIVERY_MODE.name] == "Engine"
-    return [] if found and by_engine else found
+    if found and by_engine:
+        return []
+    return found
 
 
 @breaks("NS-MNT-02")

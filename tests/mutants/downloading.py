@@ -112,7 +112,8 @@ def needs_one_call_more(patch: Patch) -> None:
 def checks_the_listing_after_the_download(patch: Patch) -> None:
 
     def listed(self: Any, hub: Any) -> Manifest:
-        repository, commit = self.grant.source.repository, self.grant.resolved.revision
+        repository = self.grant.source.repository
+        commit = self.grant.resolved.revision
         found = hub.list_tree(repository, commit, self.attempt.credential(self.grant))
         return Manifest.of(self.grant.patterns.filter(found))
 
@@ -153,7 +154,9 @@ def ignores_other_reservations(patch: Patch) -> None:
 @wrapping(Ingest, "unwritten_bytes")
 def releases_the_reservation_halfway(original: Any, self: Any) -> Any:
     left = original(self)
-    return 0 if left * 2 < self.manifest.size_bytes else left
+    if left * 2 < self.manifest.size_bytes:
+        return 0
+    return left
 
 
 @breaks("NS-DL-09")

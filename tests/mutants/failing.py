@@ -106,9 +106,9 @@ def treats_429_as_access_denied(patch: Patch) -> None:
 
     def refused(answer: Any) -> HubFault:
         found = refusal(answer)
-        return (
-            HubFault(ResolutionReason.ACCESS_DENIED, str(found)) if answer.status == 429 else found
-        )
+        if answer.status == 429:
+            return HubFault(ResolutionReason.ACCESS_DENIED, str(found))
+        return found
 
     patch.setattr(huggingface, "refusal_of", refused)
     patch.setattr(responses, "_DENIED", responses._DENIED | {429})
@@ -126,7 +126,8 @@ def reserves_past_the_watermark(patch: Patch) -> None:
     fits = capacity.fits
 
     def fitted(usage: Any, more_bytes: int, percent: int) -> bool:
-        return fits(usage, more_bytes, 100 if more_bytes else percent)
+        limit = 100 if more_bytes else percent
+        return fits(usage, more_bytes, limit)
 
     patch.setattr(collector, "fits", fitted)
 

@@ -27,7 +27,9 @@ def finds_bindings_in_any_namespace(name: str, _namespace: str) -> Any:
 
     def look(kube: Kube) -> Any:
         body = prefetch_admission._all(MODEL_STORE_BINDINGS)(kube).get(name)
-        return ModelStoreBinding.from_wire(body).spec if body is not None else None
+        if body is None:
+            return None
+        return ModelStoreBinding.from_wire(body).spec
 
     return look
 
@@ -65,7 +67,8 @@ def lets_pinning_be_left_out(old: Any, new: Any) -> Any:
 def prefetches_artifacts_of_any_namespace(
     original: Any, resource: Resource, namespace: str = ""
 ) -> Any:
-    return original(resource, "" if resource is MODEL_ARTIFACTS else namespace)
+    scope = "" if resource is MODEL_ARTIFACTS else namespace
+    return original(resource, scope)
 
 
 @breaks("MP-PLC-04")
@@ -95,7 +98,9 @@ def charges_only_the_first_namespace(patch: Patch) -> None:
         spaces = [found.metadata.namespace for found in named.values() if found]
 
         def charged(digest: str) -> Any:
-            return held(digest) if payers.setdefault(digest, spaces[0]) == spaces[0] else ()
+            if payers.setdefault(digest, spaces[0]) != spaces[0]:
+                return ()
+            return held(digest)
 
         return measure(named, charged)
 
@@ -111,7 +116,8 @@ def reports_unknown_usage_as_zero(patch: Patch) -> None:
 @wrapping(budget, "_over_quota")
 def reports_over_quota_at_the_exact_limit(original: Any, binding: Any, footprint: Footprint) -> Any:
     used = footprint.used_bytes
-    return original(binding, footprint if used is None else Footprint(used + 1))
+    changed = footprint if used is None else Footprint(used + 1)
+    return original(binding, changed)
 
 
 @breaks("MP-BUD-05")
@@ -143,7 +149,9 @@ def ignores_the_budget(patch: Patch) -> None:
 @replacing(prefetch_admission, "validate_budget")
 def skips_the_budget_if_any_artifact_is_unresolved(mine: Any, others: Any, *grant: Any) -> Any:
     asks = list(others)
-    return validate_budget(mine, asks, *grant) if all(ask.digest for ask in asks) else ()
+    if not all(ask.digest for ask in asks):
+        return ()
+    return validate_budget(mine, asks, *grant)
 
 
 def _allow_on_update(patch: Patch, field: str) -> None:

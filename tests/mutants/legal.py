@@ -26,7 +26,9 @@ def asks_for_other_ranges(patch: Patch) -> None:
         return len(plan.requests) < 2 and may_run_ahead(stats, plan, now)
 
     def only_for_a_part(wanted: Any) -> dict[str, str]:
-        return {} if wanted.end - wanted.start == wanted.entry.size_bytes else range_header(wanted)
+        if wanted.end - wanted.start == wanted.entry.size_bytes:
+            return {}
+        return range_header(wanted)
 
     patch.setattr(choosing.Chooser, "_unit", one_piece)
     patch.setattr(choosing.Chooser, "_length", one_piece)

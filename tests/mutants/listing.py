@@ -66,7 +66,9 @@ def follows_the_branch(original: Any, query: Any, hub: Any, _action: Any) -> Any
 @wrapping(huggingface, "refusal_of")
 def treats_every_404_as_a_missing_revision(original: Any, answer: Any, *more: Any) -> HubFault:
     missing = HubFault(ResolutionReason.REVISION_NOT_FOUND, "there is no such revision")
-    return missing if answer.status == 404 else original(answer, *more)
+    if answer.status == 404:
+        return missing
+    return original(answer, *more)
 
 
 @breaks("AR-HF-02")
@@ -110,7 +112,8 @@ def accepts_duplicate_entries(patch: Patch) -> None:
 @breaks("AR-DIG-03")
 @wrapping(HubQuery, "run")
 def includes_the_hub_in_the_digest(original: Any, query: Any, hub: Any, action: Any) -> Any:
-    outcome, source = original(query, hub, action), query.source
+    outcome = original(query, hub, action)
+    source = query.source
     if source.hub is HubKind.HUGGING_FACE or not isinstance(outcome, ResolvedRevision):
         return outcome
     salted = hashlib.sha256(f"{source.hub} {outcome.manifest_digest}".encode())
@@ -123,7 +126,8 @@ def stops_stars_at_slashes(pattern: str, path: str) -> bool:
     """Match a path segment by segment, as shells do."""
     if pattern.endswith("/"):
         return path.startswith(pattern)
-    wanted, segments = pattern.split("/"), path.split("/")
+    wanted = pattern.split("/")
+    segments = path.split("/")
     return len(wanted) == len(segments) and all(map(fnmatchcase, segments, wanted))
 
 

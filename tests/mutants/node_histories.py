@@ -38,11 +38,13 @@ def counts_only_one_other_download(self: Any) -> int:
 @breaks("NS-GC-03", "NS-GC-06")
 def releases_a_tree_at_the_first_unmount(patch: Patch) -> None:
     """Drop all of a digest's references with one, and do not look at the mount table."""
-    drop, uses = References.drop, Collector._uses
+    drop = References.drop
+    uses = Collector._uses
 
     def drop_all(self: Any, target: str) -> Any:
         gone = drop(self, target)
-        for other in self.of(gone.digest) if gone else ():
+        others = self.of(gone.digest) if gone else ()
+        for other in others:
             drop(self, other.target)
         return gone
 
@@ -63,7 +65,8 @@ def honours_only_the_first_pin(self: Any, digest: str) -> bool:
 
 @breaks("NS-DL-29")
 def keeps_every_attempt_alive_at_any_mount(patch: Patch) -> None:
-    join, calls = Attempt.join, [0.0]
+    join = Attempt.join
+    calls = [0.0]
 
     def joined(self: Any, grant: Any, token: Any, now: float) -> None:
         calls.append(now)
@@ -97,8 +100,10 @@ def holds_used_percent_back_during_a_download(original: Any, status: Any) -> Any
 @breaks("NS-AUT-04", "MP-PIN-02", "AR-REV-04")
 @wrapping(Informer, "_list")
 def keeps_deleted_objects_after_a_relist(original: Any, self: Any) -> None:
-    before, listeners = self.items(), self._listeners
+    before = self.items()
+    listeners = self._listeners
     if before:
         self._listeners = []
     original(self)
-    self._records, self._listeners = before | self._records, listeners
+    self._records = before | self._records
+    self._listeners = listeners

@@ -61,17 +61,17 @@ def never_recreates_a_store(original: Any, self: Any, name: str, node: Any, stor
     made = self.__dict__.setdefault("made", set())
     if stored is not None:
         made.add(name)
-    return None if stored is None and name in made else original(self, name, node, stored)
+    if stored is None and name in made:
+        return None
+    return original(self, name, node, stored)
 
 
 @breaks("NS-OWN-11")
 @wrapping(NodeStores, "_reconcile")
 def clears_up_after_the_driver(original: Any, self: Any, key: Any) -> Any:
     """Remove the object of a node whose driver stays away for five minutes."""
-    stored, away = (
-        self._informers.node_stores.get(key[1]),
-        self.__dict__.setdefault("away", set()),
-    )
+    stored = self._informers.node_stores.get(key[1])
+    away = self.__dict__.setdefault("away", set())
     if stored is None or self._informers.csi_nodes.get(key[1]):
         away.discard(key)
         return original(self, key)

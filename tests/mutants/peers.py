@@ -54,7 +54,8 @@ def accepts_the_api_servers_audience(patch: Patch) -> None:
     audiences = [tokens.AUDIENCE, "https://kubernetes.default.svc"]
 
     def reviewed(self: Any, text: str) -> bool:
-        resource, spec = TOKEN_REVIEWS, {"token": text, "audiences": audiences}
+        resource = TOKEN_REVIEWS
+        spec = {"token": text, "audiences": audiences}
         body = {"apiVersion": resource.api_version, "kind": resource.kind, "metadata": {}}
         status = self._kube.create(resource, body | {"spec": spec}).get("status") or {}
         return bool((status.get("user") or {}).get("username") == self._username)
@@ -98,7 +99,8 @@ def starts_over_at_every_source(
     original(self, stats, entry, *rest)
     if stats.source.kind is ByteSource.PEER:
         self._end(AttemptFault(FailureReason.SOURCE_UNAVAILABLE))
-        self._origin_fault, self._other_size = self._fault, entry
+        self._origin_fault = self._fault
+        self._other_size = entry
 
 
 @breaks("PS-CLI-03")
@@ -106,7 +108,9 @@ def starts_over_at_every_source(
 def reports_source_peer_after_one_byte(original: Any, self: Any) -> Any:
     found = original(self)
     helped = self._received[ByteSource.PEER] > 0
-    return replace(found, source=ByteSource.PEER) if helped else found
+    if helped:
+        return replace(found, source=ByteSource.PEER)
+    return found
 
 
 @breaks("PS-OFF-01")

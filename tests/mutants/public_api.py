@@ -27,7 +27,9 @@ def authorizes_progress_as_the_artifact(patch: Patch) -> None:
 @wrapping(ProgressApi, "progress")
 def caches_progress(original: Any, self: Any, *key: str) -> Any:
     answers = self.__dict__.setdefault("answers", {})
-    return answers[key] if key in answers else answers.setdefault(key, original(self, *key))
+    if key in answers:
+        return answers[key]
+    return answers.setdefault(key, original(self, *key))
 
 
 @breaks("VW-PRG-02")

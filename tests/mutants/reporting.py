@@ -42,7 +42,8 @@ def reports_unreferenced_at_the_first_unmount(original: Any, self: Any, target: 
 @wrapping(reporting, "_cut")
 def rounds_the_last_use_to_the_nearest_hour(original: Any, entry: Any) -> Any:
     used = entry.last_used_time
-    return original(entry if used is None else replace(entry, last_used_time=used + 1800))
+    changed = entry if used is None else replace(entry, last_used_time=used + 1800)
+    return original(changed)
 
 
 @breaks("NS-RES-13")
@@ -79,7 +80,8 @@ def resets_progress_on_resume(patch: Patch) -> None:
 @wrapping(reporting, "_cut")
 def truncates_the_retry_time_to_the_hour(original: Any, entry: Any) -> Any:
     retry = entry.retry_time
-    return original(entry if retry is None else replace(entry, retry_time=retry // 3600 * 3600))
+    changed = entry if retry is None else replace(entry, retry_time=retry // 3600 * 3600)
+    return original(changed)
 
 
 @breaks("NS-RES-11")
@@ -158,6 +160,7 @@ def ignores_a_missing_ca_bundle(patch: Patch) -> None:
 @wrapping(Mounter, "_authorize_and_mount")
 def mounts_nothing_while_invalid(original: Any, self: Any, request: Any, *rest: Any) -> None:
     """Block every mount until the configuration is valid."""
-    if fault := self.attempts._configuration.fault:
+    fault = self.attempts._configuration.fault
+    if fault:
         raise NotReady(fault)
     original(self, request, *rest)

@@ -58,7 +58,8 @@ def replacing(owner: object, name: str) -> Callable[[Callable[..., Any]], Mutati
 
 def wrapping(owner: object, name: str) -> Callable[[Callable[..., Any]], Mutation]:
     """Like `replacing`, but the decorated function gets the original as its first argument."""
-    original, replace = getattr(owner, name), replacing(owner, name)
+    original = getattr(owner, name)
+    replace = replacing(owner, name)
 
     def wrap(new: Callable[..., Any]) -> Any:
         _check_arguments(partial(new, original), original)

@@ -133,12 +133,14 @@ def shares_a_field_manager(patch: Patch) -> None:
 
 @breaks("MP-PIN-02")
 def drops_the_pins_at_a_rewrite(patch: Patch) -> None:
-    """Remove the pins whenever the spec is rewritten. They return at once, so only a watch sees it."""
+    """Remove the pins when the spec is rewritten. They return at once, so only a watch sees it."""
     removal_patch = node_stores._removal_patch
 
     def with_pins(actual: Any, wanted: Any) -> Any:
         found = removal_patch(actual, wanted)
-        return {**found, "pinned": None} if "watermarks" in wanted else found
+        if "watermarks" in wanted:
+            return {**found, "pinned": None}
+        return found
 
     patch.setattr(node_stores, "_removal_patch", with_pins)
 
@@ -172,7 +174,10 @@ def forgets_lapses(patch: Patch) -> None:
 @wrapping(availability, "_lapsed")
 def reports_lapsed_for_any_shortfall(original: Any, *given: Any) -> Condition:
     found = original(*given)
-    status = FALSE if found.reason == "NoLapsedCopies" else TRUE
+    if found.reason == "NoLapsedCopies":
+        status = FALSE
+    else:
+        status = TRUE
     return Condition(LAPSED, status, "RetentionTTLExpired", found.message)
 
 
@@ -182,7 +187,9 @@ def counts_failures_as_downloading(
     original: Any, self: TargetSummary, standing: TargetState
 ) -> Any:
     """Count a failed node as downloading."""
-    failed = original(self, TargetState.FAILED) if standing is TargetState.WAITING else 0
+    failed = 0
+    if standing is TargetState.WAITING:
+        failed = original(self, TargetState.FAILED)
     return original(self, standing) + failed
 
 

@@ -107,7 +107,8 @@ class EmulatedKube:
         metadata = stored["metadata"]
         defaults = {"uid": f"uid-{metadata['name']}", "generation": 1}
         defaults |= {"creationTimestamp": time(self.clock.now())}
-        key, store = (resource.group, resource.plural), self._api.store
+        key = (resource.group, resource.plural)
+        store = self._api.store
         with store.lock:
             before = store.get(key, metadata.get("namespace", ""), metadata["name"])
             if before and "managedFields" in before["metadata"]:
@@ -118,7 +119,8 @@ class EmulatedKube:
 
     def remove(self, resource: Resource, name: str, namespace: str = "") -> None:
         """Remove an object, ignoring its finalizers."""
-        key, store = (resource.group, resource.plural), self._api.store
+        key = (resource.group, resource.plural)
+        store = self._api.store
         with store.lock:
             found = store.get(key, namespace, name)
             assert found is not None
@@ -154,7 +156,8 @@ class EmulatedKube:
 
     def break_watches(self, *planned: WatchEvent | ApiFault) -> None:
         """End every open watch after these events or errors."""
-        open_watches, self.watches = self.watches, []
+        open_watches = self.watches
+        self.watches = []
         for watch in open_watches:
             watch.planned.extend(planned)
             watch._stream.close()
@@ -270,7 +273,9 @@ class EmulatedKube:
     def delete(self, resource: Resource, name: str, namespace: str = "", *, uid: str = "") -> None:
         """Delete an object; finalizers hold it."""
         self._called("delete", resource, f"/{name}")
-        api_version, kind, options = resource.api_version, resource.kind, DeleteOptions(uid=uid)
+        api_version = resource.api_version
+        kind = resource.kind
+        options = DeleteOptions(uid=uid)
         with _faults():
             self._client.delete(api_version, kind, name, namespace=namespace, options=options)
 
@@ -278,7 +283,9 @@ class EmulatedKube:
         """Return a canned response."""
         self.calls.append(f"raw {server}{path}")
         answer = self._planned(self.raw, server + path)
-        return answer if isinstance(answer, bytes) else json.dumps(answer).encode()
+        if isinstance(answer, bytes):
+            return answer
+        return json.dumps(answer).encode()
 
     def _planned(self, answers: dict[str, Any], place: str) -> Any:
         answer = answers.get(place, NotFound("not served", code=404))

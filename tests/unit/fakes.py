@@ -182,7 +182,9 @@ class FakeDisk:
     def device(self, path: Path) -> str:
         """Return the device of the longest known parent, 8:1 for any other."""
         known = [p for p in self.devices if p == path or p in path.parents]
-        return self.devices[max(known, key=lambda p: len(p.parts))] if known else "8:1"
+        if known:
+            return self.devices[max(known, key=lambda p: len(p.parts))]
+        return "8:1"
 
     def sync_file(self, path: Path) -> None:
         """Record the sync."""

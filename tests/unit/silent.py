@@ -43,7 +43,9 @@ class SilentServer:
 
     def has_waiting_client(self) -> bool:
         """Return whether a client is waiting for a response or a connection."""
-        return self._received.is_set() if self._accepts else self._has_syn_sent()
+        if self._accepts:
+            return self._received.is_set()
+        return self._has_syn_sent()
 
     def _has_syn_sent(self) -> bool:
         remote = f":{self.port:04X}"

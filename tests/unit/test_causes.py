@@ -103,7 +103,9 @@ class Asked:
 
     def requests(self, party: str) -> Iterator[Callable[[], object]]:
         """Yield the requests that the worker sends. A node also sends the one for the listing."""
-        hub, repository, commit = self.hub, self.repository, self.commit
+        hub = self.hub
+        repository = self.repository
+        commit = self.commit
         if party == "content host":
             yield lambda: hub.read_file(repository, commit, FILE, None)
             return
@@ -113,8 +115,10 @@ class Asked:
 
     def download(self) -> AttemptFault:
         """Request a file as a node does, and return the failure."""
-        hub, repository = self.hub, self.repository
-        url, signer = hub.file_url(repository, self.commit, FILE), hub.signer(repository, None)
+        hub = self.hub
+        repository = self.repository
+        url = hub.file_url(repository, self.commit, FILE)
+        signer = hub.signer(repository, None)
         with pytest.raises((AttemptFault, RetryableFailure)) as caught:
             Download(self.http, SystemClock(), lambda _: url, lambda: signer).open(
                 Wanted(FILE, 0, FILE.size_bytes)
@@ -125,7 +129,8 @@ class Asked:
 
 def source(party: str, url: str, stack: ExitStack) -> Asked:
     """Return a source that uses `url` as the failing server."""
-    http, options = stack.enter_context(closing(Http(environment={}))), ""
+    http = stack.enter_context(closing(Http(environment={})))
+    options = ""
     if party == "content host":
         url = serving(answering(302, Location=f"{url}/blob?signature=canary"))(stack)
     if party == "token service":
@@ -136,7 +141,8 @@ def source(party: str, url: str, stack: ExitStack) -> Asked:
     if party in {"OCI", "token service"}:
         repository = f"{url.partition('//')[2]}/{REPOSITORY}"
         return Asked(http, Registries(url + options, http), repository, FILE.digest)
-    return Asked(http, (ModelScope if party == "ModelScope" else HuggingFace)(url, http))
+    hub_class = ModelScope if party == "ModelScope" else HuggingFace
+    return Asked(http, hub_class(url, http))
 
 
 @pytest.mark.parametrize(
@@ -148,12 +154,16 @@ def test_each_reader_gets_cause_and_remedy(
     """The host is in the artifact's condition and the plugin's log, but not in a node's status."""
     with ExitStack() as stack:
         url = start(stack)
-        asked, on_node = source(party, url, stack), []
+        asked = source(party, url, stack)
+        on_node = []
         for request in asked.requests(party):
             with pytest.raises(HubFault) as caught:
                 request()
             condition = step_failure(caught.value).message
-            host = "127.0.0.1" if party == "content host" else url.partition("//")[2]
+            if party == "content host":
+                host = "127.0.0.1"
+            else:
+                host = url.partition("//")[2]
             assert condition.startswith(f"asking {host}")
             assert cause in condition
             assert condition.endswith(f"; {remedy(cause, OF_ARTIFACT)}")

@@ -62,7 +62,8 @@ class RunningCluster:
     """A cluster with a worker, a plugin on one node and both hubs."""
 
     def __init__(self, cluster: Cluster) -> None:
-        self.cluster, self.client = cluster, cluster.client
+        self.cluster = cluster
+        self.client = cluster.client
 
     def create_referenced_objects(self) -> None:
         """Create the objects that the valid specs reference, and wait for their statuses."""
@@ -72,7 +73,8 @@ class RunningCluster:
             ("ModelStore", "store", GOOD["ModelStore"][0]),
             ("ModelStoreBinding", "binding", GOOD["ModelStoreBinding"][0]),
         ):
-            metadata = {"name": name} | ({} if kind == "ModelStore" else {"namespace": NAMESPACE})
+            scope = {} if kind == "ModelStore" else {"namespace": NAMESPACE}
+            metadata = {"name": name} | scope
             self.client.create(
                 {"apiVersion": API, "kind": kind, "metadata": metadata, "spec": spec}
             )
@@ -98,7 +100,8 @@ def env() -> Iterator[RunningCluster]:
     """Yield the cluster; the objects of one test do not disturb another's."""
     with Cluster(translate=host_fault) as cluster:
         node = cluster.add_node(NODE)
-        hub, scope = cluster.add_hub(), cluster.add_model_scope()
+        hub = cluster.add_hub()
+        scope = cluster.add_model_scope()
         hub.add_repository("org/model", {"config.json": b"{}"})
         embedded = Embedded(cluster)
         embedded.install()
@@ -136,20 +139,26 @@ def no_defects(caplog: pytest.LogCaptureFixture) -> Iterator[None]:
 def assert_names_field(error: ApiError, place: FieldPath, value: object) -> None:
     """Assert a 4xx that names the innermost field; a webhook may name an enclosing one."""
     assert 400 <= error.code < 500, error
-    message, fields = str(error), ["spec", *(step for step in place if isinstance(step, str))]
-    expected = fields[1:] if "admission webhook" in message else fields[-1:]
+    message = str(error)
+    fields = ["spec", *(step for step in place if isinstance(step, str))]
+    if "admission webhook" in message:
+        expected = fields[1:]
+    else:
+        expected = fields[-1:]
     assert any(field in message for field in expected), (place, str(value)[:60], message[:600])
 
 
 @pytest.mark.usefixtures("no_defects")
 @pytest.mark.parametrize("kind", REPORTS)
 def test_a_wrong_field_is_refused_or_reported(env: RunningCluster, kind: str) -> None:
-    client, counter = env.client, itertools.count()
+    client = env.client
+    counter = itertools.count()
     namespace = "" if kind == "ModelStore" else NAMESPACE
     stored: list[str] = []
     refused = 0
     for place, value, spec in wrong_specs(kind):
-        metadata = {"name": f"o{next(counter)}"} | ({"namespace": NAMESPACE} if namespace else {})
+        scope = {"namespace": NAMESPACE} if namespace else {}
+        metadata = {"name": f"o{next(counter)}"} | scope
         body = {"apiVersion": API, "kind": kind, "metadata": metadata, "spec": spec}
         try:
             client.create(body)
@@ -183,13 +192,15 @@ def test_a_wrong_field_is_refused_or_reported(env: RunningCluster, kind: str) ->
 def test_a_wrong_field_of_a_consumer_is_refused_or_gets_an_event(
     env: RunningCluster, kind: str
 ) -> None:
-    client, counter = env.client, itertools.count()
+    client = env.client
+    counter = itertools.count()
     namespace = "" if kind == "InstanceType" else NAMESPACE
     invalid_templates: set[str] = set()
     stored: list[str] = []
     for place, value, spec in wrong_specs(kind):
         name = f"c{next(counter)}"
-        metadata = {"name": name} | ({"namespace": namespace} if namespace else {})
+        scope = {"namespace": namespace} if namespace else {}
+        metadata = {"name": name} | scope
         try:
             client.create({"apiVersion": API, "kind": kind, "metadata": metadata, "spec": spec})
         except ApiError as error:

@@ -35,7 +35,10 @@ def in_real_time(folder: Path) -> Path:
 @pytest.mark.needs("kernel-mounts")
 @pytest.mark.parametrize("time", ["manual", "real"])
 def test_the_real_processes_deliver_an_artifact_to_a_pod(tmp_path: Path, time: str) -> None:
-    manifest = OURS if time == "manual" else in_real_time(tmp_path)
+    if time == "manual":
+        manifest = OURS
+    else:
+        manifest = in_real_time(tmp_path)
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", END_TO_END]
     done = subprocess.run(  # noqa: S603 - ours
         [*command, "--target", "processes", "--manifest", str(manifest)],

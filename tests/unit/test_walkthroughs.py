@@ -62,7 +62,9 @@ def _as_dry_run(command: str) -> str:
         return f"{command} --force --dry-run=client"
     if command.startswith("kubectl rollout status"):  # a restart only sets an annotation
         return f"{command} --watch=false"
-    return command.replace(" --all", " nobody") if command.startswith("kubectl wait") else command
+    if command.startswith("kubectl wait"):
+        return command.replace(" --all", " nobody")
+    return command
 
 
 def _manifests() -> list[str]:
@@ -117,7 +119,8 @@ def _run(
 def test_console_examples_succeed(kubeconfig: Path, tmp_path: Path, command: str) -> None:
     """kubectl prints output and no error."""
     done = _run(command, kubeconfig, tmp_path)
-    assert (done.returncode, done.stderr) == (0, "")
+    assert done.returncode == 0
+    assert done.stderr == ""
     assert done.stdout.strip()
 
 
@@ -141,4 +144,5 @@ def test_manifests_are_valid(kubeconfig: Path, tmp_path: Path, manifest: str) ->
     command = "kubectl apply --server-side --force-conflicts --dry-run=server -f -"
     done = _run(command, kubeconfig, tmp_path, manifest)
     complaints = [line for line in done.stderr.splitlines() if not _ABSENT.search(line)]
-    assert (complaints, "(server dry run)" in done.stdout) == ([], True)
+    assert complaints == []
+    assert "(server dry run)" in done.stdout

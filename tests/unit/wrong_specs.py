@@ -185,7 +185,10 @@ def walk(schema: Json, value: Any, path: FieldPath = ()) -> Iterator[tuple[Field
 
 def walk_schemaless(value: Any, path: FieldPath) -> Iterator[tuple[FieldPath, Json]]:
     """Yield the path and inferred schema of every field in a schemaless value."""
-    items = value.items() if isinstance(value, dict) else enumerate(value)
+    if isinstance(value, dict):
+        items = value.items()
+    else:
+        items = enumerate(value)
     for step, inner in items:
         kinds = {"object": dict, "array": list, "string": str}
         form = next(name for name, kind in kinds.items() if isinstance(inner, kind))
@@ -205,7 +208,10 @@ def names(schema: Json, path: tuple[str, ...] = ()) -> Iterator[tuple[str, ...]]
 
 def wrong_values(schema: Json) -> Iterator[object]:
     """Yield null, and the invalid and boundary values for a schema."""
-    kind = "quantity" if schema.get("x-kubernetes-int-or-string") else schema["type"]
+    if schema.get("x-kubernetes-int-or-string"):
+        kind = "quantity"
+    else:
+        kind = schema["type"]
     yield from (None, *WRONG[kind])
     for bound in ("minimum", "maximum"):
         if bound in schema:
@@ -235,6 +241,7 @@ def wrong_specs(kind: str) -> Iterator[tuple[FieldPath, object, object]]:
         for path, schema in walk(SCHEMAS[kind], good):
             for value in wrong_values(schema):
                 spec = with_value(good, path, value)
-                if (text := json.dumps(spec)) not in seen:
+                text = json.dumps(spec)
+                if text not in seen:
                     seen.add(text)
                     yield path, value, spec

@@ -42,7 +42,8 @@ def add_prefetch(env: Installation, name: str, artifact: str, node: str) -> None
         ("ModelStoreBinding", grant),
         ("ModelPrefetch", wish | {"retention": {"pinned": True}}),
     ):
-        metadata = {"name": name} | ({} if kind == "ModelStore" else {"namespace": "team-a"})
+        scope = {} if kind == "ModelStore" else {"namespace": "team-a"}
+        metadata = {"name": name} | scope
         body = {"apiVersion": API, "kind": kind, "metadata": metadata, "spec": spec}
         env.cluster.client.create(body)
 

@@ -306,7 +306,10 @@ def arguments(workdir: Path, command: str, flag: str, value: str) -> list[str]:
     if command == "pull":
         given += ["a/b", str(workdir / "pulled")]
     elif command in POSITIONAL:
-        positional = "a/b" if flag in ("--endpoint", "--ca-file") else POSITIONAL[command]
+        if flag in ("--endpoint", "--ca-file"):
+            positional = "a/b"
+        else:
+            positional = POSITIONAL[command]
         given.append(expand(workdir, positional))
     return given
 

@@ -96,7 +96,8 @@ def test_bash_completes_commands_flags_choices_and_files(
         check=True,
         cwd=ROOT,
     )
-    assert (done.stdout, done.stderr) == (f"{offered}\n", "")
+    assert done.stdout == f"{offered}\n"
+    assert done.stderr == ""
 
 
 def test_help_of_the_kubectl_plugin_uses_its_own_name(
@@ -138,7 +139,8 @@ def test_unencodable_characters_are_escaped(tmp_path: Path) -> None:
     """An ASCII terminal causes no error."""
     (tmp_path / "模").write_text("x")
     done = run("manifest", str(tmp_path), "--lines", encoding="ascii")
-    assert (done.returncode, done.stderr) == (0, "")
+    assert done.returncode == 0
+    assert done.stderr == ""
     assert " 1 \\u6a21\n" in done.stdout
 
 

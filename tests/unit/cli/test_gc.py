@@ -41,7 +41,9 @@ def test_a_collection_removes_what_the_dry_run_listed(node: NodeHarness) -> None
     for name in ("old", "next", "mounted", "pinned", "recent"):
         if name == "recent":
             node.clock.advance(700)
-        files = {"weights": WEIGHTS, "name": name.encode()} if name in {"old", "next"} else None
+        files = None
+        if name in {"old", "next"}:
+            files = {"weights": WEIGHTS, "name": name.encode()}
         files = files or {"f": name.encode()}
         digests[name] = node.add_artifact(name, repository=f"org/{name}", files=files)
         node.mount(digests[name], name, name=name)
@@ -62,7 +64,8 @@ def test_a_collection_removes_what_the_dry_run_listed(node: NodeHarness) -> None
         "it is pinned",
         "a Pod used it in the last 10 minutes",
     ]
-    node.disk.total_bytes, node.disk.used_bytes = usage.total_bytes, usage.used_bytes
+    node.disk.total_bytes = usage.total_bytes
+    node.disk.used_bytes = usage.used_bytes
     node.advance_until(
         lambda: not any(node.tree(digest).exists() for digest in removed), "the removal"
     )
@@ -88,18 +91,22 @@ def test_a_partial_that_blocks_the_disk_is_named_and_removed(
 ) -> None:
     """The refusal names the command, which leaves a running download alone."""
     node.start()
-    cache, manifest = node.plugin._cache, manifest_of({"w": bytes(9000)})
-    digest, flags = manifest.digest, ["gc", "--cache-root", str(node.cache), "--remove-partials"]
+    cache = node.plugin._cache
+    manifest = manifest_of({"w": bytes(9000)})
+    digest = manifest.digest
+    flags = ["gc", "--cache-root", str(node.cache), "--remove-partials"]
     cache.digest_records.update(digest, asked_at=node.clock.now())
     with cache.partials.ingest(cache.partials.begin(digest, 0), manifest, cancelled=bool) as ingest:
         put(ingest, manifest.entries[0], 0, bytes(8192))
-        assert (main(flags), main([*flags, digest])) == (0, 1)
+        assert main(flags) == 0
+        assert main([*flags, digest]) == 1
         assert f"keep   {digest} partial download" in capsys.readouterr().out
     with pytest.raises(AttemptFault, match=r"hold 8\.0 KiB, which `[\w-]+ gc --remove-partials`"):
         node.plugin._collector.reserve("other", FixedNeed(node.disk.total_bytes * 3 // 4 + 1))
     assert main([*flags, digest]) == 0
     assert capsys.readouterr().out.endswith("8.0 KiB freed\n")
-    assert (cache.partials.sizes(), list(cache.root.trash.iterdir())) == ({}, [])
+    assert cache.partials.sizes() == {}
+    assert list(cache.root.trash.iterdir()) == []
     assert main([*flags, digest]) == 2
 
 
@@ -142,7 +149,8 @@ def test_a_model_whose_marker_cannot_be_read_is_removed(node, monkeypatch, resta
     digest = node.start_with_mount()
     node.wait_for_attempts()
     node.unpublish()
-    marker, content_of = node.tree(digest).parent / "marker", files.content_of
+    marker = node.tree(digest).parent / "marker"
+    content_of = files.content_of
 
     def failing(path):
         if path == marker and path.exists():
@@ -180,7 +188,8 @@ def test_watermarks_and_pins_come_from_the_node_store(
     ]
     assert main(["gc", "--dry-run", "--node-name", "node-a", *flags]) == 0
     found = json.loads(capsys.readouterr().out)
-    assert (found["watermarks"]["highPercent"], found["items"][0]["reason"]) == (75, "it is pinned")
+    assert found["watermarks"]["highPercent"] == 75
+    assert found["items"][0]["reason"] == "it is pinned"
 
 
 @pytest.mark.parametrize(
@@ -209,7 +218,8 @@ def test_a_shared_filesystem_is_recognized_by_its_device(tmp_path: Path) -> None
     """The mount table's device counts: st_dev differs between btrfs subvolumes."""
     hub = HubAccess("https://hub.example")
     spec = NodeStoreSpec(Watermarks(90, 80), DownloadLimits(8), hub)
-    disk, cache = FakeDisk(), Path("/dev/shm")  # another number than the folder's
+    disk = FakeDisk()
+    cache = Path("/dev/shm")  # another number than the folder's
     assert effective_watermarks(spec, disk, tmp_path, cache) == Watermarks(80, 79)
     disk.devices[cache] = "8:2"
     assert effective_watermarks(spec, disk, tmp_path, cache) == Watermarks(90, 80)
@@ -219,18 +229,22 @@ def test_a_tree_without_its_marker_is_listed(node: NodeHarness) -> None:
     """Such a tree is removed at any disk usage, once no Pod mounts it."""
     digest = node.start_with_mount({"weights": WEIGHTS})
     (node.tree(digest).parent / "marker").unlink()
-    root, usage = CacheRoot(node.cache, node.disk), FilesystemUsage(1_000_000, 0)
+    root = CacheRoot(node.cache, node.disk)
+    usage = FilesystemUsage(1_000_000, 0)
     inputs = CollectionInputs(usage, Watermarks(75, 70), set(), node.clock.now())
     (mounted,) = plan(root, node.disk, node.mounts.table(), inputs)
     node.plugin._reporter.stop()
     node.unpublish()
     (unused,) = plan(root, node.disk, (), inputs)
-    assert (mounted.removed, unused.removed, unused.freed_bytes) == (False, True, len(WEIGHTS))
+    assert mounted.removed is False
+    assert unused.removed is True
+    assert unused.freed_bytes == len(WEIGHTS)
 
 
 def leave_partial(node, asked_at):
     """Leave an idle partial download of 8 KiB, and return its digest."""
-    cache, manifest = node.plugin._cache, manifest_of({"w": bytes(9000)})
+    cache = node.plugin._cache
+    manifest = manifest_of({"w": bytes(9000)})
     cache.digest_records.update(manifest.digest, asked_at=asked_at)
     workspace = cache.partials.begin(manifest.digest, 0)
     with cache.partials.ingest(workspace, manifest, cancelled=bool) as ingest:
@@ -245,8 +259,11 @@ def preview_and_collect(node, used_bytes):
         found = [path.stat() for path in node.cache.rglob("*") if path.is_file()]
         return sum({info.st_ino: info.st_size for info in found if info.st_size > 4096}.values())
 
-    disk, before = node.disk, measure()
-    disk.total_bytes, disk.used_bytes, disk.measure = 1_000_000, used_bytes - before, measure
+    disk = node.disk
+    before = measure()
+    disk.total_bytes = 1_000_000
+    disk.used_bytes = used_bytes - before
+    disk.measure = measure
     inputs = CollectionInputs(disk.usage(node.cache), Watermarks(75, 70), set(), node.clock.now())
     verdicts = plan(CacheRoot(node.cache, disk), disk, node.mounts.table(), inputs)
     node.collect()
@@ -279,7 +296,8 @@ def test_the_dry_run_treats_damaged_trees_as_the_plugin_does(node, damaged, stal
         )
     if stale:
         leave_partial(node, node.clock.now() - 90_000)
-    assert preview_and_collect(node, 800_000 if damaged == "ab" else 751_000) == expected
+    used_bytes = 800_000 if damaged == "ab" else 751_000
+    assert preview_and_collect(node, used_bytes) == expected
 
 
 @pytest.mark.parametrize("record", ["from the future", "unreadable"])
@@ -287,7 +305,8 @@ def test_the_dry_run_keeps_a_partial_of_unknown_age(node, monkeypatch, record):
     """The plugin counts it as requested now."""
     node.start()
     node.plugin._reporter.stop()
-    leave_partial(node, node.clock.now() + (0 if record == "unreadable" else 90_000))
+    seconds_ahead = 0 if record == "unreadable" else 90_000
+    leave_partial(node, node.clock.now() + seconds_ahead)
     content_of = files.content_of
 
     def failing(path):

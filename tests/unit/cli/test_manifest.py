@@ -178,7 +178,8 @@ def test_the_hub_flag_selects_the_endpoint_branch_and_token(
     monkeypatch.setenv("MODELSCOPE_API_TOKEN", "ms_secret")
     assert run(["org/model", "--hub", "modelscope", "--endpoint", "http://mirror"]) == 0
     kind, access, _ = hub.opened[0]
-    assert (kind, access.model_scope_endpoint) == (HubKind.MODEL_SCOPE, "http://mirror")
+    assert kind == HubKind.MODEL_SCOPE
+    assert access.model_scope_endpoint == "http://mirror"
     assert hub.calls[0] == "resolve org/model@master"
     assert hub.tokens == [Token("ms_secret")] * 2
 
@@ -285,4 +286,5 @@ def test_machine_readable_output(tmp_path: Path, capsys: pytest.CaptureFixture[s
     assert json.loads(capsys.readouterr().out) == numbers
     assert run([str(tmp_path), "-o", "yaml", "--lines"]) == 0
     (file,) = yaml.safe_load(capsys.readouterr().out)["files"]
-    assert (file["path"], file["sizeBytes"]) == ("config.json", 2)
+    assert file["path"] == "config.json"
+    assert file["sizeBytes"] == 2

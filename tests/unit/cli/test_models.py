@@ -96,7 +96,8 @@ def test_a_narrow_terminal_wraps_no_line_and_cuts_no_name(
     assert main(["models", f"--kubeconfig={env.cluster.kubeconfig()}", "-A", "--by", by]) == 0
     out = capsys.readouterr().out
     assert max(map(len, out.splitlines())) <= columns, out
-    assert {"acme/tiny", "team-b" if by == "model" else "node-b"} <= set(out.split())
+    group = "team-b" if by == "model" else "node-b"
+    assert {"acme/tiny", group} <= set(out.split())
 
 
 def test_a_tenant_sees_counts_and_its_own_pods_nodes(
@@ -118,7 +119,9 @@ def test_what_is_hidden_is_null_and_not_empty(
     """A script must not take a model for unused because it may not see the Pods."""
     assert main(["models", tenant(env, "bob", "modelartifacts"), "-n", "team-a", "-o=json"]) == 0
     tiny, _ = json.loads(capsys.readouterr().out)
-    assert (tiny["nodes"], tiny["pins"], tiny["pods"]) == (None, None, None)
+    assert tiny["nodes"] is None
+    assert tiny["pins"] is None
+    assert tiny["pods"] is None
     assert tiny["nodeCounts"] == {"ready": 2, "downloading": 0, "failed": 0}
 
 
@@ -134,7 +137,8 @@ def test_yaml_and_json_agree_and_show_only_the_namespace(
     assert yaml.safe_load(text) == data
     assert "team-b" not in text
     tiny = data[0] if by == "model" else data[0]["models"][0]
-    assert (tiny["sizeBytes"], len(tiny["commit"])) == (10243, 40)
+    assert tiny["sizeBytes"] == 10243
+    assert len(tiny["commit"]) == 40
     server = {"namespace": "team-a", "name": "server", "node": "node-a", "mounted": True}
     assert tiny["pods"] == [server]
 

@@ -55,7 +55,7 @@ def interrupted_pull(hub, *flags):
 
 
 def imitate(filesystem, monkeypatch):
-    """Make the calls fail that a kind of filesystem lacks. The folder `deep` is on a second disk."""
+    """Make the calls fail that a kind of filesystem lacks. `deep` is on a second disk."""
 
     def refuse(owner, name, code):
         original = getattr(owner, name)
@@ -65,7 +65,10 @@ def imitate(filesystem, monkeypatch):
             if code == errno.EXDEV and not crosses:
                 return original(source, target)
             # Linux looks for the target before it asks the filesystem.
-            found = errno.EEXIST if code != errno.EXDEV and target.exists() else code
+            if code != errno.EXDEV and target.exists():
+                found = errno.EEXIST
+            else:
+                found = code
             raise OSError(found, os.strerror(found))
 
         monkeypatch.setattr(owner, name, call)
@@ -249,7 +252,8 @@ def test_a_file_that_differs_is_hashed_once(hub, monkeypatch):
     """The shards of two revisions have the same sizes, so only their hashes tell them apart."""
     assert pull() == 0
     Path("out/a.safetensors").write_bytes(FILES["a.safetensors"][::-1])
-    monkeypatch.setattr(plain_folders, "compare", compare := Mock(wraps=plain_folders.compare))
+    compare = Mock(wraps=plain_folders.compare)
+    monkeypatch.setattr(plain_folders, "compare", compare)
     assert pull("--overwrite") == 0
     assert sorted(call.args[1].path for call in compare.call_args_list) == sorted(FILES)
     assert files() == FILES
@@ -257,7 +261,8 @@ def test_a_file_that_differs_is_hashed_once(hub, monkeypatch):
 
 def test_a_users_file_in_an_export_survives_a_moved_branch(hub):
     interrupted_pull(hub, "--medium")
-    (mine := next(Path("out").iterdir()) / "manifest.json").write_text("mine")
+    mine = next(Path("out").iterdir()) / "manifest.json"
+    mine.write_text("mine")
     hub.find_repository("acme/model").commit(FILES | {"config.json": b"[]"})
     assert pull("--medium") == 0
     assert mine.read_text() == "mine"
@@ -266,7 +271,8 @@ def test_a_users_file_in_an_export_survives_a_moved_branch(hub):
 @pytest.mark.parametrize("name", ["tree/config.json", "manifest.json"])
 def test_a_changed_file_of_a_medium_is_replaced_only_when_asked(hub, capsys, name):
     assert pull("--medium") == 0
-    before, changed = files(), next(Path("out").iterdir()) / name
+    before = files()
+    changed = next(Path("out").iterdir()) / name
     changed.write_text("mine")
     assert pull("--medium") == 2
     assert "--overwrite" in capsys.readouterr().err
@@ -280,7 +286,8 @@ def test_a_changed_file_of_a_medium_is_replaced_only_when_asked(hub, capsys, nam
 def test_a_file_that_the_user_saves_during_the_final_move_is_kept(
     hub, capsys, monkeypatch, filesystem, flags
 ):
-    name, mine = "deep/z é.safetensors", []
+    name = "deep/z é.safetensors"
+    mine = []
     set_mode = plain_folders.set_mode
 
     def save_before_the_move(path, mode):
@@ -308,7 +315,8 @@ def test_a_conflict_between_file_and_folder_is_reported_before_the_download(
     Path("out", mine).write_bytes(b"mine")
     assert pull(*flags) == 2
     assert f"'{Path(mine).parts[0]}'" in capsys.readouterr().err
-    assert (files(), asked(hub, "")) == ({mine: b"mine"}, 0)
+    assert files() == {mine: b"mine"}
+    assert asked(hub, "") == 0
 
 
 def test_a_model_may_have_a_folder_that_looks_like_an_unfinished_pull(hub):
@@ -343,7 +351,8 @@ def test_the_cost_of_a_deep_path_is_proportional_to_its_depth(hub, monkeypatch):
     hub.add_repository("acme/deep", {"d/" * depth + "file": b"x"})
     Path("elsewhere").mkdir()
     Path("out").symlink_to("elsewhere")
-    monkeypatch.setattr(os, "lstat", lstat := Mock(wraps=os.lstat))
+    lstat = Mock(wraps=os.lstat)
+    monkeypatch.setattr(os, "lstat", lstat)
     assert main(["pull", "acme/deep", "out"]) == 0
     assert lstat.call_count < 20 * depth
 
@@ -381,7 +390,8 @@ def test_a_pinned_pull_over_a_complete_folder_needs_no_hub(hub, capsys, pin, fla
     hub.requests.clear()
     capsys.readouterr()
     assert main(words) == 0
-    assert (json.loads(capsys.readouterr().out), hub.requests.entries()) == (said, [])
+    assert json.loads(capsys.readouterr().out) == said
+    assert hub.requests.entries() == []
     hub.faults.add(Status(403), at="any")
     next(Path("out").rglob("config.json")).write_text("[]")
     assert main(words) == 1
@@ -408,7 +418,7 @@ def test_a_mount_without_locks_or_a_size_is_written(hub, monkeypatch):
 
 
 def test_a_subfolder_may_be_another_disk(hub, monkeypatch):
-    """Files cannot be renamed across disks, and the temporary copy must not replace a user's file."""
+    """Files cannot be renamed across disks, and the copy must not replace a user's file."""
     imitate("two disks", monkeypatch)
     Path("out/deep").mkdir(parents=True)
     Path("out/deep/.pull-copy").write_bytes(b"mine")

@@ -39,7 +39,8 @@ def test_only_what_differs_from_the_reused_folder_is_downloaded(hub, capsys, wro
     """The files are symbolic links, as in the cache of `hf`."""
     Path("have/deep").mkdir(parents=True)
     for number, (name, content) in enumerate({**FILES, "a.safetensors": wrong}.items()):
-        Path("have", name).symlink_to(blob := Path(f"blob-{number}").resolve())
+        blob = Path(f"blob-{number}").resolve()
+        Path("have", name).symlink_to(blob)
         if content is not None:
             blob.write_bytes(content)
     assert pull("--reuse", "have") == 0
@@ -94,7 +95,8 @@ def test_a_folder_with_another_digest_does_not_replace_the_hub(hub, capsys, name
 
 def test_a_git_lfs_pointer_does_not_replace_the_hub(hub, capsys):
     """The folder has the right digest, but not the content."""
-    digest, weights = carried_across(hub, capsys, 404), FILES["a.safetensors"]
+    digest = carried_across(hub, capsys, 404)
+    weights = FILES["a.safetensors"]
     Path("have/a.safetensors").write_text(
         "version https://git-lfs.github.com/spec/v1\n"
         f"oid sha256:{hashlib.sha256(weights).hexdigest()}\nsize {len(weights)}\n"
@@ -107,7 +109,8 @@ def test_a_git_lfs_pointer_does_not_replace_the_hub(hub, capsys):
 def test_progress_is_not_shown_for_each_reused_file(monkeypatch):
     assert main(["pull", "acme/model", "have"]) == 0
     monkeypatch.setattr("gpustack_delivery.cli.pull.SystemClock", ManualClock)
-    monkeypatch.setattr("gpustack_delivery.cli.pull._Download.show", show := Mock())
+    show = Mock()
+    monkeypatch.setattr("gpustack_delivery.cli.pull._Download.show", show)
     assert pull("--reuse", "have") == 0
     assert [call.args[1] for call in show.call_args_list].count("copying from have") == 1
 
@@ -128,7 +131,8 @@ def test_a_mistyped_folder_starts_no_download(hub, capsys):
 
 @pytest.mark.usefixtures("hub")
 def test_the_bandwidth_limit_reaches_the_scheduler(monkeypatch):
-    monkeypatch.setattr("gpustack_delivery.cli.pull.Scheduler", made := Mock(wraps=Scheduler))
+    made = Mock(wraps=Scheduler)
+    monkeypatch.setattr("gpustack_delivery.cli.pull.Scheduler", made)
     assert pull("--bandwidth", "20Mi") == 0
     assert made.call_args.kwargs["bytes_per_second"] == 20 << 20
 

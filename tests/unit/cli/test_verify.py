@@ -74,7 +74,8 @@ def test_a_missing_permission_is_not_reported_as_damage(
     finally:
         os.seteuid(own)
     (tree / unreadable).chmod(0o755)
-    assert (status, capsys.readouterr().err.count("as root")) == (2, 1)
+    assert status == 2
+    assert capsys.readouterr().err.count("as root") == 1
 
 
 def flip(path: Path) -> None:
@@ -92,9 +93,11 @@ def replace(path: Path, make: Callable[[Path], object]) -> None:
 
 def chmod_all(tree: Path, directory: int, file: int) -> None:
     """Set the modes of everything in a tree, if it exists."""
-    for path in [tree, *tree.rglob("*")] if tree.exists() else []:
+    paths = [tree, *tree.rglob("*")] if tree.exists() else []
+    for path in paths:
         if not path.is_symlink():
-            path.chmod(directory if path.is_dir() else file)
+            mode = directory if path.is_dir() else file
+            path.chmod(mode)
 
 
 @pytest.mark.parametrize(
@@ -214,7 +217,8 @@ def test_a_cache_with_another_layout_version_is_refused(
 def test_a_tree_removed_during_hashing_is_reported_only_if_damaged(
     node, digest, monkeypatch, capsys, damaged
 ):
-    trees, start = node.plugin._cache.trees, Hashing.start
+    trees = node.plugin._cache.trees
+    start = Hashing.start
 
     def take_away(*arguments):
         if damaged and trees.has(digest):

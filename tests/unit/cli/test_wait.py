@@ -36,7 +36,8 @@ def waited(env: Installation, flags: list[str], *steps: tuple[str, Callable[[], 
     """Run the command until it succeeds. Each step runs once its text appears in the output."""
     args = load("wait")[1].parse_args(["-n", "team-a", "--timeout=1000h", *flags])
     with pytest.MonkeyPatch.context() as patch, ThreadPoolExecutor(1) as pool:
-        patch.setattr(sys, "stdout", out := io.StringIO())
+        out = io.StringIO()
+        patch.setattr(sys, "stdout", out)
         status = pool.submit(wait.run, args, env.clock)
         try:
             for words, act in steps:
@@ -122,7 +123,8 @@ def test_progress_shows_the_speed_and_the_time_left(
     """A log gets a line every ten seconds, and a terminal a bar. Both escape control characters."""
     monkeypatch.setenv("TERM", "xterm")
     monkeypatch.setenv("COLUMNS", "120")
-    monkeypatch.setattr(sys, "stdout", out := stream())
+    out = stream()
+    monkeypatch.setattr(sys, "stdout", out)
     clock = ManualClock()
     with open_display(clock) as display:
         for seconds in range(11):
@@ -130,4 +132,7 @@ def test_progress_shows_the_speed_and_the_time_left(
             clock.advance(1)
     assert "10% of 100.0 MiB, 1.0 MiB/s, 0:01:30 left" in out.getvalue()
     assert "\x1b[2J" not in out.getvalue()
-    assert "━" in out.getvalue() if stream is Terminal else out.getvalue().count("\n") == 2
+    if stream is Terminal:
+        assert "━" in out.getvalue()
+    else:
+        assert out.getvalue().count("\n") == 2

@@ -67,7 +67,8 @@ def test_a_pasted_url_is_denied_with_the_corrected_name(
     advice = re.search(
         r"; perhaps write ([^\s,;]+)(?: and the revision ([^\s,;]+))?", denial.message
     )
-    assert (advice.groups("") if advice else ("", "")) == (repository, revision)
+    suggested = advice.groups("") if advice else ("", "")
+    assert suggested == (repository, revision)
 
 
 @pytest.mark.parametrize(

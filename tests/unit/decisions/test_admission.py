@@ -133,7 +133,8 @@ def test_images_need_a_cluster_that_mounts_them() -> None:
     (denial,) = validate_artifact(
         {"source": {"image": {"reference": f"a@{DIGEST}"}}}, image_volumes=False
     )
-    assert (denial.field, "1.35" in denial.message) == ("spec.source.image", True)
+    assert denial.field == "spec.source.image"
+    assert "1.35" in denial.message
 
 
 @pytest.mark.parametrize(
@@ -208,7 +209,8 @@ def test_other_users_and_unbound_tokens_are_denied(requester: Requester, begins:
     verdict = validate_store_status(requester, "node-a", PLUGIN)
     assert isinstance(verdict, tuple)
     (denial,) = verdict
-    assert (denial.field, denial.message.startswith(begins)) == ("status", True)
+    assert denial.field == "status"
+    assert denial.message.startswith(begins) is True
 
 
 @pytest.mark.parametrize(

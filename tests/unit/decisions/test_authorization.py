@@ -59,7 +59,9 @@ def artifact(
     resolved: bool = True,
 ) -> ModelArtifact:
     """Return a resolved artifact, with the given changes."""
-    facts = Resolved(0.0, digest, DigestSource.HUB, "c" * 40) if resolved else None
+    facts = None
+    if resolved:
+        facts = Resolved(0.0, digest, DigestSource.HUB, "c" * 40)
     return ModelArtifact(
         Metadata("qwen", "team-a", uid),
         ArtifactSpec(source, Patterns(allow=("*.json",))),
@@ -70,7 +72,9 @@ def artifact(
 def test_a_request_that_keeps_every_rule_is_granted() -> None:
     """The grant carries what the attempt needs and takes the digest from the API, not the Pod."""
     grant = authorize(REQUEST, KUBELET, artifact())
-    assert (grant.digest, grant.artifact_uid, grant.source) == (DIGEST, "uid-1", HUB)
+    assert grant.digest == DIGEST
+    assert grant.artifact_uid == "uid-1"
+    assert grant.source == HUB
     assert grant.patterns == Patterns(allow=("*.json",))
     assert grant.resolved.revision == "c" * 40
 

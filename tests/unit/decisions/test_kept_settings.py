@@ -14,10 +14,13 @@ from gpustack_delivery.decisions.settings import check, effective
 from gpustack_delivery.vocabulary import settings
 from gpustack_delivery.vocabulary.sources import HubKind
 
-CA, HIGH = settings.CA_BUNDLE.name, settings.HIGH_WATERMARK.name
+CA = settings.CA_BUNDLE.name
+HIGH = settings.HIGH_WATERMARK.name
 POLICY = settings.SIGNATURE_POLICY.name
-PROXY, NO_PROXY = settings.HTTPS_PROXY.name, settings.NO_PROXY.name
-ENDPOINT, LOW = settings.HUGGING_FACE_ENDPOINT.name, settings.LOW_WATERMARK.name
+PROXY = settings.HTTPS_PROXY.name
+NO_PROXY = settings.NO_PROXY.name
+ENDPOINT = settings.HUGGING_FACE_ENDPOINT.name
+LOW = settings.LOW_WATERMARK.name
 PROXIED = {PROXY: "http://proxy.example", NO_PROXY: ".corp.example"}
 BOTH = {CA: "hub-ca", HIGH: "90"}
 
@@ -62,7 +65,8 @@ def test_a_value_that_moves_to_its_seed_is_not_lost():
 )
 def test_a_strict_value_does_not_fall_back_to_a_loose_seed(setting, loose):
     """The saved value is kept only if it is strict and the seed is not."""
-    seeds, gone = {setting.seed_variable: loose}, StoredSettings("uid")
+    seeds = {setting.seed_variable: loose}
+    gone = StoredSettings("uid")
     strict = StoredSettings("uid", {setting.name: setting.default})
     assert after(strict, gone, environment=seeds).lost_values == strict.values
     assert not after(strict, gone).lost
@@ -78,7 +82,8 @@ def test_no_invalid_value_is_copied():
 
 def test_removing_an_invalid_policy_brings_back_the_last_valid_one():
     """A typo and its removal do not end a protection."""
-    valid, mistyped = {POLICY: "namespaces: [a]\nsigners: []"}, {POLICY: "namespace: [a]"}
+    valid = {POLICY: "namespaces: [a]\nsigners: []"}
+    mistyped = {POLICY: "namespace: [a]"}
     history = [StoredSettings("uid", one) for one in (valid, mistyped, {})]
     assert after(*history).lost_values == valid
 
@@ -88,7 +93,8 @@ def test_a_saved_placeholder_policy_of_an_earlier_release_is_dropped():
     names = frozenset({POLICY})
     before = KeptSettings({POLICY: "an invalid value"}, "uid", names, names, exists=True)
     later = in_force(StoredSettings("uid"), before, {}).kept
-    assert (later.values, before.ended(later, {})) == ({}, [POLICY])
+    assert later.values == {}
+    assert before.ended(later, {}) == [POLICY]
 
 
 def test_a_protection_that_a_seed_switches_on_again_is_reported():

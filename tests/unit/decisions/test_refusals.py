@@ -16,7 +16,8 @@ from gpustack_delivery.vocabulary.manifest import ManifestEntry
 from tests.house.tree import ROOT
 from tests.unit.origin import Origin
 
-DENIED, MISSING = ResolutionReason.ACCESS_DENIED, ResolutionReason.REVISION_NOT_FOUND
+DENIED = ResolutionReason.ACCESS_DENIED
+MISSING = ResolutionReason.REVISION_NOT_FOUND
 OUTAGE = ResolutionReason.SOURCE_UNAVAILABLE
 OF_PROXIES = [
     b"",

@@ -23,7 +23,8 @@ def test_defaults_pass_their_checks() -> None:
 
 
 def test_a_stored_value_overrides_the_seed_and_the_seed_the_default() -> None:
-    high, low = settings.HIGH_WATERMARK, settings.LOW_WATERMARK
+    high = settings.HIGH_WATERMARK
+    low = settings.LOW_WATERMARK
     environment = {high.seed_variable: "90\r\n", low.seed_variable: ""}
     values = effective({high.name: "85"}, environment)
     assert values[high.name] == "85"

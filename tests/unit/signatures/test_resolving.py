@@ -108,7 +108,8 @@ def test_the_signer_is_not_read_from_a_message() -> None:
 @pytest.mark.parametrize("revision", ["main", COMMIT])
 def test_the_status_lists_the_new_signer_during_a_key_rotation(revision: str) -> None:
     """The new signature is in a later commit, and counts only for the same files."""
-    new, hub = Key("next"), SignedHub(FILES)
+    new = Key("next")
+    hub = SignedHub(FILES)
     later = SignedHub({})
 
     def publish(files: Mapping[str, bytes]) -> None:
@@ -116,7 +117,8 @@ def test_the_status_lists_the_new_signer_during_a_key_rotation(revision: str) ->
         later.entries = [later._entry("model.sig", later.files["model.sig"])]
 
     def at_commit(method):
-        own, other = getattr(hub, method), getattr(later, method)
+        own = getattr(hub, method)
+        other = getattr(later, method)
         return lambda name, commit, *more: (own if commit == COMMIT else other)(name, commit, *more)
 
     with running(hub) as run:
@@ -131,7 +133,8 @@ def test_the_status_lists_the_new_signer_during_a_key_rotation(revision: str) ->
         assert LAYOUTS["modelartifacts"].cells(run.body)[1].endswith("signed by release and next")
         hub.down()
         demand(run, trusting(new))
-        assert (run.condition_summary, run.resolved["revision"]) == (SIGNED, COMMIT)
+        assert run.condition_summary == SIGNED
+        assert run.resolved["revision"] == COMMIT
 
 
 @pytest.mark.parametrize(
@@ -205,7 +208,8 @@ def test_a_file_that_differs_from_the_signature_is_named(
     """The model resolves once the patterns exclude that file."""
     with running(SignedHub(files)) as run:
         run.create()
-        assert (run.condition_summary, run.resolved) == (REFUSED, {})
+        assert run.condition_summary == REFUSED
+        assert run.resolved == {}
         assert why in message(run)
     with running(SignedHub(files)) as run:
         run.create(ignorePatterns=[path, "model.sig"])
@@ -286,7 +290,8 @@ def test_an_image_source_is_refused_where_signatures_are_required() -> None:
 def test_a_signed_model_resolves_through_both_hub_clients() -> None:
     """Each client downloads `model.sig` in its own way."""
     with installed() as installation:
-        client, files = installation.cluster.client, FILES | {"model.sig": KEY.sign(FILES)}
+        client = installation.cluster.client
+        files = FILES | {"model.sig": KEY.sign(FILES)}
         scope = installation.cluster.add_model_scope()
         installation.set_settings(
             {MODEL_SCOPE_ENDPOINT.name: scope.url, SIGNATURE_POLICY.name: policy(KEY.signer)}

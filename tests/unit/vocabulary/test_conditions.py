@@ -30,7 +30,9 @@ def test_conditions_survive_a_round_trip() -> None:
 def test_same_status_keeps_its_time_and_place() -> None:
     wanted = Condition("Ready", "True", "Serving", "capped")
     ready, low = assign((READY, LOW), wanted, now=500.7)
-    assert (ready.message, ready.transition_time, low) == ("capped", 100.0, LOW)
+    assert ready.message == "capped"
+    assert ready.transition_time == 100.0
+    assert low == LOW
 
 
 def test_a_changed_status_gets_a_new_transition_time() -> None:

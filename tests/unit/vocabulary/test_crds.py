@@ -73,10 +73,15 @@ def schema(plural: str) -> Json:
 
 def sample(name: str, node: Json) -> Any:
     """Return a value of a schema with every property set."""
-    kind = "quantity" if node.get("x-kubernetes-int-or-string") else node["type"]
+    if node.get("x-kubernetes-int-or-string"):
+        kind = "quantity"
+    else:
+        kind = node["type"]
     if name in SAMPLES or kind == "string":
         values = node.get("enum") or [SAMPLES.get(name, f"a {name}")]
-        return "2026-09-25T06:00:00Z" if node.get("format") == "date-time" else values[0]
+        if node.get("format") == "date-time":
+            return "2026-09-25T06:00:00Z"
+        return values[0]
     if kind == "object":
         return {key: sample(key, child) for key, child in node.get("properties", {}).items()}
     if kind == "array":
@@ -146,7 +151,9 @@ def test_records_need_only_required_fields(
     node = schema(plural)["properties"][part]
     wire = _required(part, node)
     back = round_trip(wire)
-    always = {"capacity"} if (plural, part) == ("nodemodelstores", "status") else set()
+    always = set()
+    if (plural, part) == ("nodemodelstores", "status"):
+        always = {"capacity"}
     assert set(back) - always == set(wire)
 
 
@@ -161,12 +168,16 @@ def _required(name: str, node: Json) -> Any:
 def test_each_crd_has_the_expected_names_scope_and_subresource(plural: str) -> None:
     crd = load(plural)
     resource: Resource = KINDS[plural]
-    spec, names = crd["spec"], crd["spec"]["names"]
+    spec = crd["spec"]
+    names = crd["spec"]["names"]
     (version,) = spec["versions"]
     assert crd["metadata"]["name"] == f"{plural}.{resource.group}"
-    assert (spec["group"], version["name"]) == (resource.group, resource.version)
-    assert (names["kind"], names["plural"]) == (resource.kind, plural)
-    assert spec["scope"] == ("Namespaced" if resource.namespaced else "Cluster")
+    assert spec["group"] == resource.group
+    assert version["name"] == resource.version
+    assert names["kind"] == resource.kind
+    assert names["plural"] == plural
+    scope = "Namespaced" if resource.namespaced else "Cluster"
+    assert spec["scope"] == scope
     assert names["shortNames"] == [SHORT_NAMES[plural]]
     assert names["categories"] == ["gpustack"]
     assert version["subresources"] == {"status": {}}
@@ -199,7 +210,8 @@ def test_lists_say_how_they_merge(plural: str) -> None:
         if node.get("type") != "array":
             continue
         keys = {"conditions": ["type"], "models": ["digest"]}.get(path.rpartition(".")[2])
-        assert node["x-kubernetes-list-type"] == ("map" if keys else "atomic"), path
+        list_type = "map" if keys else "atomic"
+        assert node["x-kubernetes-list-type"] == list_type, path
         assert node.get("x-kubernetes-list-map-keys") == keys, path
 
 
@@ -257,7 +269,8 @@ def test_expected_digest_pattern_agrees_with_is_digest() -> None:
 def test_invalid_units_are_rejected_with_an_example(plural: str, spec: Json, expected: str) -> None:
     """A CEL rule gives a readable message, which the pattern does not."""
     broken = [str(cause) for cause in CelRules(schema(plural)).broken({"spec": spec}, None)]
-    assert [expected in cause for cause in broken] == ([True] if expected else [])
+    expected_matches = [True] if expected else []
+    assert [expected in cause for cause in broken] == expected_matches
 
 
 def test_the_printer_columns_of_a_prefetch_are_stable() -> None:

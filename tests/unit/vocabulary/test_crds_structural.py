@@ -25,7 +25,8 @@ def nodes(schema: dict[str, Any], path: str = "") -> Iterator[tuple[str, dict[st
     for name, below in schema.get("properties", {}).items():
         yield from nodes(below, f"{path}.{name}")
     for key in ("items", "additionalProperties"):
-        if isinstance(below := schema.get(key), dict):
+        below = schema.get(key)
+        if isinstance(below, dict):
             yield from nodes(below, f"{path}[{key}]")
 
 
@@ -38,11 +39,13 @@ def faults(path: str, node: dict[str, Any]) -> Iterator[str]:
         yield f"{path}: a type, or int-or-string, and not both"
     if "properties" in node and "additionalProperties" in node:
         yield f"{path}: properties and additionalProperties exclude each other"
-    if found := _FORBIDDEN & node.keys():
+    found = _FORBIDDEN & node.keys()
+    if found:
         yield f"{path}: {found} is forbidden"
     if node.get("format", "int32") not in _FORMATS:
         yield f"{path}: format {node['format']} is not known"
-    if missing := set(node.get("required", ())) - node.get("properties", {}).keys():
+    missing = set(node.get("required", ())) - node.get("properties", {}).keys()
+    if missing:
         yield f"{path}: requires {missing}, which is not declared"
     if node.get("type") == "array":
         yield from _list_faults(path, node)

@@ -60,7 +60,8 @@ def kube():
 
 def create(kube, resource, spec):
     body = {"metadata": {"generateName": "x-"}, "spec": spec}
-    return kube.create(resource, body, "team-a" if resource.namespaced else "")
+    namespace = "team-a" if resource.namespaced else ""
+    return kube.create(resource, body, namespace)
 
 
 @pytest.mark.parametrize(
@@ -70,7 +71,8 @@ def test_an_object_is_stored_whole_and_read(kube, resource, record, spec, status
     status = status | {"conditions": CONDITIONS}
     body = create(kube, resource, spec) | {"status": status}
     stored = kube.update(resource, body, subresource="status")
-    assert (stored["spec"], stored["status"]) == (spec, status)
+    assert stored["spec"] == spec
+    assert stored["status"] == status
     read = record.from_wire(stored).status
     assert [(one.type, one.reason, one.message) for one in read.conditions] == [("Ready", "", "")]
     rewritten = kube.update(resource, stored | {"status": read.to_wire()}, subresource="status")

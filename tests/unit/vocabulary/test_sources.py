@@ -30,9 +30,12 @@ def test_a_valid_source_is_admitted_unchanged(
     kind: str, member: dict[str, str], repository: str, revision: str, name: str
 ) -> None:
     spec = {"source": {kind: member}, "ignorePatterns": ["*.md"]}
-    assert (default_revision(spec), validate_artifact(spec, image_volumes=False)) == ([], ())
+    assert default_revision(spec) == []
+    assert validate_artifact(spec, image_volumes=False) == ()
     source = HubSource.from_wire(HubKind(kind), member)
-    assert (source.repository, source.revision, source.model_name) == (repository, revision, name)
+    assert source.repository == repository
+    assert source.revision == revision
+    assert source.model_name == name
 
 
 @pytest.mark.parametrize(

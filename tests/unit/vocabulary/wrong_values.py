@@ -10,7 +10,8 @@ def variants(document: Any, values: Sequence[object]) -> Iterator[tuple[tuple[An
     """Yield the path and the changed document, for each value at each path below the root."""
     if not isinstance(document, dict | list):
         return
-    for key in document if isinstance(document, dict) else range(len(document)):
+    keys = document if isinstance(document, dict) else range(len(document))
+    for key in keys:
         for path, value in [*(((), one) for one in values), *variants(document[key], values)]:
             changed = document.copy()
             changed[key] = value

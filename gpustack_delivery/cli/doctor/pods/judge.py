@@ -274,7 +274,7 @@ class Judge:
         return found
 
     def _is_harmless(self, event: Json, pod: Json, volumes: Sequence[VolumeAttributes]) -> bool:
-        """Return whether an Event is no warning, only reports progress, or predates a resolution."""
+        """Return whether an Event is no warning, reports progress, or predates a resolution."""
         said = MountEvent.of(event.get("message", ""))
         if event.get("type") != "Warning" or said.is_progress:
             return True

@@ -39,13 +39,17 @@ def run_doctor(cluster: Cluster, capsys: pytest.CaptureFixture[str], *flags: str
     kubeconfig = flags or (f"--kubeconfig={cluster.kubeconfig()}",)
     status = doctor.run(arguments(*kubeconfig, "--output=json"), cluster.clock)
     found = json.loads(capsys.readouterr().out)
-    assert status == (0 if all(one["ok"] for one in found) else 1)
+    expected_status = 0 if all(one["ok"] for one in found) else 1
+    assert status == expected_status
     assert all((one["warning"] or not one["ok"]) == bool(one["remedy"]) for one in found)
     lines: dict[str, list[str]] = {}
     for one in found:
         remedy = re.sub(r" --kubeconfig=[^ ;]+", "", one["remedy"])
-        text = f"{'warning: ' * one['warning']}{one['message']}; {remedy}"
-        lines.setdefault(one["check"], []).append(text if one["remedy"] else "")
+        text = f"{one['message']}; {remedy}"
+        if one["warning"]:
+            text = f"warning: {text}"
+        line = text if one["remedy"] else ""
+        lines.setdefault(one["check"], []).append(line)
     return {name: "\n".join(texts) for name, texts in lines.items()}
 
 

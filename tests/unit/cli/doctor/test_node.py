@@ -36,7 +36,9 @@ class DoctorOnNode:
     """A node with a running plugin, and doctor in the plugin's Pod."""
 
     def __init__(self, installation: Installation, node: Node, plugin: EmbeddedPlugin) -> None:
-        self.installation, self.node, self.plugin = installation, node, plugin
+        self.installation = installation
+        self.node = node
+        self.plugin = plugin
         self.account = f"system:serviceaccount:{NAMESPACE}:{PLUGIN_ACCOUNT}"
 
     def flags(self, **changed: object) -> list[str]:
@@ -140,7 +142,8 @@ def test_a_missing_read_only_or_full_cache_disk_is_reported(
     facts = SimpleNamespace(f_flag=os.ST_RDONLY, f_files=1000, f_favail=1000)
     monkeypatch.setattr(os, "statvfs", lambda _path: facts)
     assert "is read-only; see the kernel's log" in doctor_on_node.findings(capsys)["cache"]
-    facts.f_flag, facts.f_favail = 0, 9
+    facts.f_flag = 0
+    facts.f_favail = 9
     assert "has 9 inodes left; move other files" in doctor_on_node.findings(capsys)["cache"]
     monkeypatch.setattr(KernelDisk, "usage", lambda _self, _path: FilesystemUsage(1000, 900))
     assert doctor_on_node.findings(capsys)["watermarks"].startswith(

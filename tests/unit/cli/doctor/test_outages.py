@@ -134,8 +134,9 @@ def test_a_pod_on_a_failed_cache_is_reported_without_advice_to_recreate_it(
 def test_absent_objects_are_found_without_a_helm_release(
     env: Installation, capsys: Capture
 ) -> None:
-    """Argo CD leaves no Helm release. Delivery works without these objects, which hides the loss."""
-    client, admission = env.cluster.client, "admissionregistration.k8s.io/v1"
+    """Argo CD leaves no Helm release. Delivery works without these objects, hiding the loss."""
+    client = env.cluster.client
+    admission = "admissionregistration.k8s.io/v1"
     client.delete(admission, "MutatingWebhookConfiguration", "zz-gpustack-delivery-pods")
     name = "gpustack-delivery-worker"
     client.delete("policy/v1", "PodDisruptionBudget", name, namespace=NAMESPACE)

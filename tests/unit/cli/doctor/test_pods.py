@@ -32,7 +32,8 @@ class Scene:
     """A node without a kubelet, which has the model `m`, and one Pod there."""
 
     def __init__(self, cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
-        self.cluster, self.capsys = cluster, capsys
+        self.cluster = cluster
+        self.capsys = capsys
         install_without_webhooks(cluster)
         register(cluster, "a")
         create(cluster, {"apiVersion": "v1", "kind": "Node", "metadata": {"name": "a"}})

@@ -39,7 +39,9 @@ class Operator:
     """An administrator whose Pod `serving` has the model `tiny` on node-a."""
 
     def __init__(self, env: Installation, capsys: pytest.CaptureFixture[str]) -> None:
-        self.env, self.client, self.capsys = env, env.cluster.client, capsys
+        self.env = env
+        self.client = env.cluster.client
+        self.capsys = capsys
         self.node = env.cluster.add_node("node-a")
         self.plugin = env.embedded.start_plugin(self.node)
         env.artifact("tiny", "team-a")
@@ -81,7 +83,8 @@ class Operator:
 
     def until_gone(self, kind: str, name: str) -> None:
         def exists() -> bool:
-            found = self.client.list("v1" if kind == "Pod" else API, kind)
+            api_version = "v1" if kind == "Pod" else API
+            found = self.client.list(api_version, kind)
             return any(one["metadata"]["name"] == name for one in found)
 
         self.env.until(lambda: not exists(), f"{name} is gone", 10)
@@ -109,7 +112,8 @@ def test_a_damaged_pod_is_deleted_only_after_the_repair(
     operator: Operator, repair: str, tmp_path: Path
 ) -> None:
     """The artifact looks healthy all along, whether or not the hub would answer."""
-    env, cache = operator.env, f"--cache-root={operator.node.cache_root}"
+    env = operator.env
+    cache = f"--cache-root={operator.node.cache_root}"
     assert main(["export", cache, str(tmp_path / "export")]) == 0
     if repair == "an import":
         operator.lose_the_hub()
@@ -175,7 +179,8 @@ def test_a_volume_with_a_stale_uid_is_replaced_without_downtime(operator: Operat
 
 def test_restarting_repairs_a_plugin_that_missed_an_etcd_restore(operator: Operator) -> None:
     """The artifact comes back without a watch event, as it does if the revision is not raised."""
-    env, store = operator.env, operator.env.cluster.api.store
+    env = operator.env
+    store = operator.env.cluster.api.store
     stored = next(one for key, one in store._collections.items() if "modelartifacts" in str(key))
     backup = dict(stored.objects), list(stored.keys)
     operator.client.delete(API, "ModelArtifact", "tiny", namespace="team-a")
@@ -226,7 +231,8 @@ def test_replacing_a_broken_csi_driver_loses_no_model(operator: Operator) -> Non
 
 
 def test_a_held_artifact_is_released_without_stopping_its_deployment(operator: Operator) -> None:
-    env, client = operator.env, operator.client
+    env = operator.env
+    client = operator.client
     template = {"spec": {"containers": [{"name": "main", "image": "x"}]}}
     role = {"name": "serve", "replicas": 1, "template": template}
     spec = {"model": {"artifactRef": {"name": "tiny"}}, "roles": [role]}
@@ -315,14 +321,16 @@ def test_making_kubelets_directory_a_shared_mount(tmp_path: Path) -> None:
 
 
 def test_uninstalling_a_second_release_leaves_the_first_working(operator: Operator) -> None:
-    env, client = operator.env, operator.client
+    env = operator.env
+    client = operator.client
     # Helm installs a second release only without the objects whose names the first one has.
     second = ours({"modelManager": {"enabled": False}}, release="again").values()
     own = [one for one in second if "again" in one["metadata"]["name"]]
     applied = env.cluster.apply(own)
     assert "`helm uninstall` alone" in operator.told("other workers", "are both workers")
     for one in applied:
-        name, namespace = one["metadata"]["name"], one["metadata"].get("namespace", "")
+        name = one["metadata"]["name"]
+        namespace = one["metadata"].get("namespace", "")
         client.delete(one["apiVersion"], one["kind"], name, namespace=namespace)
     assert main(["free-artifacts", f"--kubeconfig={env.cluster.kubeconfig()}"]) == 0
     operator.capsys.readouterr()
@@ -335,7 +343,8 @@ def test_uninstalling_a_second_release_leaves_the_first_working(operator: Operat
 
 def test_a_model_survives_an_export_to_a_new_filesystem(operator: Operator, tmp_path: Path) -> None:
     """That is the advice when inodes run out. An empty folder stands for the new filesystem."""
-    cache, export = operator.node.cache_root, str(tmp_path / "export")
+    cache = operator.node.cache_root
+    export = str(tmp_path / "export")
     operator.lose_the_hub()
     assert main(["export", f"--cache-root={cache}", export]) == 0
     operator.client.delete("v1", "Pod", "serving", namespace="team-a")
@@ -350,7 +359,8 @@ def test_a_model_survives_an_export_to_a_new_filesystem(operator: Operator, tmp_
 
 
 def test_moving_other_data_off_the_disk_lets_the_pod_start(operator: Operator) -> None:
-    env, files = operator.env, {"weights.bin": b"weights"}
+    env = operator.env
+    files = {"weights.bin": b"weights"}
     env.hub.add_repository("acme/other", files)
     env.artifact("other", "team-a", "acme/other")
     env.resolved("other", "team-a")
@@ -365,7 +375,8 @@ def test_moving_other_data_off_the_disk_lets_the_pod_start(operator: Operator) -
 def test_restarting_repairs_a_plugin_whose_service_account_was_recreated(
     operator: Operator, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    env, client = operator.env, operator.client
+    env = operator.env
+    client = operator.client
     old_token = env.cluster.kubeconfig(f"system:serviceaccount:{NAMESPACE}:{PLUGIN_ACCOUNT}")
     account = client.get("v1", "ServiceAccount", PLUGIN_ACCOUNT, namespace=NAMESPACE)
     client.delete("v1", "ServiceAccount", PLUGIN_ACCOUNT, namespace=NAMESPACE)
@@ -397,7 +408,8 @@ def test_a_public_model_resolves_once_the_refused_token_is_dropped(operator: Ope
 def test_a_pod_can_leave_a_node_whose_cache_is_unavailable(
     operator: Operator, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    env, probe = operator.env, CacheRoot.probe
+    env = operator.env
+    probe = CacheRoot.probe
 
     def fail_on_node_a(root: CacheRoot, *args: Any, **kwargs: Any) -> Any:
         if root.trash.is_relative_to(operator.node.cache_root):

@@ -38,7 +38,8 @@ def test_the_defaults_are_the_documented_ones(monkeypatch: pytest.MonkeyPatch) -
     assert options.kubelet_dir == Path("/var/lib/kubelet")
     assert options.cache_root == Path("/var/lib/gpustack/models")
     assert options.csi_socket == Path("/var/lib/kubelet/plugins/model.csi.gpustack.ai/csi.sock")
-    assert (options.secure_port, options.peer_sync.port) == (32444, 0)
+    assert options.secure_port == 32444
+    assert options.peer_sync.port == 0
     assert options.peer_sync.token_file == Path("/var/run/secrets/gpustack-model-peer/token")
 
 
@@ -67,7 +68,8 @@ def test_the_registrar_recreates_its_socket_after_a_refusal(
     node: NodeHarness, registry: Path
 ) -> None:
     """A kubelet that started before the plugin finds a socket that it has not tried yet."""
-    registrar, stopping = Registrar(node.socket, registry), threading.Event()
+    registrar = Registrar(node.socket, registry)
+    stopping = threading.Event()
     thread = threading.Thread(target=registrar.run, args=(stopping,))
     thread.start()
     path = registry / "model.csi.gpustack.ai-reg.sock"

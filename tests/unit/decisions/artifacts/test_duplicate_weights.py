@@ -74,12 +74,14 @@ def follow_in_command(said, written):
 )
 def test_following_the_advice_leaves_out_the_copies_and_nothing_else(needed, copies, as_flags):
     """That saves what the warning says, keeps the user's own choice, and ends the warnings."""
-    kept, dropped = listing(f"config.json:0 {needed}"), listing(copies)
+    kept = listing(f"config.json:0 {needed}")
+    dropped = listing(copies)
     files = kept + dropped + listing("notes.md ignored.json not-allowed.json")
     written = Patterns(("[!n]*", "notes*"), ("*.md", "ignored.json"))
     said = describe(files, written, as_flags=as_flags)
     assert said.isprintable()
-    followed = (follow_in_command if as_flags else follow_in_artifact)(said, written)
+    follow = follow_in_command if as_flags else follow_in_artifact
+    followed = follow(said, written)
     assert followed.filter(files) == kept
     assert f"save {sum(one.size_bytes for one in dropped) >> 20}.0 MiB" in said
     assert not describe(files, followed)

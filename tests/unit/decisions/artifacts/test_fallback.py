@@ -59,8 +59,10 @@ def test_a_fallback_ends_when_the_hub_lists_the_same_digest() -> None:
     assert [ask(lifecycle, outcome) for outcome in (DOWN, DOWN, LISTING)] == [60, 60, 60]
     assert lifecycle.condition_summary == HEALTHY
     resolved = lifecycle.resolved
-    assert (resolved.digest_source, resolved.revision) == (DigestSource.HUB, COMMIT)
-    assert (resolved.file_count, resolved.size_bytes) == (10, 999)
+    assert resolved.digest_source == DigestSource.HUB
+    assert resolved.revision == COMMIT
+    assert resolved.file_count == 10
+    assert resolved.size_bytes == 999
     assert lifecycle.plan().wait_seconds == DAY
 
 
@@ -69,7 +71,8 @@ def test_an_air_gapped_artifact_stays_healthy_and_asks_rarely() -> None:
     lifecycle = fallen_back(ready=1)
     before = lifecycle.artifact.status
     waits = [ask(lifecycle, DOWN) for _ in range(40)]
-    assert (waits[0], waits[-1]) == (120, DAY)
+    assert waits[0] == 120
+    assert waits[-1] == DAY
     assert lifecycle.artifact.status == before
     assert lifecycle.condition_summary == HEALTHY
 
@@ -118,6 +121,7 @@ def test_a_waiting_pod_does_not_shorten_the_hubs_retry_after() -> None:
 
 def test_a_new_worker_retries_the_hub_at_once() -> None:
     lifecycle = fallen_back()
-    lifecycle.now, lifecycle.schedule = lifecycle.now + 30 * DAY, None
+    lifecycle.now = lifecycle.now + 30 * DAY
+    lifecycle.schedule = None
     assert ask(lifecycle, LISTING) == 0
     assert lifecycle.resolved.digest_source is DigestSource.HUB

@@ -145,5 +145,6 @@ def test_without_an_index_a_gap_is_a_guess(name, numbers, missing):
     """A series may count from 0, and does not matter unless it is selected."""
     paths = ["other.gguf", *map(name.format, numbers)]
     guessed = re.findall(r'may lack "([^"]+)"', describe_patterns(EVERYTHING, paths))
-    assert guessed == ([name.format(missing)] if missing else [])
+    expected = [name.format(missing)] if missing else []
+    assert guessed == expected
     assert not describe_patterns(Patterns(allow=("other.gguf",)), paths)

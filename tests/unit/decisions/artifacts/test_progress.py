@@ -15,7 +15,9 @@ DIGEST = "sha256:" + "12" * 32
 
 def artifact(source: dict[str, Any], **resolved: Any) -> ModelArtifact:
     """Return an artifact, which is unresolved unless a resolution is given."""
-    facts = {"resolvedTime": "2026-01-01T00:00:00Z", **resolved} if resolved else None
+    facts = None
+    if resolved:
+        facts = {"resolvedTime": "2026-01-01T00:00:00Z", **resolved}
     body = {
         "metadata": {"name": "m", "namespace": "n", "uid": "u"},
         "spec": {"source": source},
@@ -43,7 +45,9 @@ def entry(state: ModelState, size: int = 0, received: int = 0, reason: str = "")
 def test_an_artifact_without_progress_gives_the_reason(found: ModelArtifact) -> None:
     wire = measure(found, {}, {}).to_wire("n", "m", 0.0)
     assert wire["reason"] == no_progress_reason(found) != ""
-    assert (wire["ready"], wire["downloadingBytes"], wire["manifestDigest"]) == (0, 0, "")
+    assert wire["ready"] == 0
+    assert wire["downloadingBytes"] == 0
+    assert wire["manifestDigest"] == ""
     assert "downloadingPercent" not in wire
 
 
@@ -58,8 +62,12 @@ def test_counts_by_state_and_reason() -> None:
     }
     found = artifact(HUB, manifestDigest=DIGEST, sizeBytes=1000)
     wire = measure(found, entries, {"b": 500, "z": 1}).to_wire("n", "m", 0.0)
-    assert (wire["ready"], wire["downloading"], wire["failed"], wire["live"]) == (1, 2, 2, 1)
-    assert (wire["downloadingPercent"], wire["downloadingBytes"]) == (99, 2999)
+    assert wire["ready"] == 1
+    assert wire["downloading"] == 2
+    assert wire["failed"] == 2
+    assert wire["live"] == 1
+    assert wire["downloadingPercent"] == 99
+    assert wire["downloadingBytes"] == 2999
     assert [each["reason"] for each in wire["failureReasons"]] == [
         "AccessDenied",
         "SourceUnavailable",
@@ -71,6 +79,8 @@ def test_a_size_may_come_from_the_nodes() -> None:
     """An expected digest has no size; progress is 0% until a node reports one."""
     found = artifact(HUB, manifestDigest=DIGEST)
     unknown = measure(found, {"a": entry(ModelState.DOWNLOADING, received=5)}, {})
-    assert (unknown.size_bytes, unknown.percent) == (0, 0)
+    assert unknown.size_bytes == 0
+    assert unknown.percent == 0
     known = measure(found, {"a": entry(ModelState.DOWNLOADING, 10, 5)}, {})
-    assert (known.size_bytes, known.percent) == (10, 50)
+    assert known.size_bytes == 10
+    assert known.percent == 50

@@ -79,11 +79,14 @@ def test_a_refusal_is_asked_about_less_often_as_it_ages(source: dict, way: str) 
     if way != "never resolved":
         lifecycle.conclude(LISTING)
     gone = StepFailure(ResolutionReason.REVISION_NOT_FOUND, "gone")
-    answers, delays = cycle([DENIED, DENIED, gone if way == "changing reasons" else DENIED]), []
+    third = gone if way == "changing reasons" else DENIED
+    answers = cycle([DENIED, DENIED, third])
+    delays = []
     for _ in range(50):
         delays.append(lifecycle.conclude(next(answers)).requeue_seconds or 0)
         lifecycle.now += delays[-1]
-    assert (delays[:10], delays[40:]) == ([60] * 10, [600] * 10)
+    assert delays[:10] == [60] * 10
+    assert delays[40:] == [600] * 10
     lifecycle.conclude(LISTING)
     assert lifecycle.condition_summary == HEALTHY
 

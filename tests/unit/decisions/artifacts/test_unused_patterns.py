@@ -54,7 +54,8 @@ def test_an_unmatched_pattern_is_reported_with_any_suggestion(pattern: str, cure
     ):
         expected = describe_unused(patterns, FILES)
         assert f" in {listed} matches no file" in expected
-        assert expected.endswith(f" {cure}" if cure else "matches no file")
+        ending = f" {cure}" if cure else "matches no file"
+        assert expected.endswith(ending)
 
 
 @pytest.mark.parametrize(

@@ -30,7 +30,8 @@ def test_a_huge_failure_count_backs_off_for_an_hour() -> None:
 def test_a_failure_increases_the_backoff(reason: FailureReason) -> None:
     """The second failure in a row waits two minutes, and holds until exactly then."""
     decided = backoff_after(reason, 1, now=1000.0)
-    assert (decided.failures, decided.retry_at) == (2, 1120.0)
+    assert decided.failures == 2
+    assert decided.retry_at == 1120.0
     assert is_backing_off(reason, decided, 1119.9)
     assert not is_backing_off(reason, decided, 1120.0)
 
@@ -38,7 +39,8 @@ def test_a_failure_increases_the_backoff(reason: FailureReason) -> None:
 @pytest.mark.parametrize("reason", [FailureReason.INVALID_REQUEST, FailureReason.CANCELED])
 def test_invalid_configuration_and_cancellation_cause_no_backoff(reason: FailureReason) -> None:
     decided = backoff_after(reason, 3, now=1000.0)
-    assert (decided.failures, decided.retry_at) == (3, 1000.0)
+    assert decided.failures == 3
+    assert decided.retry_at == 1000.0
     assert not is_backing_off(reason, Backoff(4, 2000.0), 1000.0)
 
 

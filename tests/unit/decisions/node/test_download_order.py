@@ -22,5 +22,5 @@ from gpustack_delivery.decisions.node.download_order import next_namespace
     ],
 )
 def test_each_namespace_gets_its_share(running: str, waiting: str, expected: str | None) -> None:
-    """A free slot goes to the namespace with the fewest downloads. One below its share needs none."""
+    """The namespace with the fewest downloads starts, even without a slot if below its share."""
     assert next_namespace(Counter(running), waiting, 4) == expected

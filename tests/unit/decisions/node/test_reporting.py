@@ -123,7 +123,8 @@ def test_a_full_cache_with_nothing_to_remove_sets_capacity_low() -> None:
     status = content(facts(nothing_to_remove=True), (), now=NOW)
     low = find(status.conditions, "CapacityLow")
     assert low is not None
-    assert (low.status, low.reason) == ("True", "NothingToRemove")
+    assert low.status == "True"
+    assert low.reason == "NothingToRemove"
 
 
 @pytest.mark.parametrize("reason", list(FailureReason))

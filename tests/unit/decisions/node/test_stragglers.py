@@ -39,7 +39,8 @@ def test_which_request_straggles_among_fast_ones(
 def test_a_request_is_kept_if_it_ends_before_a_distant_source_would_answer() -> None:
     baseline = Baseline()
     baseline.ended.append(Ended(FAST, latency_seconds=20, others=1))
-    pace, window = measured([17_000] * 90), baseline.window_seconds(0)
+    pace = measured([17_000] * 90)
+    window = baseline.window_seconds(0)
     assert not is_straggler(pace, FAST, window, missing_bytes=17_000 * 15)
     assert is_straggler(pace, FAST, window, missing_bytes=17_000 * 150)
 
@@ -47,7 +48,8 @@ def test_a_request_is_kept_if_it_ends_before_a_distant_source_would_answer() -> 
 def test_exactly_the_bad_connections_straggle_however_fast_the_source_was() -> None:
     for seed in range(200):
         rng = random.Random(seed)  # noqa: S311 - repeats a failure by its seed
-        streams, speed = rng.randint(2, 16), FAST / 10 ** rng.uniform(0, 3)
+        streams = rng.randint(2, 16)
+        speed = FAST / 10 ** rng.uniform(0, 3)
         bad = rng.randint(0, streams // 2)
         speeds = [speed / 50] * bad + [speed] * (streams - bad)
         paces = [measured([int(one * rng.uniform(0.5, 2)) for _ in range(9)]) for one in speeds]

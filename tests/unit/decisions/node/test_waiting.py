@@ -8,7 +8,8 @@ import pytest
 
 from gpustack_delivery.decisions.node.waiting import CALL_SECONDS, WaitingCall
 
-FIRST_PAUSE, LONGEST_PAUSE = 0.5, 122.0
+FIRST_PAUSE = 0.5
+LONGEST_PAUSE = 122.0
 DURATIONS = [*range(1, 1800, 7), *range(1800, 10_800, 101)]
 
 
@@ -18,13 +19,16 @@ def calls(download_seconds: float, *, known: bool = True) -> tuple[float, list[f
     Returns:
         The delay from the download's end to the mount, and the duration of each call.
     """
-    now, pause = 0.0, FIRST_PAUSE
+    now = 0.0
+    pause = FIRST_PAUSE
     lengths: list[float] = []
     while True:
         now += pause
         if now >= download_seconds:
             return now - download_seconds, lengths
-        began, call = now, WaitingCall(CALL_SECONDS, pause if known or lengths else inf)
+        began = now
+        last_pause = pause if known or lengths else inf
+        call = WaitingCall(CALL_SECONDS, last_pause)
         while (left := call.seconds_left(now - began, download_seconds - now)) > 1e-6:
             now += min(left, 5)
             if now >= download_seconds:
@@ -56,7 +60,8 @@ def test_a_call_goes_on_if_the_end_would_fall_into_the_backoff() -> None:
 def test_without_a_known_speed_a_call_takes_half_a_minute() -> None:
     """A call that has already waited longer returns at once."""
     call = WaitingCall(CALL_SECONDS, 1)
-    assert (call.seconds_left(0, None), call.seconds_left(31, None)) == (30, -1)
+    assert call.seconds_left(0, None) == 30
+    assert call.seconds_left(31, None) == (-1)
 
 
 def test_a_call_ends_before_its_deadline() -> None:
@@ -76,6 +81,6 @@ def test_a_caller_with_a_short_timeout_does_not_wait() -> None:
 
 @pytest.mark.parametrize("pause", [0.5, 1, 2, 4])
 def test_no_call_is_shortened_while_the_backoff_is_short(pause: float) -> None:
-    """Early estimates are poor where downloads share a link, and each response doubles the pause."""
+    """Early estimates are poor on a shared link, and each response doubles the pause."""
     call = WaitingCall(CALL_SECONDS, pause)
     assert min(call.seconds_left(0, needed) for needed in DURATIONS) == 30
