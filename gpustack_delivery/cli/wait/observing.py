@@ -178,16 +178,17 @@ class Poller:
             stage = Stage.FAILED if unmountable.final else Stage.WAITING
             return Observation(name, stage, f"{unmountable.why}; {unmountable.remedy}")
         volumes = list(used_model_volumes(pod))
+        artifacts_match = False
         with suppress(Forbidden):
             obstacle = next(filter(None, map(self._obstacle, volumes)), None)
             if obstacle:
                 return Observation(name, obstacle.stage, obstacle.text)
+            artifacts_match = True
         seen = self._measured(name, state, [volume.artifact for volume in volumes])
-        # A warning about the ModelArtifact is out of date, or `_obstacle` would have returned it
-        # above.
-        warning = self._last_warning(pod)
-        if warning and not warning.startswith("the ModelArtifact"):
-            return replace(seen, text=warning)
+        warning = MountEvent.of(self._last_warning(pod))
+        is_outdated = warning.refuses_artifact and artifacts_match
+        if warning.why and not (warning.is_progress or is_outdated):
+            return replace(seen, text=warning.why)
         node = pod["spec"].get("nodeName")
         if seen.total_bytes and node:
             return replace(seen, text=f"downloading to {node}")
@@ -216,13 +217,11 @@ class Poller:
         return Readiness(state.stage, f"artifact {name}: {state.text}")
 
     def _last_warning(self, pod: Json) -> str:
-        """Return the Pod's last warning Event, unless it only reports the download's progress."""
+        """Return the message of the Pod's last warning Event, or ""."""
         about = f"involvedObject.uid={pod['metadata']['uid']},type=Warning,reason!=FailedScheduling"
         with suppress(Forbidden):
             events = list_all(self._kube, EVENTS, self._namespace, field_selector=about)
-            said = MountEvent.of(last_message(events))
-            if not said.is_progress:
-                return said.why
+            return last_message(events)
         return ""
 
     def _measured(self, name: str, state: Readiness, artifacts: Sequence[str]) -> Observation:

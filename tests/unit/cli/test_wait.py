@@ -15,9 +15,12 @@ from gpustack_delivery.__main__ import main
 from gpustack_delivery.cli import wait
 from gpustack_delivery.cli.commands import load
 from gpustack_delivery.cli.wait.display import open_display
-from gpustack_delivery.cli.wait.observing import Observation
+from gpustack_delivery.cli.wait.observing import Observation, Poller, Target
 from gpustack_delivery.decisions.readiness import Stage
+from gpustack_delivery.errors import Forbidden
+from gpustack_delivery.vocabulary.resources import DRIVER_NAME, EVENTS, MODEL_ARTIFACTS, PODS
 from tests.unit.cli.team import add_pod, add_prefetch, tenant
+from tests.unit.emulated_kube import EmulatedKube
 from tests.unit.installed.installation import API, Installation, installed
 
 
@@ -136,3 +139,49 @@ def test_progress_shows_the_speed_and_the_time_left(
         assert "━" in out.getvalue()
     else:
         assert out.getvalue().count("\n") == 2
+
+
+def text_after_refusal(kube: EmulatedKube, refusal: str) -> str:
+    """Return what `wait` shows for a Pod whose artifact has resolved since a refused mount."""
+    status = {
+        "resolved": {"manifestDigest": "sha256:" + "0" * 64},
+        "conditions": [{"type": "Resolved", "status": "True"}],
+    }
+    metadata = {"name": "tiny", "namespace": "team-a"}
+    source = {"huggingFace": {"repository": "acme/tiny"}}
+    kube.put(MODEL_ARTIFACTS, {"metadata": metadata, "spec": {"source": source}, "status": status})
+    csi = {"driver": DRIVER_NAME, "volumeAttributes": {"artifactName": "tiny"}}
+    spec = {
+        "nodeName": "node-a",
+        "containers": [{"name": "main", "volumeMounts": [{"name": "model"}]}],
+        "volumes": [{"name": "model", "csi": csi}],
+    }
+    pod = kube.put(PODS, {"metadata": metadata, "spec": spec})
+    event = {
+        "metadata": metadata,
+        "involvedObject": {"uid": pod["metadata"]["uid"]},
+        "type": "Warning",
+        "reason": "FailedMount",
+        "message": f"rpc error: code = PermissionDenied desc = {refusal}",
+    }
+    kube.put(EVENTS, event)
+    (seen,) = Poller(kube, "team-a", [Target(PODS, "tiny")], "", 0).observe()
+    return seen.text
+
+
+REFUSALS = [
+    "the ModelArtifact must be Resolved=True",
+    "a ModelArtifact named by the artifact attribute must exist",
+]
+
+
+@pytest.mark.parametrize("refusal", REFUSALS)
+def test_an_outdated_refusal_is_not_shown(refusal: str) -> None:
+    assert text_after_refusal(EmulatedKube(), refusal) == "starting on node-a"
+
+
+@pytest.mark.parametrize("refusal", REFUSALS)
+def test_a_refusal_is_shown_to_a_user_who_may_not_read_artifacts(refusal: str) -> None:
+    kube = EmulatedKube()
+    kube.failing["get modelartifacts"] = Forbidden("forbidden", code=403)
+    assert text_after_refusal(kube, refusal) == refusal
