@@ -230,7 +230,7 @@ def test_replacing_a_broken_csi_driver_loses_no_model(operator: Operator) -> Non
     assert operator.new_pod_gets() == operator.env.files(operator.serving) == FILES
 
 
-def test_a_held_artifact_is_released_without_stopping_its_deployment(operator: Operator) -> None:
+def test_a_held_artifact_is_released_by_switching_its_deployment(operator: Operator) -> None:
     env = operator.env
     client = operator.client
     template = {"spec": {"containers": [{"name": "main", "image": "x"}]}}

@@ -30,7 +30,7 @@ def measured(gains: list[int], *, seconds: float = 1, excused: float = 0) -> Pac
         pytest.param(measured([0] * 2, seconds=10), FAST, False, id="the process did not run"),
     ],
 )
-def test_which_request_straggles_among_fast_ones(
+def test_only_a_far_slower_request_counts_as_a_straggler(
     pace: Pace, missing: int, *, expected: bool
 ) -> None:
     assert is_straggler(pace, FAST, 5, missing) is expected
