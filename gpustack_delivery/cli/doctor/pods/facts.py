@@ -31,7 +31,7 @@ def has_ended(pod: Json) -> bool:
 
 def condition(pod: Json, kind: str) -> Json:
     """Return a Pod's condition of a type, or `{}`."""
-    conditions = (pod.get("status") or {}).get("conditions") or ()
+    conditions: list[Json] = (pod.get("status") or {}).get("conditions") or []
     for one in conditions:
         if one["type"] == kind:
             return one
