@@ -141,7 +141,8 @@ class AttemptFault(Fault):
 
     def of_file(self, path: str) -> Self:
         """Name the file, for the log and the source's owner, and return the fault."""
-        self.path, self.detail = path, f"path={path!r} {self.detail}".rstrip()
+        self.path = path
+        self.detail = f"path={path!r} {self.detail}".rstrip()
         return self
 
 
@@ -178,7 +179,9 @@ class HubFault(Fault):
 
     def with_host(self) -> str:
         """Return the message with the host, for a reader who owns the source."""
-        return f"asking {self.host}: {self}" if self.host else str(self)
+        if self.host:
+            return f"asking {self.host}: {self}"
+        return str(self)
 
     def __init__(
         self,
@@ -200,7 +203,7 @@ class HostFault(Fault):
 
 
 class RestartNeeded(HostFault):
-    """The container's mount of a directory is stale, and only a new container can fix that."""
+    """The container's mount of a folder is stale, and only a new container can fix that."""
 
 
 class ConfigurationFault(Fault):

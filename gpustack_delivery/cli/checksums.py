@@ -73,8 +73,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(args: argparse.Namespace) -> int:
     """Print a line for each file."""
     found = read_source_url(args.source, args.endpoint, os.environ)
-    if found is None and "://" in args.source and (problem := unserved_problem(args.source)):
-        raise ConfigurationFault(f"the source {problem}")
+    if found is None and "://" in args.source:
+        problem = unserved_problem(args.source)
+        if problem:
+            raise ConfigurationFault(f"the source {problem}")
     if found is None and (args.endpoint or args.ca_file):
         flag = "--endpoint" if args.endpoint else "--ca-file"
         raise ConfigurationFault(f"{flag} is for s3://BUCKET/PREFIX, not for a folder")
@@ -87,10 +89,10 @@ def run(args: argparse.Namespace) -> int:
     else:
         raise ConfigurationFault(f"{args.source!r} needs no checksums: a registry has them")
     if not digests:
-        raise ConfigurationFault(
-            f"{args.source!r} holds no file"
-            + (" that the patterns keep" if patterns != Patterns() else "")
-        )
+        message = f"{args.source!r} holds no file"
+        if patterns != Patterns():
+            message += " that the patterns keep"
+        raise ConfigurationFault(message)
     sys.stdout.buffer.write(write_checksums(digests).encode())
     return 0
 
@@ -100,7 +102,8 @@ def _of_folder(folder: Path, patterns: Patterns) -> dict[str, str]:
         raise ConfigurationFault(f"{str(folder)!r} is neither a folder nor s3://BUCKET/PREFIX")
     with as_host_fault(f"{str(folder)!r} cannot be read"):
         check_folder(folder)
-    listed, sizes = list_folder(folder, HubKind.S3, patterns), {}
+    listed = list_folder(folder, HubKind.S3, patterns)
+    sizes = {}
     of_clients = HubKind.S3.record.client_files
     skipped = [f"{one}/" for one in of_clients if lexists(folder / one, if_unknown=True)]
     for path in _select(listed, skipped, patterns):
@@ -110,11 +113,13 @@ def _of_folder(folder: Path, patterns: Patterns) -> dict[str, str]:
             if read_pointer(folder / path):
                 raise ConfigurationFault(f"{path!r} is only a Git LFS pointer: run `git lfs pull`")
             sizes[path] = (folder / path).stat().st_size
-    if links := [path for path in sizes if is_symlink(folder / path)]:
+    links = [path for path in sizes if is_symlink(folder / path)]
+    if links:
         warn(f"the upload must follow the symbolic links {name_some(links)}, as --copy-links")
-    if programs := [
+    programs = [
         path for path in sizes if path.endswith(".sh") and os.access(folder / path, os.X_OK)
-    ]:
+    ]
+    if programs:
         warn(f"no mounted file is executable, so neither is {name_some(programs)}")
     warn(describe_omitted(dict.fromkeys(_empty_folders(folder), Omission.EMPTY_FOLDER)))
 
@@ -139,23 +144,25 @@ def _of_bucket(found: UrlSource, ca_pem: str, patterns: Patterns) -> dict[str, s
     with closing(Http(ca_pem=ca_pem, slow_servers=SlowServers(patient=True))) as http:
         bucket = Buckets(found.access.s3_endpoints, http).open(found.source.repository, found.token)
         objects, omitted = bucket.listing(lambda _path: True, patterns)
-        if not objects and (hint := bucket.object_hint()):
-            raise ConfigurationFault(hint)
+        if not objects:
+            hint = bucket.object_hint()
+            if hint:
+                raise ConfigurationFault(hint)
         warn(describe_omitted(omitted))
         skipped = {path for path in objects if is_client_file(path, HubKind.S3)}
         paths = _select([path for path in objects if path not in skipped], skipped, patterns)
         sizes = {path: objects[path].size_bytes for path in paths}
         digests = _hash_all(sizes, lambda path: bucket.read(path, objects[path]), patterns)
         # Compare only the selected files, because a training job may still be writing the others.
-        if bucket.objects(patterns.keeps) != {
-            p: o for p, o in objects.items() if patterns.keeps(p)
-        }:
+        before = {path: one for path, one in objects.items() if patterns.keeps(path)}
+        if bucket.objects(patterns.keeps) != before:
             raise HostFault("the folder changed while it was read; wait until its upload has ended")
     return digests
 
 
 def _select(paths: Sequence[str], skipped: Iterable[str], patterns: Patterns) -> list[str]:
-    if names := name_some(path for path in skipped if patterns.keeps(path)):
+    names = name_some(path for path in skipped if patterns.keeps(path))
+    if names:
         warn(f"left out, because a download or upload tool created them: {names}")
     warn(describe_patterns(patterns, paths))
     return [path for path in paths if patterns.keeps(path) and path not in CHECKSUM_FILES]
@@ -169,11 +176,15 @@ def _hash_all(
     entries = [ManifestEntry(path, size, f"sha256:{0:064}") for path, size in sizes.items()]
     total_bytes = Manifest.of(entries).size_bytes  # checks the names too
     warn(describe_contents(entries, ()))
-    # Each piece is copied at once, because the next one may reuse its buffer.
-    warn(
-        describe_missing_shards(entries, patterns, lambda one: b"".join(map(bytes, read(one.path))))
-    )
-    lock, ended, done_bytes = threading.Lock(), threading.Event(), 0
+
+    def read_whole(entry: ManifestEntry) -> bytes:
+        # Each piece is copied at once, because the next one may reuse its buffer.
+        return b"".join(map(bytes, read(entry.path)))
+
+    warn(describe_missing_shards(entries, patterns, read_whole))
+    lock = threading.Lock()
+    ended = threading.Event()
+    done_bytes = 0
 
     def hash_one(path: str) -> str:
         nonlocal done_bytes
@@ -195,6 +206,5 @@ def _hash_all(
             raise
 
     with Progress("hashing") as progress:
-        return dict(
-            zip(sizes, in_parallel(hash_or_end, sizes, threads=_FILES_AT_ONCE), strict=True)
-        )
+        digests = in_parallel(hash_or_end, sizes, threads=_FILES_AT_ONCE)
+        return dict(zip(sizes, digests, strict=True))

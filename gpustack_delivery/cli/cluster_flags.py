@@ -38,8 +38,10 @@ def open_cluster(args: argparse.Namespace) -> tuple[KubeClient, str]:
     Raises:
         ConfigurationFault: a flag or the kubeconfig cannot be used.
     """
-    if args.namespace is not None and (problem := object_name_problem(args.namespace)):
-        raise ConfigurationFault(f"--namespace {problem}")
+    if args.namespace is not None:
+        problem = object_name_problem(args.namespace)
+        if problem:
+            raise ConfigurationFault(f"--namespace {problem}")
     kubeconfig = kubeconfig_of(args)
     if args.context and not kubeconfig:
         raise ConfigurationFault("--context needs a kubeconfig: name one with --kubeconfig")
@@ -49,7 +51,8 @@ def open_cluster(args: argparse.Namespace) -> tuple[KubeClient, str]:
 
 def kubeconfig_of(args: argparse.Namespace) -> str:
     """Return the kubeconfig's path; "" means the Pod's service account."""
-    if named := args.kubeconfig or os.environ.get("KUBECONFIG", ""):
+    named = args.kubeconfig or os.environ.get("KUBECONFIG", "")
+    if named:
         return named
     home = Path.home() / ".kube" / "config"
     if exists(SERVICE_ACCOUNT, if_unknown=False) or not exists(home, if_unknown=True):

@@ -81,12 +81,14 @@ def run(args: argparse.Namespace) -> int:
     Raises:
         ConfigurationFault: a flag is missing, or the cache or the node's store cannot be read.
     """
-    if args.dry_run + bool(args.remove) + (args.remove_partials is not None) != 1:
+    actions = [args.dry_run, bool(args.remove), args.remove_partials is not None]
+    if actions.count(True) != 1:
         raise ConfigurationFault(
             "give either --dry-run, to preview the plugin's collection, or --remove DIGEST, or "
             "--remove-partials"
         )
-    path, disk = Path(args.cache_root), KernelDisk()
+    path = Path(args.cache_root)
+    disk = KernelDisk()
     published_digests(path)  # raises unless it is a readable cache of this layout
     if args.remove:
         return _remove_trees(path, args)
@@ -151,12 +153,14 @@ def _watermarks_and_pins(args: argparse.Namespace, disk: Disk) -> tuple[Watermar
         raise ConfigurationFault("name the Node with --node-name, or both --high and --low")
     spec = _node_spec(args)
     found = effective_watermarks(spec, disk, Path(args.kubelet_dir), Path(args.cache_root))
-    high, low = args.high or found.high_percent, args.low or found.low_percent
+    high = args.high or found.high_percent
+    low = args.low or found.low_percent
     return _checked(high, low), frozenset(spec.pinned)
 
 
 def _node_spec(args: argparse.Namespace) -> NodeStoreSpec:
-    if problem := object_name_problem(args.node_name):
+    problem = object_name_problem(args.node_name)
+    if problem:
         raise ConfigurationFault(f"--node-name {problem}: {args.node_name!r}")
     kube = connect(kubeconfig_of(args))
     try:
@@ -175,14 +179,19 @@ def _checked(high: int, low: int) -> Watermarks:
 
 def _show_verdicts(verdicts: Sequence[Verdict]) -> None:
     for verdict in verdicts:
-        action = "remove" if verdict.removed else "keep  "
-        size = format_size(verdict.freed_bytes if verdict.removed else verdict.size_bytes)
+        if verdict.removed:
+            action = "remove"
+            size = format_size(verdict.freed_bytes)
+        else:
+            action = "keep  "
+            size = format_size(verdict.size_bytes)
         say(f"{action} {verdict.digest} {verdict.kind}, {size}: {verdict.reason}")
 
 
 def _show_text(verdicts: Sequence[Verdict], inputs: CollectionInputs) -> None:
     _show_verdicts(verdicts)
-    usage, marks = inputs.usage, inputs.watermarks
+    usage = inputs.usage
+    marks = inputs.watermarks
     used = usage.used_bytes * 100 / usage.total_bytes
     freed = format_size(sum(verdict.freed_bytes for verdict in verdicts))
     count = sum(verdict.removed for verdict in verdicts)

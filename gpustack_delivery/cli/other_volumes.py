@@ -31,7 +31,7 @@ _CLASSES: Final = Resource(
 
 
 @dataclass(frozen=True, slots=True)
-class Misfit:
+class UnmountableVolume:
     """Why a volume cannot mount, and what to do about it.
 
     `artifact` is the ModelArtifact that the volume was meant for, or "" if that is unknown. `final`
@@ -45,7 +45,7 @@ class Misfit:
 
 
 class OtherVolumes:
-    """Finds misfits, reading each object once; objects that the caller may not read are skipped."""
+    """Finds volumes that cannot mount. It caches objects, and skips those that it may not read."""
 
     def __init__(self, kube: Kube) -> None:
         self._kube = kube
@@ -55,15 +55,19 @@ class OtherVolumes:
         """Clear the cached claims, so that they are read again."""
         self._claim.cache_clear()
 
-    def of(self, pod: Json) -> Iterator[Misfit]:
-        """Yield the misfits among the volumes of a Pod that is still waiting for them."""
+    def of(self, pod: Json) -> Iterator[UnmountableVolume]:
+        """Yield the volumes that cannot mount, for a Pod that is still waiting for them."""
         for volume in pod["spec"].get("volumes") or ():
             with suppress(Forbidden):
-                if misfit := _other_driver(volume) or self._of_claim(pod["metadata"], volume):
-                    yield misfit
+                unmountable = _other_driver(volume) or self._of_claim(pod["metadata"], volume)
+                if unmountable:
+                    yield unmountable
 
-    def _of_claim(self, pod: Json, volume: Json) -> Misfit | None:
-        name = f"{pod['name']}-{volume['name']}" if "ephemeral" in volume else claim_name(volume)
+    def _of_claim(self, pod: Json, volume: Json) -> UnmountableVolume | None:
+        if "ephemeral" in volume:
+            name = f"{pod['name']}-{volume['name']}"
+        else:
+            name = claim_name(volume)
         meant = claimed(volume)
         if not (name and (meant or self._volumes or self._classes)):
             return None
@@ -73,17 +77,21 @@ class OtherVolumes:
             remedy = "with podWebhook.claims=true and its webhook registered, recreate the Pod"
             if pod["namespace"] in {"kube-system", "kube-node-lease"}:
                 remedy = "the webhook skips this namespace, so give the Pod the inline volume"
-            return Misfit(meant.artifact, why, remedy) if meant else None
+            if not meant:
+                return None
+            return UnmountableVolume(meant.artifact, why, remedy)
         spec = claim["spec"]
-        if found := self._volumes.get(spec.get("volumeName", "")):
+        found = self._volumes.get(spec.get("volumeName", ""))
+        if found:
             wanted = read_attributes(found["spec"]["csi"].get("volumeAttributes") or {})
             what = f"the PersistentVolume {spec['volumeName']}"
         elif spec.get("storageClassName") in self._classes:
-            wanted, what = VolumeAttributes(""), f"the StorageClass {spec['storageClassName']}"
+            wanted = VolumeAttributes("")
+            what = f"the StorageClass {spec['storageClassName']}"
         else:
             return None
         why = f"the claim {name} has {what}, but our driver mounts only inline volumes"
-        return Misfit(wanted.artifact, why, _replace_claim(wanted), final=True)
+        return UnmountableVolume(wanted.artifact, why, _replace_claim(wanted), final=True)
 
     @cached_property
     def _volumes(self) -> dict[str, Json]:
@@ -109,11 +117,12 @@ def _replace_claim(wanted: VolumeAttributes) -> str:
     )
 
 
-def _other_driver(volume: Json) -> Misfit | None:
+def _other_driver(volume: Json) -> UnmountableVolume | None:
     source = volume.get("csi") or {}
-    driver, attributes = source.get("driver", DRIVER_NAME), source.get("volumeAttributes") or {}
+    driver = source.get("driver", DRIVER_NAME)
+    attributes = source.get("volumeAttributes") or {}
     if driver == DRIVER_NAME or not (ATTRIBUTE_NAME in attributes or "gpustack" in driver.lower()):
         return None
     why = f"the volume {volume['name']} names the driver {driver}"
     remedy = f"recreate the Pod with driver: {DRIVER_NAME}"
-    return Misfit(read_attributes(attributes).artifact, why, remedy)
+    return UnmountableVolume(read_attributes(attributes).artifact, why, remedy)

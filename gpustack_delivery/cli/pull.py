@@ -138,8 +138,11 @@ def run(args: argparse.Namespace) -> int:
             waiting = partial(download.show, Stage.WAITING, "waiting for another pull")
             fill = partial(download.fill, manifest)
             filler = Filler(workers, fill, waiting, request, args.overwrite)
-            (fill_medium if args.medium else fill_folder)(folder, manifest, filler)
-            if commit and (args.expected_digest or args.source.lower().endswith(f"@{commit}")):
+            if args.medium:
+                fill_medium(folder, manifest, filler)
+            else:
+                fill_folder(folder, manifest, filler)
+            if commit and (args.expected_digest or _names_commit(args.source, commit)):
                 remember(folder, request, commit, manifest, workers)
             download.show(Stage.READY, download.summary(manifest))
     except HubFault:
@@ -149,10 +152,7 @@ def run(args: argparse.Namespace) -> int:
     except DiskFault as fault:
         raise _unwritable(folder, fault) from fault
     except AttemptFault as fault:
-        detail = f" ({fault.detail})" if fault.detail else ""
-        sent = source.sent if fault.reason is FailureReason.ACCESS_DENIED else ""
-        why = with_remedy(f"{fault}{detail}{sent}", fault.cause, OF_COMMAND)
-        raise HostFault(f"{why}; what has arrived is kept for the next run") from fault
+        raise _download_failed(fault, source.sent) from fault
     except HostFault as fault:
         if isinstance(fault.__cause__, OSError):  # a failed sync, whose message speaks of a node
             raise _unwritable(folder, fault) from fault
@@ -163,6 +163,20 @@ def run(args: argparse.Namespace) -> int:
         warn(f"downloaded {download.not_reused}")
     print_manifest(manifest, args, revision=commit)
     return 0
+
+
+def _names_commit(source: str, commit: str) -> bool:
+    return source.lower().endswith(f"@{commit}")
+
+
+def _download_failed(fault: AttemptFault, credential_note: str) -> HostFault:
+    why = str(fault)
+    if fault.detail:
+        why += f" ({fault.detail})"
+    if fault.reason is FailureReason.ACCESS_DENIED:
+        why += credential_note
+    why = with_remedy(why, fault.cause, OF_COMMAND)
+    return HostFault(f"{why}; what has arrived is kept for the next run")
 
 
 class _RequestedSource:
@@ -188,7 +202,9 @@ class _RequestedSource:
                 raise
             self._listed = revision, select(self._args, revision.entries, revision.paths)
             self.sent = revision.sent
-        if digest not in {None, (found := self._listed[1].digest)}:
+        _, manifest = self._listed
+        found = manifest.digest
+        if digest is not None and digest != found:
             raise HostFault(f"the files of {self._args.source} have an unexpected digest, {found}")
         return self._listed
 
@@ -203,20 +219,25 @@ def _choose_files(
     the folder of `--reuse`.
     """
     digest = args.expected_digest
-    if known := recall(folder, request):
+    known = recall(folder, request)
+    if known:
         commit, manifest = known
-        if digest == manifest.digest or (not digest and args.source.lower().endswith(f"@{commit}")):
+        if digest == manifest.digest or (not digest and _names_commit(args.source, commit)):
             return known
     try:
         revision, manifest = source.listing(digest)
     except HubFault as fault:
-        unavailable = fault.reason is ResolutionReason.SOURCE_UNAVAILABLE
-        if digest and unavailable and (found := _folder_manifest(folder, digest, args)):
-            return "", found
-        # Whatever the failure: inside an air gap, a mirror that lacks the model may answer.
-        if digest and args.reuse and (found := _reused_manifest(Path(args.reuse), digest, args)):
-            return "", found
-        raise
+        if not digest:
+            raise
+        found = None
+        if fault.reason is ResolutionReason.SOURCE_UNAVAILABLE:
+            found = _folder_manifest(folder, digest, args)
+        # `--reuse` applies after any failure, because an air gap's mirror may refuse the model.
+        if found is None and args.reuse:
+            found = _reused_manifest(Path(args.reuse), digest, args)
+        if found is None:
+            raise
+        return "", found
     return revision.commit, manifest
 
 
@@ -226,13 +247,15 @@ def _folder_manifest(folder: Path, digest: str, args: argparse.Namespace) -> Man
         return read_listing(folder / hex_of(digest), digest)
     with suppress(DeliveryError):
         manifest = Manifest.of(read_folder(folder, patterns_of(args), hub_kind(args)))
-        return manifest if manifest.digest == digest else None
+        if manifest.digest == digest:
+            return manifest
     return None
 
 
 def _reused_manifest(reused: Path, digest: str, args: argparse.Namespace) -> Manifest | None:
     """Return the manifest of the folder of `--reuse` if it has the digest, or else say why not."""
-    kind, problem = hub_kind(args), f"{reused} cannot take the source's place"
+    kind = hub_kind(args)
+    problem = f"{reused} cannot take the source's place"
     try:
         with Progress("hashing") as progress:
             entries = read_folder(reused, patterns_of(args), kind, on_progress=progress.show)
@@ -265,9 +288,13 @@ class _Download:
         workers: Workers,
         display: Display | None,
     ) -> None:
-        self._args, self._source, self._display = args, source, display
-        self._clock, self._hashing = workers.clock, workers.hashing
-        self._received_bytes, self._seconds = 0, 0.0
+        self._args = args
+        self._source = source
+        self._display = display
+        self._clock = workers.clock
+        self._hashing = workers.hashing
+        self._received_bytes = 0
+        self._seconds = 0.0
         self.not_reused = ""
         self._delay = ""
 
@@ -277,7 +304,8 @@ class _Download:
         if ingest.complete():
             return
         revision, _ = self._source.listing(manifest.digest)
-        began, total_bytes = self._clock.monotonic(), ingest.manifest.size_bytes
+        began = self._clock.monotonic()
+        total_bytes = ingest.manifest.size_bytes
         scheduler = Scheduler(
             self._clock,
             concurrency=self._args.concurrency,
@@ -297,16 +325,21 @@ class _Download:
         self._seconds = self._clock.monotonic() - began
 
     def _copy_from(self, folder: Path, ingest: Ingest) -> None:
-        text, total_bytes = f"copying from {folder}", ingest.manifest.size_bytes
+        text = f"copying from {folder}"
+        total_bytes = ingest.manifest.size_bytes
         show_at = self._clock.monotonic()
         for entry in ingest.missing():
             with suppress(OSError):  # a file that cannot be read is downloaded
                 if is_file(folder / entry.path):
-                    if (now := self._clock.monotonic()) >= show_at:
+                    now = self._clock.monotonic()
+                    if now >= show_at:
                         show_at = now + _SHOW_SECONDS
                         self.show(Stage.WAITING, text, ingest.held_bytes(), total_bytes)
                     copy_if_matching(folder / entry.path, entry, ingest, self._hashing)
-        if self._args.reuse and (names := name_some(entry.path for entry in ingest.missing())):
+        if not self._args.reuse:
+            return
+        names = name_some(entry.path for entry in ingest.missing())
+        if names:
             self.not_reused = f"what is missing, unreadable or different in {folder}: {names}"
 
     def show(self, stage: Stage, text: str, done_bytes: int = 0, total_bytes: int = 0) -> None:
@@ -336,7 +369,8 @@ class _Download:
 @contextmanager
 def _origin(revision: Revision, ca_file: str, clock: Clock) -> Iterator[Source]:
     with closing(HubClientFactory(clock)(revision.access, read_ca_file(ca_file))) as client:
-        hub, repository = client.hub(revision.kind), revision.repository
+        hub = client.hub(revision.kind)
+        repository = revision.repository
         url_of = partial(hub.file_url, repository, revision.commit)
         yield client.origin(url_of, partial(hub.signer, repository, revision.token))
 
@@ -357,7 +391,8 @@ def _folder(text: str, *, medium: bool) -> Path:
             raise ConfigurationFault(
                 f"{text!r} is a URL: pull into a local folder, and upload that"
             )
-        if is_file(layout := folder / "layout") and layout.read_bytes() == LAYOUT:
+        layout = folder / "layout"
+        if is_file(layout) and layout.read_bytes() == LAYOUT:
             raise ConfigurationFault(
                 f"{text!r} is the plugin's cache: pull with --medium elsewhere, and import that"
             )

@@ -49,7 +49,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace) -> int:
     """Print the volume, by default as YAML."""
-    if problem := object_name_problem(args.artifact):
+    problem = object_name_problem(args.artifact)
+    if problem:
         raise ConfigurationFault(f"ARTIFACT {problem}")
     if not _LABEL.fullmatch(args.name):
         raise ConfigurationFault(
@@ -60,8 +61,10 @@ def run(args: argparse.Namespace) -> int:
         artifact = find_mountable(kube, namespace, args.artifact)
     volume = mounted(artifact, args.name)
     if "csi" in volume and (args.by_name or args.pin):
-        pin = {ATTRIBUTE_DIGEST: artifact.status.digest} if args.pin else {}
-        volume["csi"]["volumeAttributes"] = {ATTRIBUTE_NAME: args.artifact} | pin
+        attributes = {ATTRIBUTE_NAME: args.artifact}
+        if args.pin:
+            attributes[ATTRIBUTE_DIGEST] = artifact.status.digest
+        volume["csi"]["volumeAttributes"] = attributes
     write_data([volume], args.output or "yaml")
     return 0
 
@@ -81,7 +84,8 @@ def find_mountable(kube: Kube, namespace: str, name: str) -> ModelArtifact:
         ) from None
     if not artifact.status.is_resolved:
         condition = find(artifact.status.conditions, RESOLVED)
-        parts = (condition.reason, condition.message) if condition else ("Resolving",)
-        detail = ": ".join(filter(None, parts))
+        detail = "Resolving"
+        if condition:
+            detail = ": ".join(filter(None, (condition.reason, condition.message)))
         raise ConfigurationFault(f"the ModelArtifact {name} is not resolved: {detail}")
     return artifact

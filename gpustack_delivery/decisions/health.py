@@ -1,7 +1,7 @@
 """Decides whether nodes and artifacts are healthy.
 
-`judge_node` alone says whether a node counts. Artifacts' statuses, progress, prefetches, `models`,
-`doctor` and the metrics all ask it, so they agree.
+A node *counts* if the models that it reports are treated as available. Only `judge_node` decides
+that, so artifacts' statuses, progress, prefetches, `models`, `doctor` and the metrics all agree.
 """
 
 from __future__ import annotations
@@ -13,11 +13,11 @@ from math import inf
 from typing import Final
 
 from gpustack_delivery.decisions.artifacts.fallback import is_fallback
+from gpustack_delivery.decisions.node.reporting import reports_cache_failure
 from gpustack_delivery.vocabulary.artifact import DEGRADED, ArtifactStatus
 from gpustack_delivery.vocabulary.conditions import TRUE, find, holds
 from gpustack_delivery.vocabulary.node_store import (
     CAPACITY_LOW,
-    NOTHING_MOUNTS,
     READY,
     NodeModelStore,
     OutageRecord,
@@ -51,7 +51,7 @@ class NodeState(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class NodeHealth:
-    """A node's state, and whether it counts.
+    """A node's state, and whether the models that it reports are treated as available.
 
     Attributes:
         why: why the state is not Ready. It may quote the plugin, so it is not for tenants.
@@ -82,10 +82,12 @@ class NodeHealth:
 
     @property
     def record(self) -> OutageRecord:
-        """Return what the leader notes on the node's NodeModelStore."""
+        """Return the record of the outage that the leader stores on the NodeModelStore."""
         if not self.outage:
             return OutageRecord()
-        return OutageRecord(int(self.counts_until), "" if self.counts else self.outage)
+        if self.counts:
+            return OutageRecord(int(self.counts_until))
+        return OutageRecord(int(self.counts_until), self.outage)
 
 
 @dataclass(frozen=True, slots=True)
@@ -153,7 +155,10 @@ def judge_node(evidence: NodeEvidence, now: float) -> NodeHealth:
     period keeps a rollout from changing any status.
     """
     store = evidence.store
-    health = judge_store(store) if store else NodeHealth(NodeState.NOT_REPORTING, _NO_STORE)
+    if store:
+        health = judge_store(store)
+    else:
+        health = NodeHealth(NodeState.NOT_REPORTING, _NO_STORE)
     if health.since is None:
         health = replace(health, since=evidence.joined_at)
     outage = _outage(evidence)
@@ -177,7 +182,9 @@ def judge_nodes(
     plugins: Collection[PluginPod] | None,
     now: float,
 ) -> dict[str, NodeHealth]:
-    """Judge every node that runs the plugin or once did; None is a list that may not be read.
+    """Return the health of every node that runs the plugin or once did.
+
+    An argument is None if the caller lacks the permission to list that kind.
 
     Args:
         registered: the nodes whose CSINode lists the driver.
@@ -188,12 +195,13 @@ def judge_nodes(
         pods.setdefault(pod.node, []).append(pod)
     judged = {}
     for name in {*stores, *(registered or ())}:
-        evidence = NodeEvidence(
-            stores.get(name),
-            node_ready=None if down is None else name not in down,
-            registered=None if registered is None else name in registered,
-            plugins=None if plugins is None else pods.get(name, ()),
-        )
+        evidence = NodeEvidence(stores.get(name))
+        if down is not None:
+            evidence = replace(evidence, node_ready=name not in down)
+        if registered is not None:
+            evidence = replace(evidence, registered=name in registered)
+        if plugins is not None:
+            evidence = replace(evidence, plugins=pods.get(name, ()))
         judged[name] = judge_node(evidence, now)
     return judged
 
@@ -207,13 +215,14 @@ def _outage(evidence: NodeEvidence) -> str:
     if unready_plugins(evidence.plugins or ()):
         return PLUGIN_UNREADY
     sees_all = None not in (evidence.node_ready, evidence.registered, evidence.plugins)
-    return _stored_outage(evidence.store, sees_all=sees_all) if evidence.store else ""
+    if not evidence.store:
+        return ""
+    return _stored_outage(evidence.store, sees_all=sees_all)
 
 
 def _stored_outage(store: NodeModelStore, *, sees_all: bool) -> str:
     """Return the outage that the plugin has reported, or that only the leader could see."""
-    ready = find(store.status.conditions, READY)
-    if ready is not None and ready.message.startswith(NOTHING_MOUNTS):
+    if reports_cache_failure(store.status):
         return CACHE_FAILED
     if sees_all or store.outage.counts_until is None:
         return ""
@@ -221,9 +230,9 @@ def _stored_outage(store: NodeModelStore, *, sees_all: bool) -> str:
 
 
 def _end_of_grace(evidence: NodeEvidence, outage: str, now: float) -> float:
-    """Return the earliest end that an object gives, or `now` if none gives one.
+    """Return when the grace period ends: the earliest deadline in the evidence, or else `now`.
 
-    The leader's record is among them, so a Pod that is replaced again and again gains no time.
+    The leader's record is one of them, so a Pod that is replaced again and again gains no time.
     """
     store = evidence.store
     joining_until = (evidence.joined_at or -inf) + RESTART_SECONDS

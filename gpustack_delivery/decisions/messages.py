@@ -17,7 +17,9 @@ def abbreviate(
 ) -> str:
     """Join the first items and count the rest: `a, b, c and 2 more`."""
     shown = separator.join(items[:limit])
-    return shown + rest.format(len(items) - limit) if len(items) > limit else shown
+    if len(items) > limit:
+        return shown + rest.format(len(items) - limit)
+    return shown
 
 
 def quoted(text: str) -> str:
@@ -27,4 +29,6 @@ def quoted(text: str) -> str:
 
 def count(number: int, noun: str) -> str:
     """Return `1 node` or `2 nodes`."""
-    return f"{number} {noun}{'' if number == 1 else 's'}"
+    if number == 1:
+        return f"1 {noun}"
+    return f"{number} {noun}s"

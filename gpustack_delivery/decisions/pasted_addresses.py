@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 import shlex
 from dataclasses import dataclass, field
+from itertools import takewhile
 from typing import Final
 from unicodedata import normalize
 from urllib.parse import parse_qsl, unquote
@@ -81,12 +82,17 @@ class PastedAddress:
         if self.pattern:
             advice += f", with a pattern for the {self.selected}, "
             advice += f"allowPatterns: [{quoted(self.pattern)}]"
-        server = ["the server, which a Setting chooses"] if self.server else []
-        return advice + _describe_left_out([*server, *self.left_out])
+        left_out = self.left_out
+        if self.server:
+            left_out = ["the server, which a Setting chooses", *left_out]
+        return advice + _describe_left_out(left_out)
 
     def for_command(self, written_in: HubKind) -> str:
         """Say what to write on a command line that now names a hub of the kind `written_in`."""
-        words = [f"{self.repository}@{self.revision}" if self.revision else self.repository]
+        source = self.repository
+        if self.revision:
+            source += f"@{self.revision}"
+        words = [source]
         if self.hub is not None and self.hub is not written_in:
             words += ["--hub", self.hub.lower()]
         if self.server:
@@ -108,28 +114,34 @@ def read_pasted(text: str) -> PastedAddress | None:
     plain = normalize("NFKC", text).translate(_TYPOGRAPHY).strip(PUNCTUATION)
     plain = _read_words(address, re.sub(r"\s*/\s*", "/", plain))
     plain, _, query = plain.partition("#")[0].partition("?")
-    if cached := _CACHE.fullmatch(plain):
+    cached = _CACHE.fullmatch(plain)
+    if cached:
         address.repository = cached["name"].replace("--", "/")
         _read_revision_and_path(address, cached["rest"] or "")
     else:
         _read_url(address, plain)
     _read_query(address, query)
     is_printable = f"{address.revision}{address.server}".isprintable()
-    return address if is_repository(address.repository) and is_printable else None
+    if is_repository(address.repository) and is_printable:
+        return address
+    return None
 
 
 def _read_words(address: PastedAddress, text: str) -> str:
     """Return the word of a command that names the model, and take the revision from its flags."""
-    if flag := _REVISION_FLAG.search(text):
+    flag = _REVISION_FLAG.search(text)
+    if flag:
         address.revision = flag[1]
         text = text.replace(flag[0], "")
     words = text.split()
     if _COMMAND.match(text):
-        before = next((at for at, word in enumerate(words) if "/" in word), len(words))
+        before = len(list(takewhile(lambda word: "/" not in word, words)))
         if words[before - 1].endswith("-dir"):  # a local folder, as after --local-dir
             return ""
         has_more = len(words) > before + 1 or any(word[0] == "-" for word in words[:before])
-        text = words[before].strip(PUNCTUATION) if words[before:] else ""
+        text = ""
+        if words[before:]:
+            text = words[before].strip(PUNCTUATION)
     else:
         text, dash, _ = text.partition(" -")
         has_more = bool(dash)
@@ -147,14 +159,14 @@ def _read_url(address: PastedAddress, text: str) -> None:
     parts = text.split("/")
     if parts[0] in _NON_MODELS:
         return
-    has_owner = not (parts[1:2] and parts[1] in _FILE_PAGES | {"tree", "commit"})
-    end = 2 if has_owner and not re.search("[@:]", parts[0]) else 1
+    end = _name_length(parts)
     name, at, revision = "/".join(parts[:end]).partition("@")
     name, _, tag = name.partition(":")
     rest = parts[end:]
     if rest[:2] == ["file", "view"]:  # ModelScope's file pages
         del rest[0]
-    page, after = "".join(rest[:1]), "/".join(rest[1:])
+    page = "".join(rest[:1])
+    after = "/".join(rest[1:])
     if at and not site:  # our own syntax, in which a branch may have slashes
         _set_revision(address, "/".join([revision, *rest]))
     elif at:
@@ -174,11 +186,23 @@ def _read_url(address: PastedAddress, text: str) -> None:
     address.repository = name.removesuffix(".git")
 
 
+def _name_length(parts: list[str]) -> int:
+    """Return how many segments of a path name the repository: 1 for NAME, or 2 for OWNER/NAME."""
+    if re.search("[@:]", parts[0]):
+        return 1
+    if len(parts) > 1 and parts[1] in _FILE_PAGES | {"tree", "commit"}:
+        return 1
+    return 2
+
+
 def _read_site(address: PastedAddress, site: re.Match[str]) -> None:
     host = (site["host"] or site["bare"] or "").lower()
     if site["scheme"] or host in PUBLIC_HUBS:
         is_model_scope = re.search("^ms$|modelscope", (site["scheme"] or host).lower())
-        address.hub = HubKind.MODEL_SCOPE if is_model_scope else HubKind.HUGGING_FACE
+        if is_model_scope:
+            address.hub = HubKind.MODEL_SCOPE
+        else:
+            address.hub = HubKind.HUGGING_FACE
     # ModelScope's international site has other repositories than the default one.
     if host and (host not in PUBLIC_HUBS or host.endswith(".ai")):
         address.server = PUBLIC_HUBS.get(host, f"{(site['web'] or 'https').lower()}://{host}")
@@ -237,8 +261,11 @@ def _select(address: PastedAddress, what: str, pattern: str) -> None:
     if address.pattern:
         address.left_out.append(f"the {what}")
     else:
-        address.selected, address.pattern = what, pattern
+        address.selected = what
+        address.pattern = pattern
 
 
 def _describe_left_out(parts: list[str]) -> str:
-    return f"; that leaves out {', and '.join(parts)}" if parts else ""
+    if not parts:
+        return ""
+    return f"; that leaves out {', and '.join(parts)}"

@@ -78,17 +78,22 @@ def hub_parser(kind: HubKind) -> Callable[[str], str]:
 
 def parse_proxy(text: str) -> str:
     """Return the proxy's URL, or ""."""
-    return _checked(text, proxy_problem) if text else ""
+    if not text:
+        return ""
+    return _checked(text, proxy_problem)
 
 
 def parse_no_proxy(text: str) -> str:
     """Return the normalized, comma-separated hosts that bypass the proxy."""
-    return ",".join(filter(None, read_hosts(_checked(" ".join(text.split()), plain_text_problem))))
+    line = _checked(" ".join(text.split()), plain_text_problem)
+    return ",".join(host for host in read_hosts(line) if host)
 
 
 def parse_config_map(text: str) -> str:
     """Return a ConfigMap's name, or ""."""
-    return _checked(text, object_name_problem) if text else ""
+    if not text:
+        return ""
+    return _checked(text, object_name_problem)
 
 
 def parse_interval(text: str) -> float:
@@ -125,13 +130,15 @@ def parse_bandwidth(text: str) -> int:
         raise ValueError("must be a quantity of bytes per second such as 200Mi, or 0") from None
     whole = amount.denominator == 1 or amount > MIN_PLAUSIBLE_BANDWIDTH  # allows 0.1Gi
     if amount < 0 or not whole or amount > _MAX_BYTES:
-        thousandth = "; m is a thousandth, M a million" if text.endswith("m") else ""
-        raise ValueError(f"must be a whole number of bytes per second, not negative{thousandth}")
+        message = "must be a whole number of bytes per second, not negative"
+        if text.endswith("m"):
+            message += "; m is a thousandth, M a million"
+        raise ValueError(message)
     return int(amount)
 
 
 def parse_switch(text: str) -> bool:
-    """Return a boolean."""
+    """Parse `true` or `false`."""
     if text not in _BOOLEANS:
         raise ValueError("must be true or false")
     return _BOOLEANS[text]
@@ -180,14 +187,17 @@ def _check_url(text: str) -> str:
 
 
 def _check_proxy(text: str) -> str:
-    fault = _check_url(text) if text else ""
+    if not text:
+        return ""
+    fault = _check_url(text)
     if not fault and (urlsplit(text).path.strip("/") or re.search("[?#]", text)):
         return "must be the proxy alone, as in http://proxy.example:3128, not a page or PAC file"
     return fault
 
 
 def _check_endpoint(text: str, hub: str) -> str:
-    if fault := _check_url(text):
+    fault = _check_url(text)
+    if fault:
         return fault
     parts = urlsplit(text)
     public = PUBLIC_HUBS.get(parts.hostname or "", "")
@@ -198,7 +208,9 @@ def _check_endpoint(text: str, hub: str) -> str:
     unsafe = parts.scheme == "http" or parts.hostname == "www.huggingface.co"
     if public and (unsafe or parts.path.strip("/")):
         base_url = public
-    return "" if base_url == text else f"must be the hub's base URL, as in {base_url}"
+    if base_url == text:
+        return ""
+    return f"must be the hub's base URL, as in {base_url}"
 
 
 def _check_no_proxy(text: str) -> str:
@@ -212,7 +224,9 @@ def _check_no_proxy(text: str) -> str:
 
 
 def _check_image(text: str) -> str:
-    return "" if is_image(text) else "must be an image such as registry.example/python:3.12-alpine"
+    if is_image(text):
+        return ""
+    return "must be an image such as registry.example/python:3.12-alpine"
 
 
 _PLAUSIBILITY_CHECKS: Final[Mapping[settings.Setting, Callable[[str], str]]] = {
@@ -232,12 +246,11 @@ def effective(stored: Mapping[str, str], environment: Mapping[str, str]) -> dict
 
     Rules: OP-SET-01, OP-SET-02.
     """
-    return {
-        setting.name: stored.get(
-            setting.name, environment.get(setting.seed_variable, "").strip() or setting.default
-        )
-        for setting in settings.SETTINGS
-    }
+    values = {}
+    for setting in settings.SETTINGS:
+        seed = environment.get(setting.seed_variable, "").strip()
+        values[setting.name] = stored.get(setting.name, seed or setting.default)
+    return values
 
 
 def check(values: Mapping[str, str]) -> dict[str, str]:
@@ -251,7 +264,8 @@ def check(values: Mapping[str, str]) -> dict[str, str]:
             parse(values[setting.name])
         except ValueError as fault:
             faults[setting.name] = str(fault)
-    high, low = settings.HIGH_WATERMARK.name, settings.LOW_WATERMARK.name
+    high = settings.HIGH_WATERMARK.name
+    low = settings.LOW_WATERMARK.name
     if not {high, low} & faults.keys() and int(values[low]) >= int(values[high]):
         faults[high] = f"must be above {low}"
     return faults
@@ -271,7 +285,9 @@ def implausible_values(values: Mapping[str, str]) -> dict[str, str]:
 def edited(stored: Mapping[str, str], name: str, value: str | None) -> dict[str, str]:
     """Return the stored values after an edit; None resets a Setting to its seed or default."""
     others = {key: text for key, text in stored.items() if key != name}
-    return others if value is None else others | {name: value.strip()}
+    if value is None:
+        return others
+    return others | {name: value.strip()}
 
 
 def edit_problem(
@@ -287,9 +303,14 @@ def edit_problem(
     after = check(values)
     if name in after:
         return f"{name} {after[name]}"
-    if value is not None and name in (implausible := implausible_values(values)):
-        return f"{name} {implausible[name]}"
-    return next((f"{key} {text}" for key, text in after.items() if before.get(key) != text), "")
+    if value is not None:
+        implausible = implausible_values(values)
+        if name in implausible:
+            return f"{name} {implausible[name]}"
+    for key, text in after.items():
+        if before.get(key) != text:
+            return f"{key} {text}"
+    return ""
 
 
 def check_seeds(environment: Mapping[str, str]) -> None:
@@ -311,11 +332,13 @@ def check_seeds(environment: Mapping[str, str]) -> None:
 
 def unknown_seeds(variables: Iterable[str]) -> list[str]:
     """Return a warning for each unknown variable that looks like a seed."""
-    return [
-        f"the variable {variable} seeds no Setting and is ignored"
-        + (f"; the most similar valid name is {near.seed_variable}" if near else "")
-        for variable, near in settings.read_unknown_seeds(variables).items()
-    ]
+    warnings = []
+    for variable, nearest in settings.read_unknown_seeds(variables).items():
+        warning = f"the variable {variable} seeds no Setting and is ignored"
+        if nearest:
+            warning += f"; the most similar valid name is {nearest.seed_variable}"
+        warnings.append(warning)
+    return warnings
 
 
 def keeps_refused(values: Mapping[str, str]) -> bool:

@@ -6,12 +6,14 @@ and to find the files. An unknown kind of source reads as None.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any, Final, Self, TypeAlias
 
 from gpustack_delivery.vocabulary.conditions import (
+    TRUE,
+    Condition,
     Conditions,
     find,
     holds,
@@ -31,7 +33,7 @@ RESOLVED: Final = "Resolved"
 DEGRADED: Final = "Degraded"
 HUB_UNREACHABLE: Final = "HubUnreachable"  # set only with Degraded, under an expectedDigest
 SIGNED: Final = "Signed"  # present only after a signature was verified
-SIGNER_SEPARATOR: Final = ", "
+_SIGNER_SEPARATOR: Final = ", "
 CREDENTIAL_EXPIRING: Final = "CredentialExpiring"  # removed instead of becoming False
 
 # The attributes of the inline volume that mounts an artifact.
@@ -68,11 +70,14 @@ Source: TypeAlias = HubSource | ClaimSource | ImageSource
 def read_source(wire: Mapping[str, Any]) -> Source | None:
     """Read `spec.source`; None if it has no member this version knows."""
     for hub in HubKind:
-        if (member := wire.get(hub.value)) is not None:
+        member = wire.get(hub.value)
+        if member is not None:
             return HubSource.from_wire(hub, member)
-    if (claim := wire.get("persistentVolumeClaim")) is not None:
+    claim = wire.get("persistentVolumeClaim")
+    if claim is not None:
         return ClaimSource(claim.get("claimName", ""), claim.get("path", ""))
-    if (image := wire.get("image")) is not None:
+    image = wire.get("image")
+    if image is not None:
         return ImageSource(image.get("reference", ""))
     return None
 
@@ -110,15 +115,27 @@ class Resolved:
     size_bytes: int = 0
     last_validated_time: float | None = None
 
+    @property
+    def is_proved(self) -> bool:
+        """Whether the source has listed this digest for the artifact's own credential.
+
+        Only such a listing gives a revision. An expected digest may have been copied from anywhere.
+        """
+        return bool(self.revision)
+
     @classmethod
     def from_wire(cls, wire: Mapping[str, Any]) -> Self:
         """Read `status.resolved`; `digestSource` defaults to Hub if there is a digest."""
         digest = wire.get("manifestDigest", "")
-        source = wire.get("digestSource") or (DigestSource.HUB if digest else "")
+        source = None
+        if wire.get("digestSource"):
+            source = DigestSource(wire["digestSource"])
+        elif digest:
+            source = DigestSource.HUB
         return cls(
             resolved_time=optional_time(wire.get("resolvedTime")) or 0.0,
             manifest_digest=digest,
-            digest_source=DigestSource(source) if source else None,
+            digest_source=source,
             revision=wire.get("revision", ""),
             file_count=wire.get("fileCount", 0),
             size_bytes=wire.get("sizeBytes", 0),
@@ -163,8 +180,9 @@ class NodeCounts:
         if self == NodeCounts():
             return {}
         counts = {"ready": self.ready, "downloading": self.downloading, "failed": self.failed}
-        percent = self.downloading_percent
-        return counts | ({} if percent is None else {"downloadingPercent": percent})
+        if self.downloading_percent is not None:
+            counts["downloadingPercent"] = self.downloading_percent
+        return counts
 
 
 @dataclass(frozen=True, slots=True)
@@ -185,10 +203,12 @@ class ArtifactStatus:
     @classmethod
     def from_wire(cls, wire: Mapping[str, Any]) -> Self:
         """Read a status."""
-        resolved = wire.get("resolved")
+        resolved = None
+        if wire.get("resolved"):
+            resolved = Resolved.from_wire(wire["resolved"])
         return cls(
             observed_generation=wire.get("observedGeneration", 0),
-            resolved=Resolved.from_wire(resolved) if resolved else None,
+            resolved=resolved,
             nodes=NodeCounts.from_wire(wire.get("nodes") or {}),
             conditions=read_conditions(wire),
             signers=read_signers(wire),
@@ -198,9 +218,12 @@ class ArtifactStatus:
     def to_wire(self, stored: Mapping[str, Any] | None = None) -> Json:
         """Write a status over the stored one, whose unknown members survive."""
         stored = stored or {}
+        resolved = None
+        if self.resolved:
+            resolved = self.resolved.to_wire(stored.get("resolved"))
         fields = {
             "observedGeneration": self.observed_generation,
-            "resolved": self.resolved.to_wire(stored.get("resolved")) if self.resolved else None,
+            "resolved": resolved,
             "nodes": self.nodes.to_wire(),
             "conditions": write_conditions(self.conditions),
             "signers": list(self.signers),
@@ -211,7 +234,16 @@ class ArtifactStatus:
     @property
     def digest(self) -> str:
         """The resolved manifest digest, or "" if there is none."""
-        return self.resolved.manifest_digest if self.resolved else ""
+        if not self.resolved:
+            return ""
+        return self.resolved.manifest_digest
+
+    @property
+    def last_validated_time(self) -> float | None:
+        """When the source last confirmed access, or None if it never has."""
+        if not self.resolved:
+            return None
+        return self.resolved.last_validated_time
 
     @property
     def is_resolved(self) -> bool:
@@ -219,12 +251,20 @@ class ArtifactStatus:
         return self.resolved is not None and holds(self.conditions, RESOLVED)
 
 
+def signed_condition(signers: Sequence[str]) -> Condition:
+    """Return the Signed condition, whose message lists the signers as `read_signers` expects."""
+    return Condition(SIGNED, TRUE, "Verified", _SIGNER_SEPARATOR.join(signers))
+
+
 def read_signers(status: Mapping[str, Any]) -> tuple[str, ...]:
     """Read `status.signers`, or else the Signed condition, where older releases stored them."""
-    if signers := status.get("signers"):
+    signers = status.get("signers")
+    if signers:
         return tuple(map(str, signers))
     signed = find(read_conditions(status), SIGNED)
-    return tuple(signed.message.split(SIGNER_SEPARATOR)) if signed else ()
+    if signed is None:
+        return ()
+    return tuple(signed.message.split(_SIGNER_SEPARATOR))
 
 
 @dataclass(frozen=True, slots=True)

@@ -73,7 +73,10 @@ def write_conditions(conditions: Iterable[Condition]) -> list[Json]:
 
 def find(conditions: Iterable[Condition], kind: str) -> Condition | None:
     """Return the condition of a type, or None."""
-    return next((condition for condition in conditions if condition.type == kind), None)
+    for condition in conditions:
+        if condition.type == kind:
+            return condition
+    return None
 
 
 def holds(conditions: Iterable[Condition], kind: str) -> bool:
@@ -96,4 +99,8 @@ def assign(
         stamped = replace(wanted, transition_time=stored.transition_time)
     if stored is None:
         return (*conditions, stamped)
-    return tuple(stamped if item.type == wanted.type else item for item in conditions)
+    updated = list(conditions)
+    for index, condition in enumerate(conditions):
+        if condition.type == wanted.type:
+            updated[index] = stamped
+    return tuple(updated)

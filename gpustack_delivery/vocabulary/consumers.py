@@ -55,7 +55,8 @@ class ModelDeployment:
     def from_wire(cls, body: Mapping[str, Any]) -> Self:
         """Read a whole object."""
         spec = body.get("spec") or {}
-        model, roles = spec.get("model") or {}, spec.get("roles") or ()
+        model = spec.get("model") or {}
+        roles = spec.get("roles") or ()
         names = (role.get("instanceType", "") for role in roles)
         return cls(
             Metadata.from_wire(body),
@@ -71,7 +72,9 @@ class ModelDeployment:
     @property
     def artifact_names(self) -> tuple[str, ...]:
         """The artifacts of its namespace that it uses: one or none."""
-        return (self.artifact_name,) if self.artifact_name else ()
+        if not self.artifact_name:
+            return ()
+        return (self.artifact_name,)
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,15 +90,14 @@ class Instance:
     def from_wire(cls, body: Mapping[str, Any]) -> Self:
         """Read a whole object."""
         spec = body.get("spec") or {}
-        volumes = tuple(
-            ModelVolume(
-                volume.get("name", ""), volume.get("mountPath") or DEFAULT_MOUNT_PATH, artifact
-            )
-            for volume in spec.get("additionalVolumes") or ()
-            if (artifact := _artifact_name(volume.get("model")))
-        )
+        volumes = []
+        for volume in spec.get("additionalVolumes") or ():
+            artifact = _artifact_name(volume.get("model"))
+            if artifact:
+                mount_path = volume.get("mountPath") or DEFAULT_MOUNT_PATH
+                volumes.append(ModelVolume(volume.get("name", ""), mount_path, artifact))
         names = tuple(volume.artifact_name for volume in volumes)
-        return cls(Metadata.from_wire(body), names, volumes, spec.get("template") or {})
+        return cls(Metadata.from_wire(body), names, tuple(volumes), spec.get("template") or {})
 
 
 @dataclass(frozen=True, slots=True)

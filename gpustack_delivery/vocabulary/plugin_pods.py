@@ -34,26 +34,33 @@ class PluginPod:
     @property
     def peer_address(self) -> str:
         """Return the `host:port` at which the plugin serves peers, or "" if it has none."""
-        host = f"[{self.address}]" if ":" in self.address else self.address
-        return f"{host}:{self.peer_port}" if host and self.peer_port else ""
+        if ":" in self.address:
+            host = f"[{self.address}]"
+        else:
+            host = self.address
+        if host and self.peer_port:
+            return f"{host}:{self.peer_port}"
+        return ""
 
     @classmethod
     def from_wire(cls, body: Mapping[str, Any]) -> Self:
         """Read a Pod."""
-        spec, status = body.get("spec") or {}, body.get("status") or {}
+        spec = body.get("spec") or {}
+        status = body.get("status") or {}
         ports = [
             port["containerPort"]
             for container in spec.get("containers") or ()
             for port in container.get("ports") or ()
             if port.get("name") == PEER_PORT_NAME
         ]
+        peer_port = ports[0] if ports else 0
         conditions = {one["type"]: one for one in status.get("conditions") or ()}
         readiness = conditions.get("Ready", {})
         terminating = bool(body["metadata"].get("deletionTimestamp"))
         return cls(
             node=spec.get("nodeName", ""),
             address=status.get("podIP", ""),
-            peer_port=ports[0] if ports else 0,
+            peer_port=peer_port,
             ready=readiness.get("status") == "True" and not terminating,
             terminating=terminating,
             created_at=optional_time(body["metadata"].get("creationTimestamp")),

@@ -27,11 +27,14 @@ class Resource:
     @property
     def api_version(self) -> str:
         """Return `group/version`, or only the version for the core group."""
-        return f"{self.group}/{self.version}" if self.group else self.version
+        if self.group:
+            return f"{self.group}/{self.version}"
+        return self.version
 
     def path(self, namespace: str = "", name: str = "", subresource: str = "") -> str:
         """Return the URL path of the collection, of one object, or of its subresource."""
-        parts = ["/apis/" + self.group if self.group else "/api", self.version]
+        root = f"/apis/{self.group}" if self.group else "/api"
+        parts = [root, self.version]
         if self.namespaced and namespace:
             parts += ["namespaces", quote(namespace, safe="")]
         parts.append(self.plural)

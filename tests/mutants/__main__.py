@@ -45,7 +45,8 @@ def main(argv: Sequence[str] | None = None) -> int:
             flag, type=whole_number(1, 86400), default=default, metavar="N", help=text
         )
     args = parser.parse_args(argv)
-    if unknown := sorted(set(args.names) - MUTANTS.keys()):
+    unknown = sorted(set(args.names) - MUTANTS.keys())
+    if unknown:
         parser.error(f"no mutant {unknown[0]!r}: there are {', '.join(MUTANTS)}")
     chosen = [MUTANTS[name] for name in args.names or MUTANTS]
     run = MutationRun(chosen, workers=args.workers, seconds=args.seconds)
@@ -125,7 +126,7 @@ class MutationRun:
 
 
 def _prepare_for_forks() -> None:
-    """Do once what each fork would otherwise spend a second on."""
+    """Do the slow setup once, so that the forks need not repeat it."""
     import_module("gpustack_delivery.kube.identity")  # the product imports it on first use
     render(CHART, release=RELEASE, namespace="gpustack-system")  # caches the parsed templates
     gc.freeze()  # a collection in a fork would copy every page of the collected suite

@@ -95,7 +95,7 @@ def reads_the_top_folder_only(patch: Patch) -> None:
 @breaks("MP-POD-05")
 @wrapping(Mounter, "unpublish")
 def keeps_a_tree_for_its_mounts(original: Any, self: Any, *given: Any) -> None:
-    """Throw a tree away with its last mount, the warm-up Pod's too."""
+    """Delete a tree when its last mount ends, even that of a warm-up Pod."""
     original(self, *given)
     store = self.cache
     for marker in store.trees.markers():
@@ -133,12 +133,14 @@ def shares_a_field_manager(patch: Patch) -> None:
 
 @breaks("MP-PIN-02")
 def drops_the_pins_at_a_rewrite(patch: Patch) -> None:
-    """Take the pins for a stranger's fields. They return at once, so only a watch shows it."""
+    """Remove the pins when the spec is rewritten. They return at once, so only a watch sees it."""
     removal_patch = node_stores._removal_patch
 
     def with_pins(actual: Any, wanted: Any) -> Any:
         found = removal_patch(actual, wanted)
-        return {**found, "pinned": None} if "watermarks" in wanted else found
+        if "watermarks" in wanted:
+            return {**found, "pinned": None}
+        return found
 
     patch.setattr(node_stores, "_removal_patch", with_pins)
 
@@ -172,7 +174,10 @@ def forgets_lapses(patch: Patch) -> None:
 @wrapping(availability, "_lapsed")
 def reports_lapsed_for_any_shortfall(original: Any, *given: Any) -> Condition:
     found = original(*given)
-    status = FALSE if found.reason == "NoLapsedCopies" else TRUE
+    if found.reason == "NoLapsedCopies":
+        status = FALSE
+    else:
+        status = TRUE
     return Condition(LAPSED, status, "RetentionTTLExpired", found.message)
 
 
@@ -182,7 +187,9 @@ def counts_failures_as_downloading(
     original: Any, self: TargetSummary, standing: TargetState
 ) -> Any:
     """Count a failed node as downloading."""
-    failed = original(self, TargetState.FAILED) if standing is TargetState.WAITING else 0
+    failed = 0
+    if standing is TargetState.WAITING:
+        failed = original(self, TargetState.FAILED)
     return original(self, standing) + failed
 
 

@@ -1,4 +1,4 @@
-"""One failure has one cause and one remedy, whichever party fails and whenever it is asked."""
+"""A network failure gets the same cause and remedy for every server and every kind of request."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ PAGE = {"Content_Type": "text/html"}
 
 
 def answering(status: int, **headers: str) -> Handler:
-    """Return a handler with one answer, whose body must not be quoted."""
+    """Return a handler that always sends one response, whose body no error message may quote."""
     return lambda _seen, wire: wire.respond(status, b"<p>canary", **headers)
 
 
@@ -56,7 +56,7 @@ def resetting(_seen: ReceivedRequest, wire: ResponseWriter) -> str:
 
 
 def serving(handler: Handler, *, tls: bool = False) -> Callable[[ExitStack], str]:
-    """Return what starts a server and gives its URL."""
+    """Return a function that starts a server and gives its URL."""
     return lambda stack: (
         stack.enter_context(Origin(handler, tls_context_and_ca()[0] if tls else None)).url
     )
@@ -94,7 +94,7 @@ CASES = [
 
 @dataclass
 class Asked:
-    """A source of which one party fails."""
+    """A source in which one of the servers fails."""
 
     http: Http
     hub: Hub
@@ -102,8 +102,10 @@ class Asked:
     commit: str = COMMIT
 
     def requests(self, party: str) -> Iterator[Callable[[], object]]:
-        """Yield the worker's requests, of which a node makes the listing too."""
-        hub, repository, commit = self.hub, self.repository, self.commit
+        """Yield the requests that the worker sends. A node also sends the one for the listing."""
+        hub = self.hub
+        repository = self.repository
+        commit = self.commit
         if party == "content host":
             yield lambda: hub.read_file(repository, commit, FILE, None)
             return
@@ -112,9 +114,11 @@ class Asked:
         yield lambda: hub.list_tree(repository, commit, None)
 
     def download(self) -> AttemptFault:
-        """Return how a node's request for a file ends."""
-        hub, repository = self.hub, self.repository
-        url, signer = hub.file_url(repository, self.commit, FILE), hub.signer(repository, None)
+        """Request a file as a node does, and return the failure."""
+        hub = self.hub
+        repository = self.repository
+        url = hub.file_url(repository, self.commit, FILE)
+        signer = hub.signer(repository, None)
         with pytest.raises((AttemptFault, RetryableFailure)) as caught:
             Download(self.http, SystemClock(), lambda _: url, lambda: signer).open(
                 Wanted(FILE, 0, FILE.size_bytes)
@@ -124,8 +128,9 @@ class Asked:
 
 
 def source(party: str, url: str, stack: ExitStack) -> Asked:
-    """Return a source in which `url` plays the party."""
-    http, options = stack.enter_context(closing(Http(environment={}))), ""
+    """Return a source that uses `url` as the failing server."""
+    http = stack.enter_context(closing(Http(environment={})))
+    options = ""
     if party == "content host":
         url = serving(answering(302, Location=f"{url}/blob?signature=canary"))(stack)
     if party == "token service":
@@ -136,7 +141,8 @@ def source(party: str, url: str, stack: ExitStack) -> Asked:
     if party in {"OCI", "token service"}:
         repository = f"{url.partition('//')[2]}/{REPOSITORY}"
         return Asked(http, Registries(url + options, http), repository, FILE.digest)
-    return Asked(http, (ModelScope if party == "ModelScope" else HuggingFace)(url, http))
+    hub_class = ModelScope if party == "ModelScope" else HuggingFace
+    return Asked(http, hub_class(url, http))
 
 
 @pytest.mark.parametrize(
@@ -148,12 +154,16 @@ def test_each_reader_gets_cause_and_remedy(
     """The host is in the artifact's condition and the plugin's log, but not in a node's status."""
     with ExitStack() as stack:
         url = start(stack)
-        asked, on_node = source(party, url, stack), []
+        asked = source(party, url, stack)
+        on_node = []
         for request in asked.requests(party):
             with pytest.raises(HubFault) as caught:
                 request()
             condition = step_failure(caught.value).message
-            host = "127.0.0.1" if party == "content host" else url.partition("//")[2]
+            if party == "content host":
+                host = "127.0.0.1"
+            else:
+                host = url.partition("//")[2]
             assert condition.startswith(f"asking {host}")
             assert cause in condition
             assert condition.endswith(f"; {remedy(cause, OF_ARTIFACT)}")
@@ -181,7 +191,7 @@ def test_every_cause_has_its_own_remedy() -> None:
 
 
 def test_a_nodes_status_names_no_file() -> None:
-    """Words that nobody has declared public reach only the source's owner and the plugin's log."""
+    """A message that is not marked public reaches only the source's owner and the plugin's log."""
     fault = listing_fault(unavailable("the hub's folder canary is empty"), "")
     assert "canary" not in str(fault)
     assert "canary" in fault.detail

@@ -16,13 +16,13 @@ import os
 import shlex
 from collections.abc import Iterator
 from contextlib import closing
-from dataclasses import asdict, replace
+from dataclasses import asdict
 from pathlib import Path
 from typing import Final
 
 from gpustack_delivery.cli.cluster_flags import add_cluster_arguments, open_cluster
 from gpustack_delivery.cli.doctor.cluster import check_cluster
-from gpustack_delivery.cli.doctor.finding import ALTERNATIVE, Finding
+from gpustack_delivery.cli.doctor.finding import Finding, rewrite_commands
 from gpustack_delivery.cli.doctor.node import check_machine, check_node
 from gpustack_delivery.cli.doctor.printing import print_finding
 from gpustack_delivery.cli.locations import add_cache_root, add_kubelet_dir, operator_namespace
@@ -56,23 +56,24 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace, clock: Clock | None = None) -> int:
     """Print the findings; return 1 if any is a problem, or with --strict a warning, else 0."""
-    if args.node_name and (problem := object_name_problem(args.node_name)):
-        raise ConfigurationFault(f"--node-name {problem}: {args.node_name!r}")
     if args.node_name:
+        problem = object_name_problem(args.node_name)
+        if problem:
+            raise ConfigurationFault(f"--node-name {problem}: {args.node_name!r}")
         require_linux("checking a node")
     findings = []
     for found in _findings(args, clock or SystemClock()):
-        finding = replace(
-            found,
-            remedy=ALTERNATIVE.sub(lambda one: f"`{_aimed(one[1], args)}`", found.remedy),
-            commands=tuple(_aimed(one, args) for one in found.commands),
-        )
+        finding = rewrite_commands(found, lambda command: _with_cluster_flags(command, args))
         findings.append(finding)
         if not args.output:
             print_finding(finding)
     if args.output:
         write_data(list(map(_data, findings)), args.output)
-    return int(any(not one.ok or (args.strict and one.warning) for one in findings))
+    has_problem = not all(finding.ok for finding in findings)
+    has_warning = any(finding.warning for finding in findings)
+    if has_problem or (args.strict and has_warning):
+        return 1
+    return 0
 
 
 def _findings(args: argparse.Namespace, clock: Clock) -> Iterator[Finding]:
@@ -81,7 +82,8 @@ def _findings(args: argparse.Namespace, clock: Clock) -> Iterator[Finding]:
         with closing(kube):
             yield from check_cluster(kube, clock, namespace)
         return
-    kubelet, cache = Path(args.kubelet_dir), Path(args.cache_root)
+    kubelet = Path(args.kubelet_dir)
+    cache = Path(args.cache_root)
     try:
         kube, _ = open_cluster(args)
     except ConfigurationFault as fault:
@@ -96,7 +98,7 @@ def _findings(args: argparse.Namespace, clock: Clock) -> Iterator[Finding]:
         yield from check_node(kube, clock, namespace, args.node_name, kubelet, cache)
 
 
-def _aimed(command: str, args: argparse.Namespace) -> str:
+def _with_cluster_flags(command: str, args: argparse.Namespace) -> str:
     """Add the user's --kubeconfig and --context to a suggested command.
 
     Without them, a pasted command could act on a different cluster than the one that was checked.
@@ -104,12 +106,15 @@ def _aimed(command: str, args: argparse.Namespace) -> str:
     program, _, rest = command.partition(" ")
     if args.node_name:
         return command
-    context = (
-        "--kube-context" if command.removeprefix(IF_VALUES).startswith("helm ") else "--context"
-    )
+    if command.removeprefix(IF_VALUES).startswith("helm "):
+        context = "--kube-context"
+    else:
+        context = "--context"
     given = {"--kubeconfig": args.kubeconfig, context: args.context}
     flags = [f"{flag}={shlex.quote(value)}" for flag, value in given.items() if value]
-    return " ".join([program, *flags, rest] if program == "kubectl" else [command, *flags])
+    if program == "kubectl":
+        return " ".join([program, *flags, rest])
+    return " ".join([command, *flags])
 
 
 def _data(finding: Finding) -> Json:

@@ -28,7 +28,8 @@ def check_certificate(kube: Kube, worker: Json, now: float) -> str:
     """Check the dates of the serving certificate, its chain and its CA."""
     volumes = worker["spec"]["template"]["spec"].get("volumes") or ()
     volume: Json = next((one for one in volumes if one["name"] == "certificate"), {})
-    if not (name := volume.get("secret", {}).get("secretName")):
+    name = volume.get("secret", {}).get("secretName")
+    if not name:
         return "the worker generates its own"
     secret = get_or_none(kube, SECRETS, name, worker["metadata"]["namespace"])
     if secret is None:
@@ -39,7 +40,8 @@ def check_certificate(kube: Kube, worker: Json, now: float) -> str:
     except (ValueError, x509.InvalidVersion) as error:
         message = f"a certificate in the Secret {name} cannot be read: {error}"
         raise Problem(message, "see `Your own certificate` in docs/installing.md") from None
-    what, end = f"the certificate chain in the Secret {name}", format_time(expiry.ends_at)
+    what = f"the certificate chain in the Secret {name}"
+    end = format_time(expiry.ends_at)
     if now >= expiry.ends_at:
         raise Problem(f"{what} expired at {end}", _RENEW)
     if now > expiry.overdue_at:
@@ -50,4 +52,6 @@ def check_certificate(kube: Kube, worker: Json, now: float) -> str:
 def _read(secret: Json, key: str) -> str:
     """Return the certificates of a key as PEM, whatever their format; "" if it is empty."""
     content = b64decode((secret.get("data") or {}).get(key, ""))
-    return "".join(read_certificates(content)) if content.strip() else ""
+    if not content.strip():
+        return ""
+    return "".join(read_certificates(content))

@@ -15,7 +15,13 @@ from typing import Final
 from gpustack_delivery.cli.doctor.certificate import check_certificate
 from gpustack_delivery.cli.doctor.controllers import check_controllers
 from gpustack_delivery.cli.doctor.definitions import check_definitions
-from gpustack_delivery.cli.doctor.finding import Finding, Problem, check, check_each, lacks_a_right
+from gpustack_delivery.cli.doctor.finding import (
+    Finding,
+    Problem,
+    check,
+    check_each,
+    lacks_permission,
+)
 from gpustack_delivery.cli.doctor.installation import (
     Installation,
     check_namespace,
@@ -76,7 +82,8 @@ def check_cluster(kube: KubeClient, clock: Clock, namespace: str) -> Iterator[Fi
     now = clock.now()
     with suppress(ApiFault, ValueError):
         now = _server_time(kube) or now  # the ages of objects must not depend on our clock
-    installation, objects = Installation(kube), ClusterObjects(kube)
+    installation = Installation(kube)
+    objects = ClusterObjects(kube)
     yield from check_each("node conditions", partial(check_node_conditions, objects))
     yield check("other workers", partial(check_other_workers, kube))
     # If the full gpustack-operator is installed, some checks are skipped, because their remedies
@@ -112,7 +119,8 @@ def _check_worker(
     now: float,
 ) -> Iterator[Finding]:
     yield check("worker", partial(check_workload, installation, objects, WORKER))
-    if worker := installation.find(WORKER):
+    worker = installation.find(WORKER)
+    if worker:
         yield check("leader", partial(check_leader, kube, worker, now))
         yield from check_each("controllers", partial(check_controllers, kube, worker, now))
         yield from check_each("Settings", partial(check_settings, installation, objects, worker))
@@ -138,12 +146,15 @@ def _server_time(kube: KubeClient) -> float | None:
     reply = kube.forward(ForwardedRequest("GET", "/version"), timeout_seconds=_TIMEOUT_SECONDS)
     reply.read()
     date = reply.header("Date")
-    return parsedate_to_datetime(date).timestamp() if date else None
+    if not date:
+        return None
+    return parsedate_to_datetime(date).timestamp()
 
 
 def check_clock(kube: KubeClient, clock: Clock) -> str:
     """Compare this machine's clock with the API server's."""
-    if (theirs := _server_time(kube)) is None:
+    theirs = _server_time(kube)
+    if theirs is None:
         return "not compared: the API server does not say its time"
     skew = round(clock.now() - theirs)
     if abs(skew) > _MAX_SKEW_SECONDS:
@@ -179,7 +190,7 @@ def _webhooks(kube: KubeClient, installation: Installation, namespace: str) -> s
     if reply.status < 300:
         return "they answer"
     fault = fault_of(reply.status, raw)
-    if lacks_a_right(fault):
+    if lacks_permission(fault):
         raise fault
     if "failed calling webhook" in fault.detail and MODEL_ARTIFACTS.group in fault.detail:
         raise unreachable_worker(installation, fault.detail, "webhook")
@@ -191,9 +202,11 @@ def _webhooks(kube: KubeClient, installation: Installation, namespace: str) -> s
 
 def _public_api(installation: Installation) -> str:
     """Check the APIServices: an unavailable one blocks the deletion of every namespace."""
-    found, kube = 0, installation.kube
+    found = 0
+    kube = installation.kube
     for name in _PUBLIC_APIS:
-        if (service := get_or_none(kube, API_SERVICES, name)) is None:
+        service = get_or_none(kube, API_SERVICES, name)
+        if service is None:
             continue
         found += 1
         conditions = (service.get("status") or {}).get("conditions") or ()
@@ -210,4 +223,6 @@ def _public_api(installation: Installation) -> str:
     served = worker and serves_public_api(worker)
     if served and found < len(_PUBLIC_APIS):
         raise installation.lost("the worker serves the public API, but an APIService is absent")
-    return "available" if found else "not installed"
+    if found:
+        return "available"
+    return "not installed"

@@ -10,7 +10,7 @@ from __future__ import annotations
 import logging
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from gpustack_delivery.cli.shell import Command
@@ -20,7 +20,7 @@ from gpustack_delivery.redaction import describe_defect, redact
 
 # The API server also answers 403 for other reasons, such as a quota or an admission policy. Only
 # this wording shows that an RBAC permission is missing.
-_LACKS_A_RIGHT: Final = re.compile(r'User ".*" cannot ')
+_LACKS_PERMISSION: Final = re.compile(r'User ".*" cannot ')
 _NAMED: Final = 20
 ALTERNATIVE: Final = re.compile(r"`(kubectl [^`]*)`")
 """A command within a remedy: the reader may choose it instead of the finding's `commands`."""
@@ -55,14 +55,33 @@ class Notice(Problem):
     """A problem that is shown as a warning, because a tenant caused it or it blocks no Pod."""
 
 
+def as_alternative(commands: Iterable[str]) -> str:
+    """Mark up kubectl commands for a remedy, so that `split_alternatives` finds them again."""
+    return " and then ".join(f"`{command}`" for command in commands)
+
+
+def split_alternatives(remedy: str) -> tuple[str, list[tuple[str, str]]]:
+    """Return a remedy's text before its first command, and each command with the text after it."""
+    beginning, *rest = ALTERNATIVE.split(remedy)
+    return beginning, list(zip(rest[::2], rest[1::2], strict=True))
+
+
+def rewrite_commands(finding: Finding, rewrite: Callable[[str], str]) -> Finding:
+    """Apply a function to every command of a finding, including those within its remedy."""
+    remedy, alternatives = split_alternatives(finding.remedy)
+    for command, text in alternatives:
+        remedy += as_alternative([rewrite(command)]) + text
+    return replace(finding, remedy=remedy, commands=tuple(map(rewrite, finding.commands)))
+
+
 def named(names: Sequence[str]) -> str:
     """Join the names of the objects that a finding is about, and abbreviate a long list."""
     return abbreviate(names, limit=_NAMED)
 
 
-def lacks_a_right(fault: ApiFault) -> bool:
-    """Say whether a request was refused because the caller lacks an RBAC permission."""
-    return isinstance(fault, Forbidden) and bool(_LACKS_A_RIGHT.search(fault.detail))
+def lacks_permission(fault: ApiFault) -> bool:
+    """Return whether a request was refused because the caller lacks an RBAC permission."""
+    return isinstance(fault, Forbidden) and bool(_LACKS_PERMISSION.search(fault.detail))
 
 
 def check_each(name: str, run: Callable[[], Iterable[Problem | str]]) -> Iterator[Finding]:
@@ -88,16 +107,19 @@ def check(name: str, run: Callable[[], str]) -> Finding:
     except ApiFault as fault:
         message = ": ".join(filter(None, (str(fault), fault.detail)))
         remedy = "correct the error that the API server reports"
-        if lacks_a_right(fault):
-            message, remedy = fault.detail, "run doctor as a cluster administrator"
+        if lacks_permission(fault):
+            message = fault.detail
+            remedy = "run doctor as a cluster administrator"
         elif fault.code == 401:
             remedy = "log in again, or correct the kubeconfig"
         elif not 400 <= fault.code < 500:
             remedy = "check that the API server is running and reachable from here"
     except ConfigurationFault as fault:
-        message, remedy = str(fault), "correct the Settings, or this process's environment"
+        message = str(fault)
+        remedy = "correct the Settings, or this process's environment"
     except DeliveryError as fault:
-        message, remedy = str(fault), "run this as root on the node, or in the plugin's container"
+        message = str(fault)
+        remedy = "run this as root on the node, or in the plugin's container"
     except Exception as error:  # noqa: BLE001 - the other checks are still worth making
         _log.error("the check %s failed: %s", name, describe_defect(error))
         message = f"internal error in this check: {type(error).__name__}"

@@ -37,7 +37,7 @@ from gpustack_delivery.vocabulary.patterns import FileSelection
 from gpustack_delivery.vocabulary.resources import CONFIG_MAPS, MODEL_ARTIFACTS
 from gpustack_delivery.vocabulary.sources import HubKind, HubSource
 
-_CHECK_THE_WAY: Final = (
+_CHECK_NETWORK: Final = (
     "check the endpoint, proxy and CA bundle Settings, and the node's egress rules"
 )
 _FIRST_BYTE: Final = {"Range": "bytes=0-0"}
@@ -58,7 +58,8 @@ def check_hubs(kube: Kube, namespace: str, access: HubAccess) -> Iterator[Findin
         if kind.record.is_model_hub:
             yield check("hub", partial(_hub, kube, namespace, access, kind, artifacts))
     for kind in HubKind:
-        if (options := kind.record.endpoint_options) is not None:
+        options = kind.record.endpoint_options
+        if options is not None:
             yield from _check_named(kube, namespace, access, kind, options)
 
 
@@ -75,21 +76,21 @@ def _check_named(
 
 def _server(kube: Kube, namespace: str, access: HubAccess, url: str) -> str:
     """Check only that a server answers, because reading from it needs a tenant's credential."""
-    via, bundle = _proxy_description(access, url), _ca_bundle(kube, namespace, access)
+    via = _proxy_description(access, url)
+    bundle = _ca_bundle(kube, namespace, access)
     with closing(Http(proxy=access.https_proxy, no_proxy=access.no_proxy, ca_pem=bundle)) as http:
         try:
             status = http.call("GET", f"{url}/", follow=False, limit_bytes=0).status
-            why, cause = f"HTTP {status}" if status > 501 else "", cause_of_status(status)
         except TransportFault as fault:
-            why, cause = str(fault), fault.cause
-    if why:
-        raise _no_answer(url, via, why, cause)
+            raise _no_answer(url, via, str(fault), fault.cause) from None
+    if status > 501:
+        raise _no_answer(url, via, f"HTTP {status}", cause_of_status(status))
     return f"{url} answers {via}"
 
 
 def _no_answer(url: str, via: str, why: str, cause: Cause | None) -> Problem:
     return Problem(
-        f"{url} does not answer {via}: {why}", remedy(cause, OF_ARTIFACT) or _CHECK_THE_WAY
+        f"{url} does not answer {via}: {why}", remedy(cause, OF_ARTIFACT) or _CHECK_NETWORK
     )
 
 
@@ -100,7 +101,8 @@ def _hub(
     kind: HubKind,
     artifacts: Sequence[ModelArtifact],
 ) -> str:
-    endpoint, via = access.endpoint(kind), _proxy_description(access, access.endpoint(kind))
+    endpoint = access.endpoint(kind)
+    via = _proxy_description(access, access.endpoint(kind))
     bundle = _ca_bundle(kube, namespace, access)
     with closing(Http(proxy=access.https_proxy, no_proxy=access.no_proxy, ca_pem=bundle)) as http:
         hub = new_hub(kind, access, http)
@@ -116,7 +118,8 @@ def _hub(
 def _files(http: Http, hub: Hub, kind: HubKind, artifacts: Sequence[ModelArtifact]) -> str:
     """Request the first byte of a public artifact's largest file, as a node would."""
     for artifact in artifacts:
-        source, resolved = artifact.spec.source, artifact.status.resolved
+        source = artifact.spec.source
+        resolved = artifact.status.resolved
         if not (isinstance(source, HubSource) and resolved and resolved.revision):
             continue
         if source.hub is not kind or source.secret_name:
@@ -126,7 +129,8 @@ def _files(http: Http, hub: Hub, kind: HubKind, artifacts: Sequence[ModelArtifac
             entries = hub.list_tree(source.repository, resolved.revision, None, selection)
         except HubFault:
             continue  # it is no longer public
-        if largest := max(entries, key=lambda entry: entry.size_bytes, default=None):
+        largest = max(entries, key=lambda entry: entry.size_bytes, default=None)
+        if largest:
             url = hub.file_url(source.repository, resolved.revision, largest)
             return _first_byte(http, url, hub.signer(source.repository, None))
     return ""
@@ -136,20 +140,23 @@ def _first_byte(http: Http, url: str, signer: Signer | None) -> str:
     host = urlsplit(url).netloc
     try:
         found = http.locate(url, token=signer).url
-        host, token = urlsplit(found).netloc, signer if found == url else unsigned(signer)
+        host = urlsplit(found).netloc
+        token = signer if found == url else unsigned(signer)
         response = http.call("GET", found, token=token, headers=_FIRST_BYTE, limit_bytes=0)
-        why = "" if response.status < 300 else f"HTTP {response.status}"
-        cause = cause_of_status(response.status)
-        if not why and is_web_page(response.headers):
-            why = cause = Cause.WEB_PAGE
     except TransportFault as fault:
-        why, cause = str(fault), fault.cause
-    if why:
-        raise Problem(
-            f"the hub answers, but {host}, which has its files, does not send them: {why}",
-            remedy(cause, Reader(host=host)) or f"let the node reach {host} too",
-        )
+        raise _no_files(host, str(fault), fault.cause) from None
+    if response.status >= 300:
+        raise _no_files(host, f"HTTP {response.status}", cause_of_status(response.status))
+    if is_web_page(response.headers):
+        raise _no_files(host, Cause.WEB_PAGE, Cause.WEB_PAGE)
     return f", and {host} sends files"
+
+
+def _no_files(host: str, why: str, cause: Cause | None) -> Problem:
+    return Problem(
+        f"the hub answers, but {host}, which has its files, does not send them: {why}",
+        remedy(cause, Reader(host=host)) or f"let the node reach {host} too",
+    )
 
 
 def _proxy_description(access: HubAccess, endpoint: str) -> str:
@@ -158,11 +165,14 @@ def _proxy_description(access: HubAccess, endpoint: str) -> str:
     else:
         rule = ProxyRule.of_environment(os.environ)
     proxy = rule.proxy_for(endpoint)
-    return f"through the proxy {redacted_url(proxy)}" if proxy else "without a proxy"
+    if proxy:
+        return f"through the proxy {redacted_url(proxy)}"
+    return "without a proxy"
 
 
 def _ca_bundle(kube: Kube, namespace: str, access: HubAccess) -> str:
-    if not (name := access.ca_bundle_config_map):
+    name = access.ca_bundle_config_map
+    if not name:
         return ""
     selection = ListSelection(CONFIG_MAPS, namespace, field_selector=f"metadata.name={name}")
     bundle = "".join(map(ca_bundle_of, kube.list_page(selection).items))

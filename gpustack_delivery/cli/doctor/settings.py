@@ -12,7 +12,7 @@ from base64 import b64decode
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from gpustack_delivery.cli.doctor.finding import Notice, Problem, named
+from gpustack_delivery.cli.doctor.finding import Notice, Problem, as_alternative, named
 from gpustack_delivery.cli.doctor.installation import Installation
 from gpustack_delivery.cli.doctor.objects import ClusterObjects
 from gpustack_delivery.cli.doctor.workloads import serves_public_api
@@ -56,7 +56,8 @@ def check_settings(
     installation: Installation, objects: ClusterObjects, worker: Json
 ) -> Iterator[Problem | str]:
     """Check the Settings in the Secret and the environment for lost and bad values."""
-    kube, namespace = installation.kube, worker["metadata"]["namespace"]
+    kube = installation.kube
+    namespace = worker["metadata"]["namespace"]
     selection = ListSelection(SECRETS, namespace, field_selector=f"metadata.name={SECRET_NAME}")
     variables = _variables(kube, worker)
     try:
@@ -67,24 +68,16 @@ def check_settings(
     stored = StoredSettings.from_wire(secret)
     copy = KeptSettings.from_wire(installation.find(VALIDATING_WEBHOOKS))
     now = in_force(stored, copy, variables)
-    kept, values = now.kept, now.values
+    kept = now.kept
+    values = now.values
     problems: list[Problem | str] = [
         *_lost(objects, worker, now, variables, has_secret=secret is not None),
         *_invalid(secret, now, variables),
     ]
-    if CA_BUNDLE.name not in kept.lost and (fault := _ca_problem(kube, namespace, values)):
-        problems.append(
-            Problem(
-                f"{fault}, so nothing is resolved, downloaded or collected",
-                f"correct the Setting {CA_BUNDLE.name}, or create it from your file ca.crt",
-                command(
-                    "kubectl create configmap {} -n {} --from-file=ca.crt",
-                    values[CA_BUNDLE.name],
-                    namespace,
-                ),
-            )
-        )
-    if warning := missing_namespaces(kube, values[SIGNATURE_POLICY.name]):
+    if CA_BUNDLE.name not in kept.lost:
+        problems += _unusable_ca_bundle(kube, namespace, values)
+    warning = missing_namespaces(kube, values[SIGNATURE_POLICY.name])
+    if warning:
         remedy = "correct the Setting, unless those namespaces are yet to be created"
         problems.append(Notice(f"{SIGNATURE_POLICY.name} {warning}", remedy))
     saved = settings.effective(copy.values, variables)
@@ -111,10 +104,13 @@ def _variables(kube: Kube, worker: Json) -> dict[str, str]:
     values = {name: one.get("value", "") for name, one in variables.items()}
     for name in variables.keys() & {setting.seed_variable for setting in SETTINGS}:
         for field, kind in (("configMapKeyRef", CONFIG_MAPS), ("secretKeyRef", SECRETS)):
-            if source := (variables[name].get("valueFrom") or {}).get(field):
+            source = (variables[name].get("valueFrom") or {}).get(field)
+            if source:
                 found = get_or_none(kube, kind, source["name"], namespace) or {}
                 text = (found.get("data") or {}).get(source["key"], "")
-                values[name] = b64decode(text).decode(errors="replace") if kind == SECRETS else text
+                if kind == SECRETS:
+                    text = b64decode(text).decode(errors="replace")
+                values[name] = text
     return values
 
 
@@ -130,8 +126,20 @@ def _invalid(
         yield Problem(message, remedy)
     for name in sorted(now.implausible.keys() - now.kept.lost):
         yield Notice(now.implausible[name], "correct the Setting, unless you intend this value")
-    if unknown := settings.unknown_seeds(variables):
+    unknown = settings.unknown_seeds(variables)
+    if unknown:
         yield Problem(abbreviate(unknown, separator="; "), _CORRECT_SEEDS)
+
+
+def _unusable_ca_bundle(kube: Kube, namespace: str, values: Mapping[str, str]) -> Iterator[Problem]:
+    fault = _ca_problem(kube, namespace, values)
+    if fault:
+        name = values[CA_BUNDLE.name]
+        yield Problem(
+            f"{fault}, so nothing is resolved, downloaded or collected",
+            f"correct the Setting {CA_BUNDLE.name}, or create it from your file ca.crt",
+            command("kubectl create configmap {} -n {} --from-file=ca.crt", name, namespace),
+        )
 
 
 def _ca_problem(kube: Kube, namespace: str, values: Mapping[str, str]) -> str:
@@ -154,26 +162,32 @@ def _lost(
     No command is offered to store a value that may be wrong, because the administrator may have
     removed it on purpose.
     """
-    namespace, lost = worker["metadata"]["namespace"], now.kept.lost_values
+    namespace = worker["metadata"]["namespace"]
+    lost = now.kept.lost_values
     broken = {
         name: "artifacts fail to reach their source" for name in lost if _fails(objects, name)
     }
     broken |= now.implausible
-    if CA_BUNDLE.name in lost and (problem := _ca_problem(objects.kube, namespace, lost)):
-        broken[CA_BUNDLE.name] = problem
-    create = [] if has_secret else [command(_CREATE_SECRET, SECRET_NAME, namespace)]
-    ends = {
-        name: "` and then `".join(_end_commands(worker, variables, name, create)) for name in lost
-    }
+    if CA_BUNDLE.name in lost:
+        problem = _ca_problem(objects.kube, namespace, lost)
+        if problem:
+            broken[CA_BUNDLE.name] = problem
+    create = []
+    if not has_secret:
+        create = [command(_CREATE_SECRET, SECRET_NAME, namespace)]
+    ends = {name: as_alternative(_end_commands(worker, variables, name, create)) for name in lost}
     # If the Secret still exists, someone removed single keys, perhaps to undo a typo. An endpoint,
     # proxy, CA bundle or signer cannot be proved right here, so such a value is not offered again.
-    unproven = lost.keys() & PROTECTIONS.keys() if has_secret else set()
+    unproven = set[str]()
+    if has_secret:
+        unproven = lost.keys() & PROTECTIONS.keys()
     if missing_namespaces(objects.kube, lost.get(SIGNATURE_POLICY.name, "")):
         unproven.add(SIGNATURE_POLICY.name)
-    if sound := {name: lost[name] for name in sorted(lost.keys() - broken.keys() - unproven)}:
+    sound = {name: lost[name] for name in sorted(lost.keys() - broken.keys() - unproven)}
+    if sound:
         yield Problem(
             loss_message(sound),
-            f"to end a Setting, run a command like `{ends[min(sound)]}` "
+            f"to end a Setting, run a command like {ends[min(sound)]} "
             "To store the values that are in force",
             *create,
             _store_command(namespace, sound),
@@ -185,17 +199,16 @@ def _lost(
             message = f"{loss_message([name])}; it may be a mistake: {broken[name]}"
             yield Problem(message, advice, *_end_commands(worker, variables, name, create))
         else:
-            yield Problem(loss_message([name]), f"{advice}, run `{ends[name]}`")
+            yield Problem(loss_message([name]), f"{advice}, run {ends[name]}")
 
 
 def _fails(objects: ClusterObjects, name: str) -> bool:
-    """Say whether the artifacts that depend on a Setting fail as if its value were wrong."""
-    users = [
-        artifact.status
-        for artifact in objects.artifacts.values()
-        if isinstance(source := artifact.spec.source, HubSource)
-        and source.hub in _REACHING.get(name, ())
-    ]
+    """Return whether the artifacts that depend on a Setting fail as if its value were wrong."""
+    users = []
+    for artifact in objects.artifacts.values():
+        source = artifact.spec.source
+        if isinstance(source, HubSource) and source.hub in _REACHING.get(name, ()):
+            users.append(artifact.status)
     reasons = {condition.reason for status in users for condition in status.conditions}
     none_resolves = bool(users) and not any(status.is_resolved for status in users)
     return ResolutionReason.SOURCE_UNAVAILABLE in reasons or (
@@ -207,7 +220,8 @@ def _end_commands(
     worker: Json, variables: Mapping[str, str], name: str, create_secret: list[Command]
 ) -> list[Command]:
     """Return the commands that reset a Setting's group to the seeds or the defaults."""
-    namespace, group = worker["metadata"]["namespace"], group_of(name)
+    namespace = worker["metadata"]["namespace"]
+    group = group_of(name)
     # The API edits one Setting at a time, and refuses a step that crosses the watermarks.
     if serves_public_api(worker) and len(group) == 1:
         reset = "kubectl patch settings.gpustack.ai {} -n {} --type=merge --patch {}"

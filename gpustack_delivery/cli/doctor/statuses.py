@@ -87,7 +87,7 @@ def check_nodes(objects: ClusterObjects, now: float) -> Iterator[Problem | str]:
     problems += _closed_ports(objects)
     problems += _being_deleted(objects, NODE_MODEL_STORES, now)
     problems += _failed_downloads(objects, now)
-    problems += _strained_disks(objects)
+    problems += _overloaded_disks(objects)
     problems += _foreign_trees(objects)
     yield from problems or [f"{len(objects.stores)} ready"]
 
@@ -145,7 +145,8 @@ def _closed_ports(objects: ClusterObjects) -> Iterator[Problem]:
     """Yield the peer ports that nodes report as closed, if the plugins at both ends are ready."""
     ready = {pod.peer_address: pod for pod in objects.plugins if pod.ready}
     reporting = {pod.node for pod in ready.values()}
-    nodes, peers = [], set[PluginPod]()
+    nodes = []
+    peers = set[PluginPod]()
     for name, store in objects.stores.items():
         closed = {ready[one] for one in reported_closed_ports(store.status) if one in ready}
         if closed and name in reporting and store.spec.peer_sync_enabled is not False:
@@ -157,7 +158,8 @@ def _closed_ports(objects: ClusterObjects) -> Iterator[Problem]:
 
 def closed_peer_port(who: str, peers: Collection[PluginPod], *commands: Command) -> Problem:
     """Return the problem of nodes that cannot connect to some peers."""
-    port, names = min(pod.peer_port for pod in peers), sorted(pod.node for pod in peers)
+    port = min(pod.peer_port for pod in peers)
+    names = sorted(pod.node for pod in peers)
     to_test = "; to test the port" if commands else ""
     return Problem(
         f"{who} cannot connect to the peer port {port} of {named(names)}, so models that are "
@@ -190,14 +192,16 @@ def _failed_downloads(objects: ClusterObjects, now: float) -> Iterator[Notice]:
         )
 
 
-def _strained_disks(objects: ClusterObjects) -> Iterator[Notice]:
+def _overloaded_disks(objects: ClusterObjects) -> Iterator[Notice]:
     capacities = {name: store.status.capacity for name, store in objects.stores.items()}
     rates = {name: one.limiting_bytes_per_second for name, one in capacities.items()}
-    if slow := {name: rate for name, rate in rates.items() if 0 < rate < SLOW_BYTES_PER_SECOND}:
+    slow = {name: rate for name, rate in rates.items() if 0 < rate < SLOW_BYTES_PER_SECOND}
+    if slow:
         figures = [f"{name} ({format_size(rate)}/s)" for name, rate in slow.items()]
         what = f"the last large download waited for the cache's disk on {named(figures)}"
         yield slow_disk(what, *objects.ask_node(next(iter(slow))))
-    if churning := [name for name, one in capacities.items() if one.churned_bytes]:
+    churning = [name for name, one in capacities.items() if one.churned_bytes]
+    if churning:
         yield Notice(
             f"{named(churning)} collected more than twice the disk's size within a day",
             "pin the important models, enlarge the disk, or keep each model to fewer nodes",
@@ -207,7 +211,8 @@ def _strained_disks(objects: ClusterObjects) -> Iterator[Notice]:
 
 def _foreign_trees(objects: ClusterObjects) -> Iterator[Notice]:
     found = {name: reported_foreign_trees(store.status) for name, store in objects.stores.items()}
-    if nodes := [name for name, trees in found.items() if trees]:
+    nodes = [name for name, trees in found.items() if trees]
+    if nodes:
         yield Notice(
             "trees of an unknown kind take up space on "
             + named([f"{name} ({found[name]})" for name in nodes]),
@@ -244,7 +249,7 @@ def check_artifacts(objects: ClusterObjects, now: float) -> Iterator[Problem | s
         remedy = "restore access to the hub, or bring the model with `gpustack-delivery import`"
         problems.append(Problem(message, remedy))
     others = [one for one in objects.all(MODEL_ARTIFACTS) if full_name(one) not in stranded]
-    problems += _unwell(objects, MODEL_ARTIFACTS, others, now)
+    problems += _unhealthy(objects, MODEL_ARTIFACTS, others, now)
     yield from problems or [f"{len(objects.artifacts)}, and none has failed"]
 
 
@@ -252,7 +257,7 @@ def check_prefetches(objects: ClusterObjects, now: float) -> Iterator[Problem | 
     """Yield the pools, bindings and prefetches that will not get ready by themselves."""
     problems: list[Problem | str] = []
     for kind in (MODEL_STORES, MODEL_STORE_BINDINGS, MODEL_PREFETCHES):
-        problems += _unwell(objects, kind, objects.all(kind), now)
+        problems += _unhealthy(objects, kind, objects.all(kind), now)
         problems += _ignored_fields(kind, objects.all(kind))
     yield from problems or ["none is stuck"]
 
@@ -267,7 +272,7 @@ def _ignored_fields(kind: Resource, items: Iterable[Json]) -> Iterator[Notice]:
         yield Notice(f"{kind.kind} {named(names)}: {why}", "see docs/gpustack-operator.md")
 
 
-def _unwell(
+def _unhealthy(
     objects: ClusterObjects, kind: Resource, items: Iterable[Json], now: float
 ) -> Iterator[Problem]:
     """Yield the objects that have no status, an unhealthy condition, or a stuck deletion.
@@ -283,7 +288,9 @@ def _unwell(
         age = now - (optional_time(item["metadata"].get("creationTimestamp")) or now)
         if all(one.status == UNKNOWN for one in conditions) and age > _SETTLING_SECONDS:
             forgotten.append(full_name(item))
-        elif why := next(_complaints(conditions, now), ""):
+            continue
+        why = next(_complaints(conditions, now), "")
+        if why:
             groups.setdefault(why, []).append(item)
     if forgotten:
         message = f"{kind.kind} {named(forgotten)}: still without a status after several minutes"
@@ -301,8 +308,10 @@ def _complaints(conditions: Iterable[Condition], now: float) -> Iterator[str]:
     for one in sorted(conditions, key=lambda one: one.type not in _GOOD_IF_TRUE):
         if one.type in ("Progressing", "Available", "Lapsed"):
             bad = one.reason not in _PREFETCH_AT_WORK and one.type != "Lapsed"
+        elif one.type in _GOOD_IF_TRUE:
+            bad = one.status == FALSE
         else:
-            bad = one.status == (FALSE if one.type in _GOOD_IF_TRUE else TRUE)
+            bad = one.status == TRUE
         new = now - (one.transition_time or now) <= _SETTLING_SECONDS
         if (bad and not (one.reason in _PASSING and new)) or one.reason == "NoNodes":
             yield _words(one)
@@ -328,7 +337,9 @@ def _being_deleted(objects: ClusterObjects, kind: Resource, now: float) -> Itera
 
 
 def _describe(kind: Resource, item: Json) -> Command:
-    where = ["-n", item["metadata"]["namespace"]] if kind.namespaced else []
+    where = []
+    if kind.namespaced:
+        where = ["-n", item["metadata"]["namespace"]]
     return command("kubectl describe {} {}", stored(kind), [*where, item["metadata"]["name"]])
 
 

@@ -31,7 +31,7 @@ from gpustack_delivery.vocabulary.wire import optional_time
 
 # A sample of each ServiceAccount's permissions: verb, resource, subresource, and whether it applies
 # only in the release namespace. The chart grants all of these, whatever its values are.
-_RIGHTS: Final = {
+_PERMISSIONS: Final = {
     WORKER: (
         ("watch", MODEL_ARTIFACTS, "", False),
         ("update", MODEL_ARTIFACTS, "status", False),
@@ -72,21 +72,24 @@ def check_roles(installation: Installation) -> str:
 
     An open watch continues after its permission is removed, so the Pods stay ready without it.
     """
-    kube, wrong = installation.kube, []
-    for kind in _RIGHTS:
-        if (workload := installation.find(kind)) is None:
+    kube = installation.kube
+    wrong = []
+    for kind in _PERMISSIONS:
+        workload = installation.find(kind)
+        if workload is None:
             continue
         namespace = workload["metadata"]["namespace"]
         account = workload["spec"]["template"]["spec"].get("serviceAccountName", "default")
         if get_or_none(kube, _ACCOUNTS, account, namespace) is None:
             wrong.append(f"the ServiceAccount {account} does not exist")
             continue
-        missing = [
-            f"{verb} {resource.plural}/{part}".rstrip("/")
-            for verb, resource, part, local in _RIGHTS[kind]
-            if not _may(kube, namespace, account, _action(verb, resource, part, namespace * local))
-        ]
-        wrong += [f"{account} may not {', '.join(missing)}"] * bool(missing)
+        missing = []
+        for verb, resource, subresource, is_local in _PERMISSIONS[kind]:
+            scope = namespace if is_local else ""
+            if not _may(kube, namespace, account, _action(verb, resource, subresource, scope)):
+                missing.append(f"{verb} {resource.plural}/{subresource}".rstrip("/"))
+        if missing:
+            wrong.append(f"{account} may not {', '.join(missing)}")
     if wrong:
         raise installation.lost("; ".join(wrong))
     return "the chart's accounts have their rights"

@@ -44,24 +44,29 @@ def restart_commands(kube: Kube) -> list[Command]:
 
 def check_workload(installation: Installation, objects: ClusterObjects, kind: Resource) -> str:
     """Check that all Pods of the worker or the model-manager are ready."""
-    kube, workload = installation.kube, installation.find(kind)
+    kube = installation.kube
+    workload = installation.find(kind)
     if workload is None:
         raise _absent(installation, kind)
     namespace = workload["metadata"]["namespace"]
     pods = _pods(kube, kind, namespace)
     if _is_observed(workload):
         _check_count(kube, workload, kind, len(pods))
-    unready = [(pod, why) for pod in pods if (why := _not_ready(pod))]
+    unready = [pod for pod in pods if _not_ready(pod)]
     if unready:
         # Prefer a Pod that its node does not explain, since no other line would name it.
-        pod, why = min(unready, key=lambda one: one[0]["spec"].get("nodeName") in objects.troubles)
-        name, node = pod["metadata"]["name"], pod["spec"].get("nodeName", "no node")
+        pod = min(unready, key=lambda one: one["spec"].get("nodeName") in objects.troubles)
+        name = pod["metadata"]["name"]
+        node = pod["spec"].get("nodeName", "no node")
         message = f"{len(unready)} of {len(pods)} Pods are not ready, such as {name} on {node}"
-        if trouble := objects.troubles.get(node):
+        trouble = objects.troubles.get(node)
+        if trouble:
             raise Problem(f"{message}: {trouble}", "see the line `node conditions`")
         about = f"involvedObject.uid={pod['metadata']['uid']},type=Warning"
         warning = last_message(list_all(kube, EVENTS, namespace, field_selector=about))
-        why += f"; its last warning: {warning}" * bool(warning and warning not in why)
+        why = _not_ready(pod)
+        if warning and warning not in why:
+            why += f"; its last warning: {warning}"
         raise Problem(
             f"{message}: {why}",
             "correct that cause; for details",
@@ -81,7 +86,9 @@ def unreachable_worker(installation: Installation, failure: str, port_name: str)
         port_name: the chart's name for the container port that the API server tried to reach.
     """
     worker = installation.find(WORKER)
-    pods = _pods(installation.kube, WORKER, worker["metadata"]["namespace"]) if worker else []
+    pods = []
+    if worker:
+        pods = _pods(installation.kube, WORKER, worker["metadata"]["namespace"])
     if worker is None or all(map(_not_ready, pods)):
         remedy = "no Pod of the worker is ready: see the line `worker`"
     elif "x509" in failure:
@@ -141,7 +148,8 @@ def _is_observed(workload: Json) -> bool:
 def _check_count(kube: Kube, workload: Json, kind: Resource, count: int) -> None:
     wanted = _desired_count(workload)
     if not wanted and kind == WORKER:
-        name, namespace = workload["metadata"]["name"], workload["metadata"]["namespace"]
+        name = workload["metadata"]["name"]
+        namespace = workload["metadata"]["namespace"]
         scale = command("kubectl scale deployment -n {} {} --replicas=2", namespace, name)
         remedy = "set the chart's value worker.replicas; until then"
         raise Problem("it has no replicas", remedy, scale)
@@ -165,7 +173,8 @@ def _desired_count(workload: Json) -> int:
 
 def _missing(kube: Kube, workload: Json, count: int) -> Problem:
     """Return why Pods cannot be created, from the FailedCreate Events."""
-    name, namespace = workload["metadata"]["name"], workload["metadata"]["namespace"]
+    name = workload["metadata"]["name"]
+    namespace = workload["metadata"]["namespace"]
     selection = ListSelection(EVENTS, namespace, field_selector="reason=FailedCreate")
     events = [
         event
@@ -181,7 +190,10 @@ def _missing(kube: Kube, workload: Json, count: int) -> Problem:
     if "security context constraint" in message:
         grant = "oc adm policy add-scc-to-user privileged -z {} -n {}"
         commands.append(command(grant, account, namespace))
-    remedy = "admit them" if commands else "see `Platform requirements` in docs/installing.md"
+    if commands:
+        remedy = "admit them"
+    else:
+        remedy = "see `Platform requirements` in docs/installing.md"
     return Problem(f"{count} Pods are missing: {message}", remedy, *commands)
 
 
@@ -200,8 +212,9 @@ def _not_ready(pod: Json) -> str:
 
 def _last_exit(container: Mapping[str, Any]) -> str:
     """Describe the last exit of a container that is not ready, with its termination message."""
-    states = (container.get(key) or {} for key in ("state", "lastState"))
-    ended = next(filter(None, (state.get("terminated") for state in states)), None)
+    state = container.get("state") or {}
+    last_state = container.get("lastState") or {}
+    ended = state.get("terminated") or last_state.get("terminated")
     if not ended or container.get("ready"):
         return ""
     if ended.get("reason") == "OOMKilled":
@@ -212,11 +225,12 @@ def _last_exit(container: Mapping[str, Any]) -> str:
 
 def _waiting(containers: Iterable[Mapping[str, Any]]) -> str:
     for container in containers:
-        if waiting := (container.get("state") or {}).get("waiting"):
+        waiting = (container.get("state") or {}).get("waiting")
+        if waiting:
             return ": ".join(filter(None, (waiting.get("reason"), waiting.get("message"))))
     return ""
 
 
 def serves_public_api(worker: Json) -> bool:
-    """Say whether the worker's Deployment is set up to serve the public API."""
+    """Return whether the worker's Deployment is set up to serve the public API."""
     return "worker.gpustack.ai/public-api" in worker["spec"]["template"]["metadata"]["labels"]

@@ -55,7 +55,8 @@ class _Figures:
         self._samples: dict[str, deque[tuple[float, int]]] = {}
 
     def of(self, one: Observation) -> str:
-        samples, now = self._samples.setdefault(one.name, deque()), self._clock.monotonic()
+        samples = self._samples.setdefault(one.name, deque())
+        now = self._clock.monotonic()
         # The byte count is a mean over nodes, so it drops when another node starts. The speed is
         # then measured from scratch.
         if not one.total_bytes or (samples and one.done_bytes < samples[-1][1]):
@@ -88,7 +89,10 @@ class _Lines:
             text, at = self._said.get(one.name, ("", -inf))
             pause = _LINE_SECONDS if figures else _SILENT_SECONDS
             if text != one.text or (one.stage is Stage.WAITING and now - at >= pause):
-                say(plain(f"{one.name}: {one.text}" + (f" ({figures})" if figures else "")))
+                line = f"{one.name}: {one.text}"
+                if figures:
+                    line += f" ({figures})"
+                say(plain(line))
                 self._said[one.name] = one.text, now
 
 
@@ -96,14 +100,19 @@ class _Bars:
     def __init__(self, clock: Clock, live: Live) -> None:
         self._live = live
         self._figures = _Figures(clock)
-        self._spinner = Spinner("line" if live.console.options.ascii_only else "dots")
+        style = "line" if live.console.options.ascii_only else "dots"
+        self._spinner = Spinner(style)
 
     def show(self, seen: Sequence[Observation]) -> None:
-        ok, bad = ("+", "x") if self._live.console.options.ascii_only else ("✔", "✘")
+        ok = "✔"
+        bad = "✘"
+        if self._live.console.options.ascii_only:
+            ok = "+"
+            bad = "x"
         marks: dict[Stage, RenderableType] = {
             Stage.WAITING: self._spinner,
             Stage.READY: Text(ok, style="green"),
-            Stage.HOPELESS: Text(bad, style="bold red"),
+            Stage.FAILED: Text(bad, style="bold red"),
         }
         table = Table.grid(padding=(0, 1))
         table.add_column(width=1)
@@ -112,7 +121,8 @@ class _Bars:
         # Ready objects come last, so they are the ones that a short terminal cuts off.
         for one in sorted(seen, key=lambda one: one.stage is Stage.READY):
             lines: list[RenderableType] = [Text(plain(one.text))]
-            if figures := self._figures.of(one):
+            figures = self._figures.of(one)
+            if figures:
                 bar = Table.grid(padding=(0, 1))
                 bar.add_row(ProgressBar(one.total_bytes, one.done_bytes, width=20), figures)
                 lines.append(bar)

@@ -121,7 +121,7 @@ class Poller:
         name = str(target)
         body = get_or_none(self._kube, target.resource, target.name, self._namespace)
         if body is None and target in self._existed:
-            return Observation(name, Stage.HOPELESS, "it was deleted")
+            return Observation(name, Stage.FAILED, "it was deleted")
         if body is None:
             return Observation(name, Stage.WAITING, f"not in the namespace {self._namespace} yet")
         self._existed.add(target)
@@ -131,7 +131,8 @@ class Poller:
             state = of_artifact(ModelArtifact.from_wire(body), self._nodes)
             return self._measured(name, state, [target.name])
         prefetch = ModelPrefetch.from_wire(body)
-        state, artifact = of_prefetch(prefetch), prefetch.spec.artifact_name
+        state = of_prefetch(prefetch)
+        artifact = prefetch.spec.artifact_name
         with suppress(Forbidden):
             if state.stage is Stage.WAITING:
                 state = self._unresolved(artifact) or state
@@ -141,12 +142,13 @@ class Poller:
         """Observe the matching Pods, except terminating ones and failed ones that have an owner."""
         if not self._selector:
             return []
-        pods = [
-            self._pod(pod)
-            for pod in list_all(self._kube, PODS, self._namespace, label_selector=self._selector)
-            if not pod["metadata"].get("deletionTimestamp")
-            and not (pod["metadata"].get("ownerReferences") and of_pod(pod).stage is Stage.HOPELESS)
-        ]
+        pods = []
+        for pod in list_all(self._kube, PODS, self._namespace, label_selector=self._selector):
+            if pod["metadata"].get("deletionTimestamp"):
+                continue
+            if pod["metadata"].get("ownerReferences") and of_pod(pod).stage is Stage.FAILED:
+                continue
+            pods.append(self._pod(pod))
         if pods:
             return pods
         text = f"no Pod in the namespace {self._namespace} matches yet"
@@ -167,30 +169,41 @@ class Poller:
         return ""
 
     def _pod(self, pod: Json) -> Observation:
-        name, state = f"pod/{pod['metadata']['name']}", of_pod(pod)
+        name = f"pod/{pod['metadata']['name']}"
+        state = of_pod(pod)
         if state.stage is not Stage.WAITING or volumes_are_mounted(pod):
             return Observation(name, state.stage, state.text)
-        if misfit := next(self._others.of(pod), None):
-            stage = Stage.HOPELESS if misfit.final else Stage.WAITING
-            return Observation(name, stage, f"{misfit.why}; {misfit.remedy}")
+        unmountable = next(self._others.of(pod), None)
+        if unmountable:
+            stage = Stage.FAILED if unmountable.final else Stage.WAITING
+            return Observation(name, stage, f"{unmountable.why}; {unmountable.remedy}")
         volumes = list(used_model_volumes(pod))
+        artifacts_match = False
         with suppress(Forbidden):
-            if obstacle := next(filter(None, map(self._obstacle, volumes)), None):
+            obstacle = next(filter(None, map(self._obstacle, volumes)), None)
+            if obstacle:
                 return Observation(name, obstacle.stage, obstacle.text)
+            artifacts_match = True
         seen = self._measured(name, state, [volume.artifact for volume in volumes])
-        # A warning about the ModelArtifact is out of date, or `_obstacle` would have returned it
-        # above.
-        if (warning := self._last_warning(pod)) and not warning.startswith("the ModelArtifact"):
-            return replace(seen, text=warning)
+        warning = MountEvent.of(self._last_warning(pod))
+        is_outdated = warning.refuses_artifact and artifacts_match
+        if warning.why and not (warning.is_progress or is_outdated):
+            return replace(seen, text=warning.why)
         node = pod["spec"].get("nodeName")
-        return replace(seen, text=f"downloading to {node}") if seen.total_bytes and node else seen
+        if seen.total_bytes and node:
+            return replace(seen, text=f"downloading to {node}")
+        return seen
 
     def _obstacle(self, volume: VolumeAttributes) -> Readiness | None:
-        artifact = None if volume.fault or not volume.artifact else self._artifact(volume.artifact)
-        if not (refused := refusal(volume, artifact)):
+        if volume.fault or not volume.artifact:
+            artifact = None
+        else:
+            artifact = self._artifact(volume.artifact)
+        refused = refusal(volume, artifact)
+        if not refused:
             return None
         if never_mounts(volume, artifact):
-            return Readiness(Stage.HOPELESS, refused)
+            return Readiness(Stage.FAILED, refused)
         return self._unresolved(volume.artifact) or Readiness(Stage.WAITING, refused)
 
     def _unresolved(self, name: str) -> Readiness | None:
@@ -198,17 +211,17 @@ class Poller:
         artifact = self._artifact(name)
         if artifact is None:
             return Readiness(Stage.WAITING, f"there is no artifact {name} yet")
+        if artifact.status.is_resolved:
+            return None
         state = of_artifact(artifact)
-        text = f"artifact {name}: {state.text}"
-        return None if artifact.status.is_resolved else Readiness(state.stage, text)
+        return Readiness(state.stage, f"artifact {name}: {state.text}")
 
     def _last_warning(self, pod: Json) -> str:
-        """Return the Pod's last warning Event, unless it only reports the download's progress."""
+        """Return the message of the Pod's last warning Event, or ""."""
         about = f"involvedObject.uid={pod['metadata']['uid']},type=Warning,reason!=FailedScheduling"
         with suppress(Forbidden):
             events = list_all(self._kube, EVENTS, self._namespace, field_selector=about)
-            if not (said := MountEvent.of(last_message(events))).is_progress:
-                return said.why
+            return last_message(events)
         return ""
 
     def _measured(self, name: str, state: Readiness, artifacts: Sequence[str]) -> Observation:
@@ -216,12 +229,15 @@ class Poller:
         if state.stage is not Stage.WAITING:
             return Observation(name, state.stage, state.text)
         readings = [self._progress(artifact) for artifact in set(artifacts)]
-        done, total = (sum(reading[index] for reading in readings) for index in (0, 1))
+        done = sum(done_bytes for done_bytes, _ in readings)
+        total = sum(total_bytes for _, total_bytes in readings)
         return Observation(name, state.stage, state.text, done, total)
 
     def _read_artifact(self, name: str) -> ModelArtifact | None:
         body = get_or_none(self._kube, MODEL_ARTIFACTS, name, self._namespace)
-        return None if body is None else ModelArtifact.from_wire(body)
+        if body is None:
+            return None
+        return ModelArtifact.from_wire(body)
 
     def _read_progress(self, name: str) -> tuple[int, int]:
         """Ask the public API for live bytes; without it, take the status, which is coarser."""
@@ -229,7 +245,9 @@ class Poller:
         with suppress(ApiFault):
             body = decode(self._kube.get_raw(path, timeout_seconds=_PROGRESS_SECONDS)) or {}
             nodes = body.get("downloading", 0)
-            return (body["downloadingBytes"] // nodes, body["sizeBytes"]) if nodes else (0, 0)
+            if nodes:
+                return (body["downloadingBytes"] // nodes, body["sizeBytes"])
+            return (0, 0)
         with suppress(Forbidden):
             artifact = self._artifact(name)
             if artifact and artifact.status.resolved and artifact.status.nodes.downloading:

@@ -35,14 +35,18 @@ def held_seconds(
             return None
         seconds = now - (condition.transition_time or 0.0)
         # Slightly in the future is clock skew; far in the future, our clock was set back.
-        held.append(-seconds if seconds < -_MAX_SKEW_SECONDS else seconds)
+        if seconds < -_MAX_SKEW_SECONDS:
+            seconds = -seconds
+        held.append(seconds)
     return max(0.0, min(held))
 
 
 def resolved_message(status: ArtifactStatus) -> str:
     """Return the message of the Resolved condition if it is True."""
     condition = find(status.conditions, RESOLVED)
-    return condition.message if condition is not None and condition.status == TRUE else ""
+    if condition is not None and condition.status == TRUE:
+        return condition.message
+    return ""
 
 
 def with_resolved(
@@ -65,10 +69,11 @@ def with_degraded(
 
     `hub` becomes the HubUnreachable condition, and None removes that condition.
     """
-    stored, reached = find(status.conditions, DEGRADED), hub is _HUB_ANSWERS
+    stored = find(status.conditions, DEGRADED)
+    reached = hub is _HUB_ANSWERS
     # The confirmation period of a refusal counts from the transition time, so a new reason must
     # reset that time even though Degraded stays True.
-    restamp = stored is not None and (stored.reason, _is_reached(status)) != (reason, reached)
+    restamp = stored is not None and (stored.reason != reason or _is_reached(status) != reached)
     status = _with_condition(
         status, Condition(DEGRADED, value, reason, message), now, restamp=restamp
     )

@@ -41,7 +41,7 @@ class _Format:
     """The names under which a loader looks for weights, as regular expressions.
 
     Attributes:
-        loader: who loses the model if this format is left out.
+        loader: the name of the program that needs this format, for the warning.
         companions: the files that are of no use without these weights.
     """
 
@@ -130,7 +130,8 @@ def describe_weights(
         read: returns the content of a selected index.
         as_flags: write the patterns for a command line instead of an artifact.
     """
-    if missing := describe_missing_shards(files, written, read):
+    missing = describe_missing_shards(files, written, read)
+    if missing:
         return missing  # what looks like a copy may be the only complete weights
     if len(files) > _MAX_FILES:
         return ""
@@ -151,7 +152,10 @@ def _describe_formats(sizes: _Sizes, written: Patterns, *, as_flags: bool) -> st
     if saved_bytes < _MIN_SAVED_BYTES:
         return ""
     loaders = ", ".join(sorted({copy.loader for copy in copies}))
-    how = f"add {_flags('ignore', patterns)}" if as_flags else _in_artifact("ignore", patterns)
+    if as_flags:
+        how = f"add {_flags('ignore', patterns)}"
+    else:
+        how = _in_artifact("ignore", patterns)
     return (
         f"the weights seem to be selected in several formats: if you need none for {loaders}, "
         f"{_saving(copies[0].original, saved_bytes, sizes)}: {how}"
@@ -173,7 +177,8 @@ def _find_copies(sizes: _Sizes) -> Iterator[_Copy]:
             weights = _matching(kept.weights, files)
             original = _pattern(folder + min(weights))
             for other in (*own[own.index(kept) + 1 :], *others):
-                if copy := _files_of_copy(other, weights, files):
+                copy = _files_of_copy(other, weights, files)
+                if copy:
                     patterns = sorted({_pattern(folder + name) for name in copy})
                     yield _Copy(other.loader, original, patterns, sum(copy.values()))
             if not folder:
@@ -226,15 +231,21 @@ def _describe_quantizations(sizes: _Sizes, *, as_flags: bool) -> str:
     if not usable:
         return ""
     usable.sort(key=lambda name: sum(sizes[path] for path in choices[name]))
-    of_medium_size = usable[(len(usable) - 1) // 2]
-    kept = choices.pop(_USUAL_QUANTIZATION if _USUAL_QUANTIZATION in usable else of_medium_size)
+    if _USUAL_QUANTIZATION in usable:
+        kept = choices.pop(_USUAL_QUANTIZATION)
+    else:
+        of_medium_size = usable[(len(usable) - 1) // 2]
+        kept = choices.pop(of_medium_size)
     copies = {path for paths in choices.values() for path in paths}
     saved_bytes = sum(sizes[path] for path in copies)
     # Every other file is named, so that the new list selects nothing that the old one did not.
     patterns = sorted({_pattern(path) for path in sizes if path not in copies})
     if saved_bytes < _MIN_SAVED_BYTES or not _fit(patterns):
         return ""
-    how = f"use only {_flags('allow', patterns)}" if as_flags else _in_artifact("allow", patterns)
+    if as_flags:
+        how = f"use only {_flags('allow', patterns)}"
+    else:
+        how = _in_artifact("allow", patterns)
     return (
         "the weights seem to be selected in several quantizations: if you need one, "
         f"{_saving(_pattern(kept[0]), saved_bytes, sizes)}: {how}"
@@ -290,7 +301,8 @@ def _fit(patterns: Sequence[str]) -> bool:
 def _pattern(path: str) -> str:
     """Return a pattern for a file, or for the series of which it is a shard."""
     pattern = pattern_for(path)
-    if shard := SHARD.fullmatch(pattern):
+    shard = SHARD.fullmatch(pattern)
+    if shard:
         start, end = shard.span("number")
         return f"{pattern[:start]}{'?' * (end - start)}{pattern[end:]}"
     return pattern

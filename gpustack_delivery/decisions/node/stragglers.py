@@ -55,12 +55,17 @@ class Pace:
         return self._last[0] > 0
 
     def measure(self, read_bytes: int, seconds: float, excused_seconds: float) -> None:
-        """Record the totals since the request was sent. Excused time is not the connection's."""
+        """Record the bytes and the time since the request was sent.
+
+        `excused_seconds` is the part of that time spent on this node's limit, memory or disk.
+        """
         bytes_before, seconds_before, excused_before = self._last
-        gained, elapsed = read_bytes - bytes_before, seconds - seconds_before
+        gained = read_bytes - bytes_before
+        elapsed = seconds - seconds_before
         if elapsed <= 0:
             return
-        self._last, self.speed = (read_bytes, seconds, excused_seconds), gained / elapsed
+        self._last = (read_bytes, seconds, excused_seconds)
+        self.speed = gained / elapsed
         if gained and not bytes_before:
             self._steps.clear()
         # A late measurement means that the process did not run, so it could not read either.
@@ -69,14 +74,19 @@ class Pace:
 
     def overtaken(self, speed: float, read_bytes: int, seconds: float) -> None:
         """Record that a later request has ended at `speed`. The totals are this request's own."""
-        own = self.speed if self._steps else read_bytes / seconds
+        if self._steps:
+            own = self.speed
+        else:
+            own = read_bytes / seconds
         self.overtaken_by = speed if is_slow(own, speed, FAR_SLOWER) else 0.0
 
     def speed_over(self, window_seconds: float) -> float | None:
         """Return the connection's recent speed, or None if it has not been measured that long."""
-        size_bytes, seconds = 0, 0.0
+        size_bytes = 0
+        seconds = 0.0
         for gained, waited in self._steps:
-            size_bytes, seconds = size_bytes + gained, seconds + waited
+            size_bytes += gained
+            seconds += waited
             if seconds >= window_seconds:
                 return size_bytes / seconds
         return None
@@ -134,7 +144,8 @@ def is_straggler(pace: Pace, usual_speed: float, window_seconds: float, missing_
     Args:
         missing_bytes: what the request has yet to receive.
     """
-    speed, possible = pace.speed_over(window_seconds), max(usual_speed, pace.overtaken_by)
+    speed = pace.speed_over(window_seconds)
+    possible = max(usual_speed, pace.overtaken_by)
     if speed is None or not is_slow(speed, possible, FAR_SLOWER):
         return False
     anew_seconds = window_seconds + missing_bytes / possible

@@ -27,7 +27,12 @@ def read_address(member: Mapping[str, Any]) -> tuple[str, str | None]:
     name, at, digest = member.get("reference", "").partition("@")
     above, slash, last = name.rpartition("/")
     last, colon, tag = last.partition(":")
-    return f"{above}{slash}{last}", digest if at else tag if colon else None
+    repository = f"{above}{slash}{last}"
+    if at:
+        return repository, digest
+    if colon:
+        return repository, tag
+    return repository, None
 
 
 def address_problems(member: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
@@ -47,9 +52,14 @@ def docker_entry(secret: Mapping[str, str], repository: str) -> Any:
         ValueError, TypeError, AttributeError: the config is malformed.
     """
     config = json.loads(_config_text(secret))
-    entries = (config.get("auths") or {}) if DOCKER_CONFIG in secret else config
+    if DOCKER_CONFIG in secret:
+        entries = config.get("auths") or {}
+    else:
+        entries = config
     fitting = [key for key in entries if _covers(key, repository)]
-    return entries[max(fitting, key=lambda key: len(_scope(key)))] if fitting else None
+    if not fitting:
+        return None
+    return entries[max(fitting, key=lambda key: len(_scope(key)))]
 
 
 def _config_text(secret: Mapping[str, str]) -> str:
@@ -61,14 +71,18 @@ def _parse_login(secret: Mapping[str, str], repository: str) -> Token | None:
     """Return the user and password from the Docker config, or else from keys of those names."""
     of_docker = docker_entry(secret, repository)
     entry = secret if of_docker is None else of_docker
-    user, password = entry.get("username") or "", entry.get("password") or ""
+    user = entry.get("username") or ""
+    password = entry.get("password") or ""
     if of_docker and entry.get("auth"):
         user, _, password = base64.b64decode(entry["auth"]).decode().partition(":")
     # `az acr login` stores its token as `identitytoken`, and ACR also accepts it as a password.
     password = password or entry.get("identitytoken") or ""
-    user, password = (text.removeprefix(_BYTE_ORDER_MARK).strip() for text in (user, password))
+    user = user.removeprefix(_BYTE_ORDER_MARK).strip()
+    password = password.removeprefix(_BYTE_ORDER_MARK).strip()
     # The password may have many lines: Google's is a whole key file.
-    return Token(f"{user}\n{password}") if user and password and "\n" not in user else None
+    if user and password and "\n" not in user:
+        return Token(f"{user}\n{password}")
+    return None
 
 
 def _read_login(secret: Mapping[str, str], repository: str) -> Token | None:
@@ -106,7 +120,8 @@ def _covers(key: str, repository: str) -> bool:
     host, _, path = _scope(key).partition("/")
     own_host, _, own_path = _DOCKER_HUB.sub("docker.io", repository).partition("/")
     # As for kubelet, * stands for one label of the host name.
-    labels, own_labels = host.split("."), own_host.split(".")
+    labels = host.split(".")
+    own_labels = own_host.split(".")
     matches = len(labels) == len(own_labels) and all(map(fnmatchcase, own_labels, labels))
     return (matches or host == own_host) and (not path or f"{own_path}/".startswith(f"{path}/"))
 

@@ -56,8 +56,9 @@ def table(capsys: pytest.CaptureFixture[str], *flags: str) -> tuple[list[str], s
     return [" ".join(line.split()) for line in out.splitlines()], notes
 
 
-def test_the_cluster_by_model(env: Installation, capsys: pytest.CaptureFixture[str]) -> None:
-    """Every artifact has its nodes, pins and Pods, and so has a digest without an artifact."""
+def test_the_listing_by_model_shows_nodes_pins_and_pods(
+    env: Installation, capsys: pytest.CaptureFixture[str]
+) -> None:
     assert table(capsys, f"--kubeconfig={env.cluster.kubeconfig()}", "-A") == (
         [
             "NAMESPACE NAME MODEL REVISION SIZE STATUS NODES PINS PODS",
@@ -70,8 +71,9 @@ def test_the_cluster_by_model(env: Installation, capsys: pytest.CaptureFixture[s
     )
 
 
-def test_the_cluster_by_node(env: Installation, capsys: pytest.CaptureFixture[str]) -> None:
-    """A copy that two teams share is one row, and each node's disk follows."""
+def test_the_listing_by_node_shows_a_shared_copy_once(
+    env: Installation, capsys: pytest.CaptureFixture[str]
+) -> None:
     lines, _ = table(capsys, f"--kubeconfig={env.cluster.kubeconfig()}", "-A", "--by=node")
     both = "team-a/tiny,team-b/tiny"
     assert lines[:6] == [
@@ -87,19 +89,20 @@ def test_the_cluster_by_node(env: Installation, capsys: pytest.CaptureFixture[st
 
 @pytest.mark.parametrize("by", ["model", "node"])
 @pytest.mark.parametrize("columns", [90, 70, 55])
-def test_a_narrow_terminal(env, capsys, monkeypatch, by, columns) -> None:
-    """No line wraps, and no name of a model, an artifact's namespace or a node is cut."""
+def test_a_narrow_terminal_wraps_no_line_and_cuts_no_name(
+    env, capsys, monkeypatch, by, columns
+) -> None:
     monkeypatch.setenv("COLUMNS", str(columns))
     assert main(["models", f"--kubeconfig={env.cluster.kubeconfig()}", "-A", "--by", by]) == 0
     out = capsys.readouterr().out
     assert max(map(len, out.splitlines())) <= columns, out
-    assert {"acme/tiny", "team-b" if by == "model" else "node-b"} <= set(out.split())
+    group = "team-b" if by == "model" else "node-b"
+    assert {"acme/tiny", group} <= set(out.split())
 
 
 def test_a_tenant_sees_counts_and_its_own_pods_nodes(
     env: Installation, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """It is told what it may not see, and where to look in place of the whole cluster."""
     ann = tenant(env, "ann", "modelartifacts", "modelprefetches", "pods")
     lines, notes = table(capsys, ann, "-n", "team-a")
     assert lines[1] == "tiny acme/tiny main@… 10.0 KiB Ready 2 warm server"
@@ -116,15 +119,16 @@ def test_what_is_hidden_is_null_and_not_empty(
     """A script must not take a model for unused because it may not see the Pods."""
     assert main(["models", tenant(env, "bob", "modelartifacts"), "-n", "team-a", "-o=json"]) == 0
     tiny, _ = json.loads(capsys.readouterr().out)
-    assert (tiny["nodes"], tiny["pins"], tiny["pods"]) == (None, None, None)
+    assert tiny["nodes"] is None
+    assert tiny["pins"] is None
+    assert tiny["pods"] is None
     assert tiny["nodeCounts"] == {"ready": 2, "downloading": 0, "failed": 0}
 
 
 @pytest.mark.parametrize("by", ["model", "node"])
-def test_a_namespace_as_data(
+def test_yaml_and_json_agree_and_show_only_the_namespace(
     env: Installation, capsys: pytest.CaptureFixture[str], by: str
 ) -> None:
-    """YAML and JSON say the same, and nothing of other namespaces."""
     flags = ["models", f"--kubeconfig={env.cluster.kubeconfig()}", "-n", "team-a", "--by", by]
     assert main([*flags, "-o", "yaml"]) == 0
     text = capsys.readouterr().out
@@ -133,13 +137,14 @@ def test_a_namespace_as_data(
     assert yaml.safe_load(text) == data
     assert "team-b" not in text
     tiny = data[0] if by == "model" else data[0]["models"][0]
-    assert (tiny["sizeBytes"], len(tiny["commit"])) == (10243, 40)
+    assert tiny["sizeBytes"] == 10243
+    assert len(tiny["commit"]) == 40
     server = {"namespace": "team-a", "name": "server", "node": "node-a", "mounted": True}
     assert tiny["pods"] == [server]
 
 
 def test_an_unused_model_comes_with_the_command_that_removes_it(capsys):
-    """Nothing else takes it off a disk that has room."""
+    """The plugin removes no model by itself while the disk has room."""
     with installed() as one:
         one.embedded.start_plugin(one.cluster.add_node("node-a"))
         one.artifact("tiny", "team-a")

@@ -13,6 +13,7 @@ from gpustack_delivery.decisions.authorization import (
     MountRequest,
     authorize,
     check_required_fields,
+    is_about_artifact,
     is_under,
 )
 from gpustack_delivery.errors import Malformed, Refused
@@ -58,7 +59,9 @@ def artifact(
     resolved: bool = True,
 ) -> ModelArtifact:
     """Return a resolved artifact, with the given changes."""
-    facts = Resolved(0.0, digest, DigestSource.HUB, "c" * 40) if resolved else None
+    facts = None
+    if resolved:
+        facts = Resolved(0.0, digest, DigestSource.HUB, "c" * 40)
     return ModelArtifact(
         Metadata("qwen", "team-a", uid),
         ArtifactSpec(source, Patterns(allow=("*.json",))),
@@ -69,7 +72,9 @@ def artifact(
 def test_a_request_that_keeps_every_rule_is_granted() -> None:
     """The grant carries what the attempt needs and takes the digest from the API, not the Pod."""
     grant = authorize(REQUEST, KUBELET, artifact())
-    assert (grant.digest, grant.artifact_uid, grant.source) == (DIGEST, "uid-1", HUB)
+    assert grant.digest == DIGEST
+    assert grant.artifact_uid == "uid-1"
+    assert grant.source == HUB
     assert grant.patterns == Patterns(allow=("*.json",))
     assert grant.resolved.revision == "c" * 40
 
@@ -84,8 +89,9 @@ def test_a_request_that_keeps_every_rule_is_granted() -> None:
         ({"access": AccessType.NO_CAPABILITY}, "volume capability"),
     ],
 )
-def test_a_request_without_its_parts_is_malformed(change: dict[str, object], missing: str) -> None:
-    """The CSI specification's required fields are told apart from our own rules."""
+def test_a_request_without_a_required_csi_field_is_malformed(
+    change: dict[str, object], missing: str
+) -> None:
     with pytest.raises(Malformed, match=missing):
         check_required_fields(replace(REQUEST, **change))  # type: ignore[arg-type]
 
@@ -118,7 +124,6 @@ def test_a_request_without_its_parts_is_malformed(change: dict[str, object], mis
     ],
 )
 def test_each_volume_rule_is_enforced(change: dict[str, object], rule: str) -> None:
-    """The message names the one violated rule."""
     with pytest.raises(Refused, match=rule):
         authorize(replace(REQUEST, **change), KUBELET, artifact())  # type: ignore[arg-type]
 
@@ -138,13 +143,11 @@ def test_each_volume_rule_is_enforced(change: dict[str, object], rule: str) -> N
     ],
 )
 def test_each_artifact_rule_is_enforced(found: ModelArtifact | None, rule: str) -> None:
-    """The artifact is checked as stored in the API server."""
     with pytest.raises(Refused, match=rule):
         authorize(REQUEST, KUBELET, found)
 
 
 def test_an_empty_digest_never_matches_an_empty_digest() -> None:
-    """An artifact without a digest grants nothing to a Pod that names none."""
     with pytest.raises(Refused, match="manifestDigest"):
         authorize(replace(REQUEST, manifest_digest=""), KUBELET, artifact(digest=""))
 
@@ -170,6 +173,39 @@ def test_a_symlinked_kubelet_directory_is_accepted() -> None:
         ("", False),
     ],
 )
-def test_is_under_resolves_dots(path: str, *, inside: bool) -> None:
-    """Strictly below the directory, and absolute."""
+def test_is_under_needs_an_absolute_path_that_stays_below_the_folder(
+    path: str, *, inside: bool
+) -> None:
     assert is_under(path, PurePosixPath("/a/b")) is inside
+
+
+@pytest.mark.parametrize("by_name", [False, True])
+def test_an_artifact_without_a_digest_is_refused_in_both_volume_forms(*, by_name: bool) -> None:
+    request = replace(REQUEST, manifest_digest="", by_name=by_name)
+    with pytest.raises(Refused, match="the volume has none"):
+        authorize(request, KUBELET, artifact(digest=""))
+
+
+@pytest.mark.parametrize(
+    ("mount", "found"),
+    [
+        (REQUEST, None),
+        (replace(REQUEST, by_name=True), None),
+        (REQUEST, artifact(uid="other")),
+        (REQUEST, artifact(source=ClaimSource("claim"))),
+        (REQUEST, artifact(status="False")),
+        (REQUEST, artifact(digest="sha256:" + "0" * 64)),
+    ],
+)
+def test_every_refusal_of_an_artifact_is_recognized_by_its_message(
+    mount: MountRequest, found: ModelArtifact | None
+) -> None:
+    with pytest.raises(Refused) as raised:
+        authorize(mount, KUBELET, found)
+    assert is_about_artifact(str(raised.value))
+
+
+def test_a_refusal_of_the_volume_is_not_attributed_to_the_artifact() -> None:
+    with pytest.raises(Refused) as raised:
+        authorize(replace(REQUEST, ephemeral=False), KUBELET, artifact())
+    assert not is_about_artifact(str(raised.value))

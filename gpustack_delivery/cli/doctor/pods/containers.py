@@ -32,7 +32,8 @@ def diagnose_containers(pod: Json, now: float) -> Diagnosis | None:
     for container, status in _containers(pod):
         if status.get("ready"):
             continue
-        if error := _start_error(pod, status, now):
+        error = _start_error(pod, status, now)
+        if error:
             return _of_start_error(pod, container, error)
         if not has_ended(pod) and _keeps_exiting(status, now):
             ended = _last_exit(status)
@@ -71,7 +72,8 @@ def _containers(pod: Json) -> Iterator[tuple[Json, Json]]:
 
 def _start_error(pod: Json, status: Json, now: float) -> str:
     """Return what Kubernetes says about a container whose program was never run, or ""."""
-    state, ended = _state(status), _last_exit(status)
+    state = _state(status)
+    ended = _last_exit(status)
     if has_ended(pod) and not _is_recent(ended, now):
         return ""  # a Job keeps its failed Pods long after its template was corrected
     waiting = state.get("waiting") or {}
@@ -94,16 +96,19 @@ def _keeps_exiting(status: Json, now: float) -> bool:
 
 
 def _of_start_error(pod: Json, container: Json, error: str) -> Diagnosis:
-    name, mounts = container["name"], container.get("volumeMounts") or []
+    name = container["name"]
+    mounts = container.get("volumeMounts") or []
     models = [mount for mount in mounts if mount["name"] in model_volume_names(pod)]
-    if paths := _missing_sub_paths(models, error):
+    paths = _missing_sub_paths(models, error)
+    if paths:
         return Diagnosis(
             CANNOT_START,
             f"the model lacks the {' or the '.join(paths)} of the container {name}",
             "correct that path: it is relative to the top of the volume, and the artifact's "
             "patterns must select it",
         )
-    if path := _missing_mount_point(models, mounts, error):
+    path = _missing_mount_point(models, mounts, error)
+    if path:
         return Diagnosis(
             CANNOT_START,
             f"the container {name} mounts a volume at {path}, inside the read-only model, which "
@@ -115,7 +120,7 @@ def _of_start_error(pod: Json, container: Json, error: str) -> Diagnosis:
 
 
 def _missing_sub_paths(models: list[Json], error: str) -> list[str]:
-    """Return the candidates: kubelet names only the volume, which may be mounted several times."""
+    """Return every subPath of the volume in kubelet's error, which does not say which failed."""
     found = _NO_SUB_PATH.search(error)
     return [
         f"{field} {mount[field]!r}"

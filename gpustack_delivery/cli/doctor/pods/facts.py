@@ -31,8 +31,11 @@ def has_ended(pod: Json) -> bool:
 
 def condition(pod: Json, kind: str) -> Json:
     """Return a Pod's condition of a type, or `{}`."""
-    conditions = (pod.get("status") or {}).get("conditions") or ()
-    return next((one for one in conditions if one["type"] == kind), {})
+    conditions: list[Json] = (pod.get("status") or {}).get("conditions") or []
+    for one in conditions:
+        if one["type"] == kind:
+            return one
+    return {}
 
 
 def lost_its_sandbox(pod: Json) -> bool:
@@ -66,5 +69,9 @@ def artifact_of(
 
 def resolved_at(artifact: ModelArtifact | None) -> float:
     """Return when an artifact's Resolved condition last changed, or 0."""
-    resolved = find(artifact.status.conditions, RESOLVED) if artifact else None
-    return (resolved.transition_time if resolved else None) or 0.0
+    if artifact is None:
+        return 0.0
+    resolved = find(artifact.status.conditions, RESOLVED)
+    if resolved is None:
+        return 0.0
+    return resolved.transition_time or 0.0

@@ -15,7 +15,7 @@ from gpustack_delivery.cli.doctor.pods.containers import (
 )
 from gpustack_delivery.cli.doctor.pods.damage import diagnose_damage
 from gpustack_delivery.cli.doctor.pods.diagnosis import CANNOT_START, Diagnosis, Step
-from gpustack_delivery.cli.doctor.pods.events import RETRY_SECONDS, telling_event
+from gpustack_delivery.cli.doctor.pods.events import RETRY_SECONDS, most_relevant_event
 from gpustack_delivery.cli.doctor.pods.facts import (
     GRACE_SECONDS,
     artifact_of,
@@ -85,45 +85,69 @@ class Judge:
     def diagnose(self, pod: Json) -> list[Diagnosis]:
         """Return a Pod's diagnoses; there is at least one if it has a model and is yet to run."""
         volumes = list(used_model_volumes(pod))
-        if (due := optional_time(pod["metadata"].get("deletionTimestamp"))) is not None:
-            return [self._of_ending(pod)] if volumes and self._now - due > GRACE_SECONDS else []
+        due = optional_time(pod["metadata"].get("deletionTimestamp"))
+        if due is None:
+            return self._of_undeleted(pod, volumes)
+        if volumes and self._now - due > GRACE_SECONDS:
+            return [self._of_ending(pod)]
+        return []
+
+    def _of_undeleted(self, pod: Json, volumes: Sequence[VolumeAttributes]) -> list[Diagnosis]:
+        is_mounted = volumes_are_mounted(pod) and not lost_its_sandbox(pod)
+        if not volumes and (has_ended(pod) or is_mounted):
+            return []
         if has_ended(pod):
-            return self._of_ended(pod) if volumes else []
+            return self._of_ended(pod)
         if volumes and pod["spec"].get("nodeName") in self._objects.down:
             # Nothing updates the Pod's status or its Events any more.
-            verb = "may have stopped" if phase(pod) == "Running" else CANNOT_START
+            if phase(pod) == "Running":
+                verb = "may have stopped"
+            else:
+                verb = CANNOT_START
             return [_on_a_node_that_is_down(verb)]
-        if volumes_are_mounted(pod) and not lost_its_sandbox(pod):
-            return list(filter(None, self._of_mounted(pod, volumes))) if volumes else []
+        if is_mounted:
+            return list(filter(None, self._of_mounted(pod, volumes)))
+        return self._of_unmounted(pod, volumes)
+
+    def _of_unmounted(self, pod: Json, volumes: Sequence[VolumeAttributes]) -> list[Diagnosis]:
         known = [Diagnosis(CANNOT_START, one.why, one.remedy) for one in self._others.of(pod)]
         known += filter(None, (self._of_waiting(pod, volume) for volume in volumes))
         if known or not volumes:
             return known
         # After a reboot, the containers' states are those from before it.
-        failing = diagnose_containers(pod, self._now) if phase(pod) == "Pending" else None
+        failing = None
+        if phase(pod) == "Pending":
+            failing = diagnose_containers(pod, self._now)
         return [failing or self._of_events(pod, volumes, since=scheduled_at(pod))]
 
     def _node_first(self, pod: Json, symptom: Diagnosis) -> Diagnosis:
-        """Put the trouble of a Pod's node, if it has any, before a symptom that it may cause."""
-        if trouble := self._objects.troubles.get(pod["spec"].get("nodeName", "")):
+        """If the Pod's node is down or short of disk, name that as the symptom's likely cause."""
+        trouble = self._objects.troubles.get(pod["spec"].get("nodeName", ""))
+        if trouble:
             why = f"{trouble}; that may explain this: {symptom.why}"
             return Diagnosis(symptom.verb, why, _SEE_THE_NODE, ours=True)
         return symptom
 
     def _of_plugin(self, pod: Json, verb: str) -> Diagnosis | None:
-        if not (why := self._objects.plugin_outage(pod["spec"].get("nodeName", ""), self._now)):
+        why = self._objects.plugin_outage(pod["spec"].get("nodeName", ""), self._now)
+        if not why:
             return None
-        remedy = _NO_PLUGIN if why == NO_PLUGIN else "see the lines `model-manager` and `nodes`"
+        if why == NO_PLUGIN:
+            remedy = _NO_PLUGIN
+        else:
+            remedy = "see the lines `model-manager` and `nodes`"
         return self._node_first(pod, Diagnosis(verb, why, remedy, ours=True))
 
     def _of_ending(self, pod: Json) -> Diagnosis:
         if pod["spec"].get("nodeName") in self._objects.down:
             return _on_a_node_that_is_down("cannot end")
-        if finalizers := pod["metadata"].get("finalizers"):
+        finalizers = pod["metadata"].get("finalizers")
+        if finalizers:
             why = f"held by the finalizers {', '.join(finalizers)}"
             remedy = "check the controllers of those finalizers"
             return Diagnosis("cannot end", why, remedy, step=Step.DESCRIBE)
-        if outage := self._of_plugin(pod, "cannot end"):
+        outage = self._of_plugin(pod, "cannot end")
+        if outage:
             return outage
         # A Pod whose sandbox is gone waits only for its volumes. Its last mount error is no help.
         newest = last_event(self._events(pod))
@@ -146,14 +170,16 @@ class Judge:
             yield self._of_lost_access(pod, volume) or self._of_missing_secret(pod, volume)
 
     def _of_containers(self, pod: Json, volumes: Sequence[VolumeAttributes]) -> Diagnosis | None:
-        if failing := diagnose_containers(pod, self._now):
+        failing = diagnose_containers(pod, self._now)
+        if failing:
             hints = self._objects.events("reason=MountedAtClientHome").get(pod["metadata"]["uid"])
             if hints and failing.verb == KEEPS_FAILING:
                 return replace(failing, why=f"{failing.why}; {last_event(hints)['message']}")
             return failing
         if phase(pod) != "Pending":
             return None
-        if running := running_containers(pod):
+        running = running_containers(pod)
+        if running:
             return Diagnosis("may yet start", f"waiting for the container {running[-1]}")
         return self._of_events(pod, volumes, since=mounted_at(pod))
 
@@ -172,9 +198,12 @@ class Judge:
     def _of_lost_access(self, pod: Json, volume: VolumeAttributes) -> Diagnosis | None:
         """Warn of a mounted volume that would be refused now."""
         artifact = artifact_of(self._objects, pod, volume)
-        if not (refused := refusal(volume, artifact)):
+        refused = refusal(volume, artifact)
+        if not refused:
             return None
-        remedy = f"{_end_refusal(volume, artifact)}; keep the Pods until a new one has started"
+        remedy = (
+            f"{_remedy_for_refusal(volume, artifact)}; keep the Pods until a new one has started"
+        )
         step = Step.NONE
         # A deleted artifact leaves no time behind, so only the reader can know which came first.
         if self._now - mounted_at(pod) < _LATELY_SECONDS:
@@ -183,9 +212,11 @@ class Judge:
         return Diagnosis("will not come back after a reboot", refused, remedy, step=step)
 
     def _of_waiting(self, pod: Json, volume: VolumeAttributes) -> Diagnosis | None:
-        artifact, node = artifact_of(self._objects, pod, volume), pod["spec"].get("nodeName")
-        if refused := refusal(volume, artifact):
-            return Diagnosis(CANNOT_START, refused, _end_refusal(volume, artifact))
+        artifact = artifact_of(self._objects, pod, volume)
+        node = pod["spec"].get("nodeName")
+        refused = refusal(volume, artifact)
+        if refused:
+            return Diagnosis(CANNOT_START, refused, _remedy_for_refusal(volume, artifact))
         if not (artifact and node):
             return None
         outage = self._of_plugin(pod, CANNOT_START)
@@ -201,7 +232,8 @@ class Judge:
         if entry and entry.state is ModelState.FAILED:
             why = f"the download failed, {entry.reason}: {entry.message}"
             ours = entry.reason != FailureReason.ACCESS_DENIED
-            if remedy := _FAILURES.get(entry.reason):
+            remedy = _FAILURES.get(entry.reason)
+            if remedy:
                 return Diagnosis(CANNOT_START, why, remedy, ours)
             return Diagnosis(CANNOT_START, why, _ASK_THE_NODE, ours, Step.ASK_NODE)
         if entry and is_stalled(self._objects.stores[node].status, digest):
@@ -215,7 +247,8 @@ class Judge:
         Args:
             since: when the Pod's present wait began.
         """
-        event, node = telling_event(pod, self._events(pod), self._now), pod["spec"].get("nodeName")
+        event = most_relevant_event(pod, self._events(pod), self._now)
+        node = pod["spec"].get("nodeName")
         harmless = self._is_harmless(event, pod, volumes)
         if node and harmless:
             if any(self._downloads(pod, volume) for volume in volumes):
@@ -230,14 +263,18 @@ class Judge:
             why = scheduled.get("message") or _words(event)
             remedy = "unless a node is being added or freed for it, correct that; for details"
             return Diagnosis(CANNOT_START, why, remedy, step=Step.DESCRIBE)
-        found = self._node_first(pod, _quote(event) if harmless else _of_event(pod, event))
+        if harmless:
+            symptom = _quote(event)
+        else:
+            symptom = _of_event(pod, event)
+        found = self._node_first(pod, symptom)
         if is_new and found.ours:
             remedy = "that may pass by itself, so look again in a minute"
             return Diagnosis(f"{CANNOT_START} yet", _words(event), remedy)
         return found
 
     def _is_harmless(self, event: Json, pod: Json, volumes: Sequence[VolumeAttributes]) -> bool:
-        """Say whether an Event is no warning, only reports progress, or predates a resolution."""
+        """Return whether an Event is no warning, reports progress, or predates a resolution."""
         said = MountEvent.of(event.get("message", ""))
         if event.get("type") != "Warning" or said.is_progress:
             return True
@@ -245,9 +282,11 @@ class Judge:
         return said.refuses_artifact and event_time(event) <= resolved + _WATCH_LAG_SECONDS
 
     def _downloads(self, pod: Json, volume: VolumeAttributes) -> bool:
-        artifact, node = artifact_of(self._objects, pod, volume), pod["spec"].get("nodeName", "")
-        entry = artifact and self._objects.entry(node, artifact.status.digest)
-        return bool(entry and entry.state is ModelState.DOWNLOADING)
+        artifact = artifact_of(self._objects, pod, volume)
+        if artifact is None:
+            return False
+        entry = self._objects.entry(pod["spec"].get("nodeName", ""), artifact.status.digest)
+        return entry is not None and entry.state is ModelState.DOWNLOADING
 
     def _events(self, pod: Json) -> list[Json]:
         metadata = pod["metadata"]
@@ -255,7 +294,7 @@ class Judge:
         return events.get(metadata["uid"], [])
 
 
-def _end_refusal(volume: VolumeAttributes, artifact: ModelArtifact | None) -> str:
+def _remedy_for_refusal(volume: VolumeAttributes, artifact: ModelArtifact | None) -> str:
     """Return the remedy for a refused volume."""
     by_name = (
         "give new Pods a volume that has artifactName in place of artifact and artifactUID, and "
@@ -265,7 +304,9 @@ def _end_refusal(volume: VolumeAttributes, artifact: ModelArtifact | None) -> st
         return "correct the volume for new Pods"
     if artifact is None:
         create = "create the ModelArtifact, with an expectedDigest if its hub cannot be reached"
-        return create if volume.by_name else f"{create}; it gets a new UID, so {by_name}"
+        if volume.by_name:
+            return create
+        return f"{create}; it gets a new UID, so {by_name}"
     if never_mounts(volume, artifact):
         return by_name
     if artifact.status.is_resolved:
@@ -274,7 +315,7 @@ def _end_refusal(volume: VolumeAttributes, artifact: ModelArtifact | None) -> st
 
 
 def _of_event(pod: Json, event: Json) -> Diagnosis:
-    """Explain the Event of a Pod whose volumes the API server's artifacts would allow."""
+    """Diagnose a Pod from an Event, given that its volumes match their resolved artifacts."""
     said = MountEvent.of(event.get("message", ""))
     if said.volume not in model_volume_names(pod):
         return _quote(event)
@@ -297,4 +338,6 @@ def _on_a_node_that_is_down(verb: str) -> Diagnosis:
 
 
 def _words(event: Json) -> str:
-    return f"{event.get('reason')}: {event.get('message')}" if event else "no Event says why"
+    if event:
+        return f"{event.get('reason')}: {event.get('message')}"
+    return "no Event says why"

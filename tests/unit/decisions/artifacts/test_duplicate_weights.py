@@ -74,19 +74,21 @@ def follow_in_command(said, written):
 )
 def test_following_the_advice_leaves_out_the_copies_and_nothing_else(needed, copies, as_flags):
     """That saves what the warning says, keeps the user's own choice, and ends the warnings."""
-    kept, dropped = listing(f"config.json:0 {needed}"), listing(copies)
+    kept = listing(f"config.json:0 {needed}")
+    dropped = listing(copies)
     files = kept + dropped + listing("notes.md ignored.json not-allowed.json")
     written = Patterns(("[!n]*", "notes*"), ("*.md", "ignored.json"))
     said = describe(files, written, as_flags=as_flags)
     assert said.isprintable()
-    followed = (follow_in_command if as_flags else follow_in_artifact)(said, written)
+    follow = follow_in_command if as_flags else follow_in_artifact
+    followed = follow(said, written)
     assert followed.filter(files) == kept
     assert f"save {sum(one.size_bytes for one in dropped) >> 20}.0 MiB" in said
     assert not describe(files, followed)
     assert not describe_left_out(followed, [one.path for one in files])
 
 
-def test_the_advice_names_the_loaders_that_lose_the_model():
+def test_the_advice_names_the_loaders_that_need_the_omitted_format():
     """Mistral's model cards ask for the flag that needs the other format."""
     said = describe(listing(f"config.json:0 {SHARDS} consolidated.safetensors tf_model.h5"))
     assert "--load-format mistral), TensorFlow, you can keep" in said
@@ -118,8 +120,8 @@ def test_the_advice_names_the_loaders_that_lose_the_model():
         "onnx/encoder_model.onnx onnx/decoder_model.onnx",
     ],
 )
-def test_in_doubt_nothing_is_said(files):
-    """An equal name proves no copy, and neither does a format that the model cannot do without."""
+def test_uncertain_duplicates_cause_no_warning(files):
+    """A matching name does not prove a copy, and a format that the model needs is never one."""
     assert not describe(listing(f"config.json:0 {files}"))
 
 

@@ -15,6 +15,9 @@ from gpustack_delivery.decisions.node.reporting import (
     content,
     failure_message,
     progress_message,
+    reported_closed_ports,
+    reported_foreign_trees,
+    reports_cache_failure,
     should_write,
 )
 from gpustack_delivery.errors import FailureReason
@@ -46,8 +49,7 @@ def message(status: NodeStoreStatus, kind: str = "Ready") -> str:
     return found.message
 
 
-def test_a_serving_node_says_so_in_exactly_two_conditions() -> None:
-    """Ready and CapacityLow, stamped to the second, and the generation it applies."""
+def test_a_serving_node_reports_only_ready_and_capacity_low() -> None:
     status = content(facts(), (), now=NOW)
     assert status.observed_generation == 3
     assert status.conditions == (
@@ -87,15 +89,13 @@ def test_a_failing_cache_is_not_ready() -> None:
     )
 
 
-def test_times_are_truncated() -> None:
-    """The last use to the hour, the retry to the second; absent ones stay absent."""
+def test_last_use_is_truncated_to_the_hour_and_retry_to_the_second() -> None:
     models = facts(entry("a", last_used_time=7322.9, retry_time=61.7), entry("b"))
     cut = content(models, (), now=NOW).models
     assert [(m.last_used_time, m.retry_time) for m in cut] == [(7200.0, 61.0), (None, None)]
 
 
 def test_referenced_entries_come_first_then_the_recently_used_then_by_digest() -> None:
-    """The order in which entries are kept when there are too many."""
     models = facts(
         entry("d"),
         entry("c"),
@@ -107,7 +107,6 @@ def test_referenced_entries_come_first_then_the_recently_used_then_by_digest() -
 
 
 def test_a_long_list_is_cut_at_256_and_the_rest_is_counted() -> None:
-    """The one referenced entry survives whatever its digest."""
     many = [entry(f"{n:04}") for n in range(300)]
     status = content(facts(*many, entry("zz", referenced=True)), (), now=NOW)
     assert len(status.models) == 256
@@ -116,28 +115,26 @@ def test_a_long_list_is_cut_at_256_and_the_rest_is_counted() -> None:
 
 
 def test_the_ready_message_joins_its_notes() -> None:
-    """Cap note first, then the collection that was skipped."""
     status = content(facts(cap_note="capped", skipped="no configuration yet"), (), now=NOW)
     assert message(status) == "capped; collection skipped: no configuration yet"
 
 
-def test_saturation_is_a_condition() -> None:
-    """Above the high watermark with nothing to remove."""
+def test_a_full_cache_with_nothing_to_remove_sets_capacity_low() -> None:
     status = content(facts(nothing_to_remove=True), (), now=NOW)
     low = find(status.conditions, "CapacityLow")
     assert low is not None
-    assert (low.status, low.reason) == ("True", "NothingToRemove")
+    assert low.status == "True"
+    assert low.reason == "NothingToRemove"
 
 
 @pytest.mark.parametrize("reason", list(FailureReason))
-def test_every_reason_has_a_meaning(reason: FailureReason) -> None:
-    """With or without a detail."""
+def test_every_failure_reason_has_a_description(reason: FailureReason) -> None:
     assert failure_message(reason, "") == REASON_DESCRIPTIONS[reason]
     assert failure_message(reason, "HTTP 418") == f"{REASON_DESCRIPTIONS[reason]}: HTTP 418"
 
 
 def running(received: int, stored: int = 0, size: int = 1000) -> NodeStoreStatus:
-    """Return a status with one download that has received so much."""
+    """Return a status with one running download."""
     download = entry("a", ModelState.DOWNLOADING, size_bytes=size, downloaded_bytes=received)
     return NodeStoreStatus(1, Capacity(10_000, stored, 40), (entry("b"), download))
 
@@ -164,10 +161,10 @@ def running(received: int, stored: int = 0, size: int = 1000) -> NodeStoreStatus
         ),
     ],
 )
-def test_progress_waits_for_its_thresholds_and_nothing_else_does(
+def test_only_progress_updates_are_throttled(
     before: NodeStoreStatus, after: NodeStoreStatus, seconds: float, *, write: bool
 ) -> None:
-    """30 seconds and 5 percent for progress; at once for every other difference."""
+    """Progress is written after 30 seconds and 5 percent, and any other change at once."""
     assert should_write(before, after, seconds_since_write=seconds) is write
 
 
@@ -189,7 +186,6 @@ def test_progress_is_shown_in_binary_units(received: int, size: int | None, text
 
 
 def test_a_backoff_names_reason_meaning_and_next_attempt() -> None:
-    """The Event has all that an operator needs."""
     message = failure_message(FailureReason.SOURCE_UNAVAILABLE, "HTTP 503", Cause.SERVER_ERROR)
     text = backoff_message("sha256:" + "ab" * 32, FailureReason.SOURCE_UNAVAILABLE, message, 0.0)
     assert text == (
@@ -203,3 +199,24 @@ def test_a_crd_that_drops_zone_aware_causes_no_writes():
     status = content(facts(), (), now=NOW)
     assert status.to_wire()["zoneAware"] is True
     assert not should_write(replace(status, zone_aware=False), status, seconds_since_write=inf)
+
+
+def test_the_notes_of_the_ready_message_keep_their_wording_and_are_read_back() -> None:
+    """Plugins and readers of different releases meet during an upgrade."""
+    ports = ("10.0.0.1:32445", "[fd00::1]:32445")
+    status = content(facts(closed_ports=ports, foreign=("sha256:ab",)), (), now=NOW)
+    assert message(status) == (
+        "trees of an unknown kind are kept and not used: sha256:ab; "
+        "no connection to the peers at 10.0.0.1:32445 [fd00::1]:32445"
+    )
+    assert reported_closed_ports(status) == list(ports)
+    assert reported_foreign_trees(status) == "sha256:ab"
+
+
+def test_a_failed_cache_is_distinguished_from_an_invalid_configuration() -> None:
+    both = content(facts(cache_error="read-only", invalid="bad proxy"), (), now=NOW)
+    only_invalid = content(facts(invalid="bad proxy"), (), now=NOW)
+    assert message(both).startswith("nothing new is mounted or downloaded: read-only; ")
+    assert reports_cache_failure(both)
+    assert not reports_cache_failure(only_invalid)
+    assert not reports_cache_failure(NodeStoreStatus())
