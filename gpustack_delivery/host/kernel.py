@@ -131,7 +131,8 @@ def allocate(descriptor: int, offset: int, size: int) -> None:
     Raises:
         OSError: EOPNOTSUPP or ENOSYS if it cannot be done here, ENOSPC if the disk is full.
     """
-    mode, start = ctypes.c_int(_FALLOC_FL_KEEP_SIZE), ctypes.c_int64(offset)
+    mode = ctypes.c_int(_FALLOC_FL_KEEP_SIZE)
+    start = ctypes.c_int64(offset)
     _call("fallocate", ctypes.c_int(descriptor), mode, start, ctypes.c_int64(size))
 
 

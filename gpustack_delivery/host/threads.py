@@ -59,7 +59,8 @@ def in_parallel(
             except Exception as error:  # noqa: BLE001 - raised again on the caller's thread
                 errors[index] = error
 
-    helpers, name = [], threading.current_thread().name
+    helpers = []
+    name = threading.current_thread().name
     try:
         with suppress(HostFault):  # fewer threads only make the work take longer
             for number in range(1, min(threads, len(queue))):

@@ -67,7 +67,8 @@ class Watchdog(BackgroundThread):
 
     def _watch(self, work: object) -> None:
         """Probe the filesystem, one probe at a time, until this piece of work ends."""
-        prober, silent = None, 0
+        prober = None
+        silent = 0
         while self._lasts(work):
             silent = silent + 1 if prober and prober.is_alive() else 0
             if silent == _SILENT_LOOKS:

@@ -115,8 +115,10 @@ class Delivery:
 
     def run(self) -> None:
         """Publish the attempt's digest from this artifact's hub and from peers."""
-        attempt, hub_client = self.attempt, self.configuration.hub_client()
-        hub, cancellation = self._hub(hub_client), attempt.cancellation
+        attempt = self.attempt
+        hub_client = self.configuration.hub_client()
+        hub = self._hub(hub_client)
+        cancellation = attempt.cancellation
         with self._join() as steering:
             manifest = self._manifest(hub, steering)
             origin = None if hub is None else self._origin(hub_client, hub)
@@ -144,8 +146,10 @@ class Delivery:
 
         Rules: NS-REQ-05, NS-DL-06.
         """
-        attempt, cancellation = self.attempt, self.attempt.cancellation
-        sample, tenant = None, self.grant.namespace
+        attempt = self.attempt
+        cancellation = self.attempt.cancellation
+        sample = None
+        tenant = self.grant.namespace
         if origin is not None:
             has_peers = functools.cache(lambda: steering is not None and steering.has_peers())
             sample = Sampler(origin, self.scheduler, self.clock, cancellation, has_peers, tenant)
@@ -169,7 +173,8 @@ class Delivery:
 
         Rule: NS-DL-22.
         """
-        grant, repository = self.grant, self.grant.source.repository
+        grant = self.grant
+        repository = self.grant.source.repository
         url_of = functools.partial(hub.file_url, repository, grant.resolved.revision)
         return hub_client.origin(
             url_of, lambda: hub.signer(repository, self.attempt.credential(grant))
@@ -180,7 +185,8 @@ class Delivery:
 
         Rule: PS-OFF-01.
         """
-        peers, spec = self.peers, self.configuration.spec
+        peers = self.peers
+        spec = self.configuration.spec
         if peers is None or spec is None or spec.peer_sync_enabled is False:
             return nullcontext()
         return peers.join(self.attempt.digest, self.attempt.cancellation)
@@ -269,7 +275,8 @@ class Delivery:
             AttemptFault: `IntegrityMismatch` if the digest is not the artifact's, or else the
                 reason why the listing failed.
         """
-        repository, commit = self.grant.source.repository, self.grant.resolved.revision
+        repository = self.grant.source.repository
+        commit = self.grant.resolved.revision
         cancellation = self.attempt.cancellation
         with (
             HubTimeouts(self.clock).hub_call() as open_request,

@@ -71,8 +71,10 @@ class Resumer:
             hub_client = self.configuration.hub_client()
         except AttemptFault:
             return
-        previous, self._hub_client = self._hub_client, hub_client
-        retried, self._spec = _failures_to_retry(self._spec or spec, spec), spec
+        previous = self._hub_client
+        self._hub_client = hub_client
+        retried = _failures_to_retry(self._spec or spec, spec)
+        self._spec = spec
         if retried:
             self.attempts.clear_backoffs(retried)
         if previous is None:  # `spec.hub` may have changed while the plugin was down

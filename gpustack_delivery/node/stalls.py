@@ -36,9 +36,11 @@ class Stalls:
     def update(self, running: Iterable[AttemptProgress]) -> None:
         """Take a reading of the running downloads."""
         held = {progress.digest: progress.downloaded_bytes for progress in running}
-        now, best = self._clock.monotonic(), {}
+        now = self._clock.monotonic()
+        best = {}
         for digest in {request.manifest_digest for request in self._waiting()}:
-            before, amount = self._best.get(digest), held.get(digest, 0)
+            before = self._best.get(digest)
+            amount = held.get(digest, 0)
             best[digest] = before if before and amount <= before[0] else (amount, now)
         self._best = best
 
@@ -64,7 +66,8 @@ class Refusals:
     @contextmanager
     def watching(self, request: MountRequest) -> Iterator[None]:
         """Note how the mount call in the block ends."""
-        failed, key = False, (request.pod_uid, request.resolved_target)
+        failed = False
+        key = (request.pod_uid, request.resolved_target)
         try:
             yield
         except Exception as error:
@@ -84,6 +87,7 @@ class Refusals:
             return {uid for uid, _ in self._failed_at}
 
     def _expire(self) -> None:
-        limit, times = self._clock.monotonic() - _REPEATED_WITHIN_SECONDS, self._failed_at
+        limit = self._clock.monotonic() - _REPEATED_WITHIN_SECONDS
+        times = self._failed_at
         while times and times[oldest := next(iter(times))] < limit:
             del times[oldest]

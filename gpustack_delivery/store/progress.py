@@ -86,7 +86,8 @@ class IngestProgress:
     def take_mismatches(self) -> list[ManifestEntry]:
         """Return the files that were discarded for a wrong hash since the last call."""
         with self._changed:
-            taken, self._mismatches = self._mismatches, []
+            taken = self._mismatches
+            self._mismatches = []
         return taken
 
     def check(self) -> None:

@@ -164,7 +164,8 @@ def used_space(directory: Path, most_entries: int | None = None) -> UsedSpace:
     Raises:
         OSError: the directory cannot be read.
     """
-    blocks, small_bytes = set(), 0
+    blocks = set()
+    small_bytes = 0
     for top in filter(is_dir, (directory / "tree", directory / "views")):
         for found in islice(walk(top), most_entries):
             if not found.is_file(follow_symlinks=False):
@@ -223,7 +224,8 @@ class TreeSizes:
         if marker.file_count > MEASURED_FILES:
             return UsedSpace(small_bytes=marker.size_bytes)
         with self._lock:
-            known, changes = self._known.get(marker.digest), self._changes
+            known = self._known.get(marker.digest)
+            changes = self._changes
         try:
             known = known or used_space(self._published / hex_of(marker.digest))
         except OSError:  # removed meanwhile, or a disk error that the cache's health reports

@@ -45,7 +45,8 @@ class DiskPace:
         with self._lock:
             now = self._clock.monotonic()
             if not self._bytes:
-                self._first, self._idle_seconds = now, 0.0
+                self._first = now
+                self._idle_seconds = 0.0
             elif not self._calls:
                 self._idle_seconds += now - self._last
             self._calls += 1
@@ -64,7 +65,9 @@ class DiskPace:
         that took less than ten seconds never counts as limited by the disk.
         """
         with self._lock:
-            size_bytes, self._bytes, seconds = self._bytes, 0, self._last - self._first
+            size_bytes = self._bytes
+            self._bytes = 0
+            seconds = self._last - self._first
             limiting = seconds >= _LONG_SECONDS and self._idle_seconds <= seconds * _IDLE_SHARE
             if size_bytes >= _LARGE_BYTES:
                 self.limiting_bytes_per_second = round(size_bytes / seconds) if limiting else 0
@@ -84,7 +87,8 @@ class Churn:
         Args:
             removed_bytes: the running total of all bytes that this process has collected.
         """
-        now, totals = self._clock.monotonic(), self._totals
+        now = self._clock.monotonic()
+        totals = self._totals
         if removed_bytes > (totals[-1][1] if totals else self._day_ago):
             totals.append((now, removed_bytes))
         while totals and totals[0][0] < now - _DAY_SECONDS:

@@ -107,7 +107,8 @@ class HubCacheView:
 
     def _damage(self) -> str:
         """Return a description of the view's damage, or "" if there is none."""
-        snapshot, refs = self._snapshot(self._top), self._repository(self._top) / "refs"
+        snapshot = self._snapshot(self._top)
+        refs = self._repository(self._top) / "refs"
         ends = (snapshot, *(refs / name for name in self.references))
         ours = {p for end in ends for p in (end, *end.parents) if p.is_relative_to(self.path)}
         for path in sorted(ours):  # parents first
@@ -150,7 +151,9 @@ class HubCacheView:
                 try_delete_tree(unfinished)
 
     def _fill(self, top: Path, workers: Workers, room_for: RoomFor) -> None:
-        snapshot, link, unshared = self._snapshot(top), allows_links(self.manifest), []
+        snapshot = self._snapshot(top)
+        link = allows_links(self.manifest)
+        unshared = []
         make_folders(snapshot)
         set_mode(snapshot, DIRECTORY_MODE)  # without an inherited setgid bit, like the tree
         for entry in self.manifest.entries:

@@ -90,15 +90,19 @@ class ProgressEvents(BackgroundThread):
             return []
 
     def _report(self, watched: _Watched) -> None:
-        request, now = watched.request, self._clock.monotonic()
-        target, attempt = request.resolved_target, self._attempts.find(request.manifest_digest)
+        request = watched.request
+        now = self._clock.monotonic()
+        target = request.resolved_target
+        attempt = self._attempts.find(request.manifest_digest)
         if attempt is None or self._waiting.last_pending_at(target) is None:
             with self._changed:
                 if watched.request is request:  # keep watching if a newer call has arrived
                     self._watched.pop(target, None)
             return
-        progress, needed = attempt.progress(), attempt.seconds_needed(now)
-        before, watched.held_bytes = watched.held_bytes, progress.downloaded_bytes
+        progress = attempt.progress()
+        needed = attempt.seconds_needed(now)
+        before = watched.held_bytes
+        watched.held_bytes = progress.downloaded_bytes
         watched.due = now + (_FIRST_SECONDS if before is None else _INTERVAL_SECONDS)
         if before is None:
             return

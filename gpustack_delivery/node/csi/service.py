@@ -93,7 +93,9 @@ class _Node:
 
     def NodeUnpublishVolume(self, request: Any, context: Any) -> Any:  # noqa: N802 - the RPC name
         """Unmount the volume."""
-        volume_id, target, waiting = request.volume_id, request.target_path, self._extra_thread
+        volume_id = request.volume_id
+        target = request.target_path
+        waiting = self._extra_thread
         _abort_on_error(context, lambda: self._mounter.unpublish(volume_id, target, waiting))
         return csi_pb2.NodeUnpublishVolumeResponse()
 
@@ -126,10 +128,12 @@ def _abort_on_error(context: Any, call: Callable[[], None]) -> None:
         code = next((c for kind, c in _CODES.items() if isinstance(error, kind)), None)
         if code is None:
             _log.error("call failed: %s detail=%s", error, error.detail)
-        message, code = str(error), code or grpc.StatusCode.INTERNAL
+        message = str(error)
+        code = code or grpc.StatusCode.INTERNAL
     except Exception as error:  # noqa: BLE001 - gRPC would send its text to the caller
         _log.error("call failed with an internal error: %s", describe_defect(error))
-        message, code = "an internal error; the plugin's log names it", grpc.StatusCode.INTERNAL
+        message = "an internal error; the plugin's log names it"
+        code = grpc.StatusCode.INTERNAL
     else:
         return
     # Most kubelet versions use the message as a format string for their event.
@@ -144,7 +148,8 @@ def _read(request: Any) -> MountRequest:
     Rule: NS-AUT-09.
     """
     context = request.volume_context
-    attributes, access = read_attributes(context), AccessType.NO_CAPABILITY
+    attributes = read_attributes(context)
+    access = AccessType.NO_CAPABILITY
     if request.HasField("volume_capability"):
         access = _ACCESS[request.volume_capability.WhichOneof("access_type")]
     return MountRequest(

@@ -91,7 +91,8 @@ class Checker:
             self._postponed.discard(digest)
             if (current := self._trees.marker(digest)) is None:
                 return False
-            check, last = self._new_check(current, keep=keep), self.unknown.all().get(digest)
+            check = self._new_check(current, keep=keep)
+            last = self.unknown.all().get(digest)
             judgement = check.everything(last.file if last else None, lambda: self.stopping)
             if intact := self._act_on(current, judgement):
                 self.unknown.discard(digest)

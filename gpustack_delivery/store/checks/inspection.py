@@ -35,7 +35,9 @@ class Inspection:
         Raises:
             HostFault: the published trees cannot be listed.
         """
-        trees, budget, covered = self._trees, FILES_PER_PASS, set()
+        trees = self._trees
+        budget = FILES_PER_PASS
+        covered = set()
         trees.load()
         trees.checker.listings.drop_idle()
         markers = sorted(trees.markers(), key=lambda m: (m.digest not in mounted, m.file_count))

@@ -144,7 +144,8 @@ class IncomingFile:
         Raises:
             ValueError: the piece overlaps another piece.
         """
-        end, pieces = start + size_bytes, self._pieces
+        end = start + size_bytes
+        pieces = self._pieces
         with self._lock:
             if start >= self._limit:
                 self._workers.buffers.give_back(buffer)
@@ -177,7 +178,8 @@ class IncomingFile:
         with self._lock:
             self._appended += len(view)
             self._appending = self._appended in self._pieces
-            begins, self._hashing = not self._hashing, True
+            begins = not self._hashing
+            self._hashing = True
             return self._appending, begins
 
     def hash_next(self) -> bool:
@@ -210,20 +212,23 @@ class IncomingFile:
 
         Rule: PS-CLI-02.
         """
-        least, distance = self._workers.checkpoint_bytes, self._hashed - self._offered
+        least = self._workers.checkpoint_bytes
+        distance = self._hashed - self._offered
         at_limit = distance + self._workers.buffer_bytes > 4 * least
         due = at_limit or distance >= max(self.entry.size_bytes // 64, least)
         if not (due and (state := self._hasher.save())):
             return False
         with self._lock:
             self._offered, self._newest = self._hashed, Checkpoint(self._hashed, state)
-            begins, self._saving = not self._saving, True
+            begins = not self._saving
+            self._saving = True
         return begins
 
     def save(self) -> bool:
         """Write the newest captured checkpoint, skipping older ones; False if none is left."""
         with self._lock:
-            checkpoint, self._newest = self._newest, None
+            checkpoint = self._newest
+            self._newest = None
             self._saving = checkpoint is not None
         if checkpoint is not None:
             with self._disk_lock:

@@ -43,7 +43,8 @@ class Pipeline(IngestProgress, ABC):
 
     def open(self, entry: ManifestEntry) -> int:
         """Open a file for reading; it is valid up to its `offset`. Raise OSError if it is gone."""
-        file, state = self._files.get(entry.path), self._state
+        file = self._files.get(entry.path)
+        state = self._state
         for path in (*([file.path] if file else ()), state.reused(entry), state.verified(entry)):
             # Try the paths in the order of the file's renames, so that a concurrent rename cannot
             # hide it.
@@ -109,7 +110,8 @@ class Pipeline(IngestProgress, ABC):
 
     def _append(self, file: IncomingFile, *, in_pool: bool = False) -> None:
         """Append the pieces that are ready. A reader appends only its own, and queues the rest."""
-        writers, more = self._workers.writers, True
+        writers = self._workers.writers
+        more = True
         while more:
             more, hash_begins = file.append_next()
             if hash_begins:

@@ -100,7 +100,8 @@ class AppendOnlyFile:
             if self._descriptor < 0:
                 return
             self._check_length()
-            start, self._torn = self._length, True
+            start = self._length
+            self._torn = True
             try:
                 if self._direct and not start % PAGESIZE:
                     self._write_direct(view[: len(view) - len(view) % PAGESIZE])
@@ -110,7 +111,8 @@ class AppendOnlyFile:
             finally:
                 self._occupy(max(self._occupied, self._length))
             self._torn = False
-            descriptor, buffered = self._descriptor, self._length - buffered_from
+            descriptor = self._descriptor
+            buffered = self._length - buffered_from
         if buffered:  # only a hint, so it does no harm if the file was closed meanwhile
             kernel.start_writeback(descriptor, buffered_from, buffered)
 

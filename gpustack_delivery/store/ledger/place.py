@@ -135,16 +135,19 @@ class CachePlace:
         Raises:
             HostFault: the location cannot be determined, or the record cannot be read or written.
         """
-        here, stored = self._here(table), self._read()
+        here = self._here(table)
+        stored = self._read()
         trees = sorted(f"{marker.digest} {format_time(marker.published_at)}" for marker in markers)
         record = _Record(str(self._root), here, None, trees)
         last = stored or record
-        home, away = last.home, last.away
+        home = last.home
+        away = last.away
         returned = away is not None and away.path != here.path == home.path
         elsewhere = (here.path, here.filesystem) != (home.path, home.filesystem) and not returned
         moved = elsewhere and last.left_behind(trees)
         change = f"the cache {self._root} was {home}, and is now {here}"
-        before, self.moved = self.moved, ""
+        before = self.moved
+        self.moved = ""
         if away is not None and not moved:
             self._tell(
                 f"the cache is back on its disk; delete what is left in {away}, "

@@ -82,7 +82,8 @@ class WaitingVolumes:
 
     def mark_pending(self, request: MountRequest, clock: Clock) -> None:
         """Record that a mount call has just found its download pending."""
-        target, now = request.resolved_target, clock.monotonic()
+        target = request.resolved_target
+        now = clock.monotonic()
         with self._lock:
             known = self._waits.get(target)
             is_new = known is None or known.request.manifest_digest != request.manifest_digest

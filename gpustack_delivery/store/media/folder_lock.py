@@ -64,7 +64,8 @@ def lock_folder(folder: Path, clock: Clock, waiting: Callable[[], None] | None) 
 
 def _create(directory: int, clock: Clock, waiting: Callable[[], None] | None) -> int:
     """Create the lock file once no live process holds it, and return its descriptor."""
-    holder, pause = _Holder(directory, clock), threading.Condition()
+    holder = _Holder(directory, clock)
+    pause = threading.Condition()
     while True:
         with suppress(FileExistsError):
             return os.open(LOCK, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o666, dir_fd=directory)
@@ -81,7 +82,8 @@ class _Holder:
     """A waiting process's observations of the lock file, from which it tells if the holder died."""
 
     def __init__(self, directory: int, clock: Clock) -> None:
-        self._directory, self._clock = directory, clock
+        self._directory = directory
+        self._clock = clock
         self._content, self._changed_at = b"", clock.monotonic()
         self._seen_locked = b""
 
@@ -108,18 +110,21 @@ class _Holder:
         return os.open(LOCK, os.O_RDONLY | _FLAGS, dir_fd=self._directory)
 
     def _is_dead(self, descriptor: int) -> bool:
-        content, now = b"", self._clock.monotonic()
+        content = b""
+        now = self._clock.monotonic()
         with suppress(OSError):  # another machine has just deleted it
             content = os.read(descriptor, 256)
         if content != self._content:
-            self._content, self._changed_at = content, now
+            self._content = content
+            self._changed_at = now
         holder = content.rpartition(b" ")[0]
         try:
             # The test uses a shared lock. With an exclusive one, waiters on the same machine would
             # mistake each other for the holder.
             fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
         except BlockingIOError:
-            self._seen_locked, self._changed_at = holder, now
+            self._seen_locked = holder
+            self._changed_at = now
             return False
         except OSError:
             holder = b""  # this filesystem has no locks
@@ -131,7 +136,9 @@ class _Holder:
 @contextmanager
 def _renewed(descriptor: int, clock: Clock) -> Iterator[None]:
     """Rewrite the lock file periodically on a thread, to show that its holder is alive."""
-    changed, ended, numbers = threading.Condition(), threading.Event(), count()
+    changed = threading.Condition()
+    ended = threading.Event()
+    numbers = count()
     holder = b"%s %d" % (_mount_of(descriptor), secrets.randbits(64))
 
     def renew() -> None:

@@ -79,7 +79,8 @@ class _ArchiveWriter:
 
     def add(self, name: str, size_bytes: int, content: IO[bytes]) -> None:
         member = tarfile.TarInfo(name)
-        member.size, member.mode = size_bytes, FILE_MODE
+        member.size = size_bytes
+        member.mode = FILE_MODE
         self._archive.addfile(member, content)
 
 

@@ -84,7 +84,8 @@ def fill_folder(folder: Path, manifest: Manifest, filler: Filler) -> None:
         ConfigurationFault: a file in the folder would have to be replaced.
         HostFault, AttemptFault, OSError: the download failed. The next run resumes it.
     """
-    workers, present = filler.workers, _PresentFiles(folder, manifest, filler.workers)
+    workers = filler.workers
+    present = _PresentFiles(folder, manifest, filler.workers)
     if LOCK in manifest.by_path:
         raise ConfigurationFault(f"the model contains the lock file of a pull: add --ignore {LOCK}")
     if not present.missing():
@@ -203,7 +204,9 @@ class _PresentFiles:
     """Finds the files that a folder lacks. A file is hashed again only if it has changed."""
 
     def __init__(self, folder: Path, manifest: Manifest, workers: Workers) -> None:
-        self._folder, self._entries, self._hashing = folder, manifest.entries, workers.hashing
+        self._folder = folder
+        self._entries = manifest.entries
+        self._hashing = workers.hashing
         self._right: dict[tuple[object, ...], bool] = {}
 
     def missing(self) -> list[ManifestEntry]:
@@ -224,7 +227,8 @@ class _PresentFiles:
 def _take_over(top: Path, manifest: Manifest, filler: Filler) -> None:
     """Rename to `top` an unfinished tree that this request began for another revision, if any."""
     for note in glob(top.parent, f"{_HEX}/{filler.note}", skip_forbidden=True):
-        earlier, tree = note.parent, note.parent / "tree"
+        earlier = note.parent
+        tree = note.parent / "tree"
         # The lock fails if that download is still running.
         with suppress(OSError), lock_folder(tree, filler.workers.clock, None):
             # Any other file belongs to that revision, or to the user.
@@ -337,7 +341,8 @@ def _check_space(work: Path, ingest: Ingest, workers: Workers) -> None:
         usage = workers.disk.usage(work)
     except HostFault:
         return
-    free, needed = usage.total_bytes - usage.used_bytes, ingest.unwritten_bytes()
+    free = usage.total_bytes - usage.used_bytes
+    needed = ingest.unwritten_bytes()
     if usage.total_bytes and needed > free:  # many mounts of a bucket state no size
         raise HostFault(f"{work.parent} has room for {free:,} bytes, and {needed:,} are needed")
 

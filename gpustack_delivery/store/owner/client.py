@@ -50,7 +50,8 @@ class OwnerClient:
             HostFault: the request has failed, or the lock's holder takes no requests.
             ConfigurationFault: this user may not write the cache, or it cannot be opened.
         """
-        path, problem = self.root.path, ""
+        path = self.root.path
+        problem = ""
         if not os.access(path, os.W_OK, effective_ids=True):
             self.root.probe()  # raises a better message if the filesystem is read-only
             raise ConfigurationFault(

@@ -81,7 +81,8 @@ class Handler:
         return Reply()
 
     def _publish(self, digest: str, replaces: CopyId | None) -> None:
-        cache, directory = self.cache, self.cache.root.import_of(digest)
+        cache = self.cache
+        directory = self.cache.root.import_of(digest)
         # If the command is killed now, this lock keeps the next import out of its directory.
         with shared_lock(cache.root.imported):
             if marker := read_marker(directory, digest):  # else this is a repeated request
@@ -108,7 +109,8 @@ class Handler:
     def _remove_tree(self, digest: str) -> Verdict:
         if (pins := self.pins()) is None:
             raise NotReady("the plugin has not read its NodeModelStore, so the pins are unknown")
-        cache, table = self.cache, self.mounts.table()
+        cache = self.cache
+        table = self.mounts.table()
         removed = plan_removal(cache.root, table, digest)
 
         def kept(reason: str) -> Verdict:
