@@ -82,7 +82,9 @@ def deliver(
             except AttemptFault as fault:
                 if fault.reason in _ENDS_ATTEMPT:
                     raise
-                refusal = fault if attempt.has_credential(grant) else with_secret_hint(fault)
+                refusal = fault
+                if not attempt.has_credential(grant):
+                    refusal = with_secret_hint(refusal)
                 refusal = with_overwrite_hint(refusal, grant.source.hub)
                 attempt.source_failed(refusal)
     except (OSError, HostFault) as error:
@@ -121,12 +123,14 @@ class Delivery:
         cancellation = attempt.cancellation
         with self._join() as steering:
             manifest = self._manifest(hub, steering)
-            origin = None if hub is None else self._origin(hub_client, hub)
+            origin = None
+            if hub is not None:
+                origin = self._origin(hub_client, hub)
             with (
                 self.cache.partials.ingest(
                     self.workspace, manifest, cancelled=lambda: cancellation.requested
                 ) as ingest,
-                steering.serving(ingest) if steering else nullcontext(),
+                _serving_peers(steering, ingest),
             ):
                 attempt.listed(manifest.size_bytes, ingest.held_bytes())
                 self.changed()
@@ -230,8 +234,10 @@ class Delivery:
                     if fault.reason is not FailureReason.SOURCE_UNAVAILABLE:
                         raise
                     unavailable = fault
-            if steering is not None and (manifest := self._peer_listing(steering)) is not None:
-                return manifest
+            if steering is not None:
+                manifest = self._peer_listing(steering)
+                if manifest is not None:
+                    return manifest
             if not (unavailable.pause_seconds and retries_left):
                 break
             # Jitter, or all nodes would retry together and hit the limit again.
@@ -258,7 +264,9 @@ class Delivery:
         return manifest
 
     def _audience(self, steering: Steering | None) -> Audience:
-        return audience_of(self.attempt.sources(), steering.audiences.values() if steering else ())
+        if steering is None:
+            return audience_of(self.attempt.sources(), ())
+        return audience_of(self.attempt.sources(), steering.audiences.values())
 
     def _no_peer_fault(self) -> AttemptFault:
         message = f"no node holds {self.attempt.digest}"
@@ -300,6 +308,13 @@ class Delivery:
                 detail=f"repository={repository} commit={commit} listed={manifest.digest}",
             )
         return manifest
+
+
+def _serving_peers(steering: Steering | None, ingest: Ingest) -> AbstractContextManager[object]:
+    """Let peers read a download while it runs, unless peer sync is off."""
+    if steering is None:
+        return nullcontext()
+    return steering.serving(ingest)
 
 
 @dataclass(frozen=True, slots=True)

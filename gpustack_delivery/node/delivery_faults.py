@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from gpustack_delivery.decisions.node.access import REFUSAL
 from gpustack_delivery.errors import (
     AttemptFault,
@@ -11,6 +13,15 @@ from gpustack_delivery.errors import (
     ResolutionReason,
 )
 from gpustack_delivery.vocabulary.sources import HubKind
+
+HUB_FAILURES: Final = frozenset(
+    {
+        FailureReason.ACCESS_DENIED,
+        FailureReason.SOURCE_UNAVAILABLE,
+        FailureReason.INTEGRITY_MISMATCH,
+    }
+)
+"""Failures that a wrong endpoint, proxy or CA can cause."""
 
 
 class Withheld(AttemptFault):
@@ -55,7 +66,9 @@ def with_overwrite_hint(fault: AttemptFault, kind: HubKind) -> AttemptFault:
     """Explain an integrity failure at a source whose files can be overwritten, such as S3."""
     if fault.reason is not FailureReason.INTEGRITY_MISMATCH or not kind.record.overwritten:
         return fault
-    return fault.reword("; ".join(filter(None, (str(fault), kind.record.overwritten))))
+    if not str(fault):
+        return fault.reword(kind.record.overwritten)
+    return fault.reword(f"{fault}; {kind.record.overwritten}")
 
 
 def listing_fault(fault: HubFault, summary: str) -> AttemptFault:
@@ -76,5 +89,6 @@ def listing_fault(fault: HubFault, summary: str) -> AttemptFault:
     failure = AttemptFault(reason, message, detail=detail, pause_seconds=fault.pause_seconds)
     if summary:
         return failure
-    failure.for_owner = "" if fault.public == str(fault) else fault.with_host()
+    if fault.public != str(fault):
+        failure.for_owner = fault.with_host()
     return failure.because(fault.cause)

@@ -27,7 +27,7 @@ _LIMITS: Final = ServerLimits(body_bytes=0, connections=128)
 
 
 class Endpoints:
-    """The secure port, from `start` to `stop`.
+    """The HTTPS server for metrics, health probes and download progress.
 
     Args:
         address: host and port to listen on; port 0 takes a free one.
@@ -47,8 +47,10 @@ class Endpoints:
         Rule: NS-MET-01.
         """
         host, port = address
-        names = [host, "localhost", "127.0.0.1"] if host not in ("", "0.0.0.0", "::") else []  # noqa: S104
-        context = server_context(self_signed(names or ["localhost", "127.0.0.1"]))
+        names = ["localhost", "127.0.0.1"]
+        if host not in ("", "0.0.0.0", "::"):  # noqa: S104
+            names.insert(0, host)
+        context = server_context(self_signed(names))
         self._metrics = metrics
         self._unready = unready
         self._running = running

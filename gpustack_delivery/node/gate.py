@@ -20,7 +20,7 @@ from gpustack_delivery.vocabulary.audience import Audience
 
 @dataclass(frozen=True, slots=True)
 class TreeGate:
-    """The gate of one node. Thread-safe."""
+    """Checks an artifact's access to a cached tree. Thread-safe."""
 
     artifacts: Informer[ModelArtifact]
     configuration: Configuration

@@ -87,14 +87,14 @@ def options_of(args: argparse.Namespace) -> PluginOptions:
     """
     kubelet = Path(args.kubelet_dir)
     default_socket = kubelet / "plugins" / DRIVER_NAME / "csi.sock"
-    required = args.required_mount and RequiredMount(
-        Path(args.required_mount), Path(args.host_root)
-    )
+    required = None
+    if args.required_mount:
+        required = RequiredMount(Path(args.required_mount), Path(args.host_root))
     return PluginOptions(
         node_name=args.node_name,
         kubelet_dir=kubelet,
         cache_root=Path(args.cache_root),
-        csi_socket=Path(args.csi_socket) if args.csi_socket else default_socket,
+        csi_socket=Path(args.csi_socket or default_socket),
         secure_port=args.secure_port,
         namespace=args.namespace,
         host=args.host,

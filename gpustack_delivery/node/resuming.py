@@ -28,8 +28,9 @@ from gpustack_delivery.errors import (
 )
 from gpustack_delivery.host.paths import is_dir
 from gpustack_delivery.kube.informer import Informer
-from gpustack_delivery.node.attempts import ABANDONED_SECONDS, HUB_FAILURES, Attempts
+from gpustack_delivery.node.attempts import ABANDONED_SECONDS, Attempts
 from gpustack_delivery.node.configuration import Configuration, HubClient
+from gpustack_delivery.node.delivery_faults import HUB_FAILURES
 from gpustack_delivery.ports import Clock
 from gpustack_delivery.store.node_cache import NodeCache
 from gpustack_delivery.vocabulary.artifact import ModelArtifact
@@ -75,16 +76,23 @@ class Resumer:
         self._hub_client = hub_client
         retried = _failures_to_retry(self._spec or spec, spec)
         self._spec = spec
+        records = self.cache.digest_records
         if retried:
-            self.attempts.clear_backoffs(retried)
+            records.end_backoffs(retried, self.clock.now())
         if previous is None:  # `spec.hub` may have changed while the plugin was down
-            self.attempts.clear_backoffs(HUB_FAILURES, ("", self.configuration.hub_fingerprint))
-        elif hub_client is not previous:
-            self.attempts.note_hub_change()
-        elif not retried:
+            same_or_unknown = (self.configuration.hub_fingerprint, "")
+            records.end_backoffs(HUB_FAILURES, self.clock.now(), except_hubs=same_or_unknown)
+            self._start_downloads(since=-inf)
             return
-        # If a Pod is still waiting, kubelet has repeated its mount call within this time.
-        since = -inf if previous is None else self.clock.monotonic() - ABANDONED_SECONDS
+        hub_changed = hub_client is not previous
+        if hub_changed:
+            self.attempts.note_hub_change()
+        if hub_changed or retried:
+            # If a Pod is still waiting, kubelet has repeated its mount call within this time.
+            self._start_downloads(since=self.clock.monotonic() - ABANDONED_SECONDS)
+
+    def _start_downloads(self, since: float) -> None:
+        """Start the download of each volume that was pending at or after a monotonic time."""
         for request in self.cache.waiting.requests(since):
             artifact = self.artifacts.get(request.artifact, request.pod_namespace)
             try:

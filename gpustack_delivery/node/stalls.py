@@ -34,14 +34,17 @@ class Stalls:
         self._best: dict[str, tuple[int, float]] = {}  # the most bytes held, and since when
 
     def update(self, running: Iterable[AttemptProgress]) -> None:
-        """Take a reading of the running downloads."""
+        """Note which of the downloads that Pods wait for have gained bytes."""
         held = {progress.digest: progress.downloaded_bytes for progress in running}
         now = self._clock.monotonic()
         best = {}
         for digest in {request.manifest_digest for request in self._waiting()}:
-            before = self._best.get(digest)
-            amount = held.get(digest, 0)
-            best[digest] = before if before and amount <= before[0] else (amount, now)
+            held_bytes = held.get(digest, 0)
+            most_bytes, since = self._best.get(digest, (held_bytes, now))
+            if held_bytes > most_bytes:
+                best[digest] = (held_bytes, now)
+            else:
+                best[digest] = (most_bytes, since)
         self._best = best
 
     def digests(self) -> frozenset[str]:
@@ -81,13 +84,15 @@ class Refusals:
                     self._failed_at[key] = self._clock.monotonic()
 
     def pods(self) -> set[str]:
-        """Return the UIDs of the Pods that have such a volume."""
+        """Return the UIDs of the Pods with a volume whose last mount call failed."""
         with self._lock:
             self._expire()
             return {uid for uid, _ in self._failed_at}
 
     def _expire(self) -> None:
         limit = self._clock.monotonic() - _REPEATED_WITHIN_SECONDS
-        times = self._failed_at
-        while times and times[oldest := next(iter(times))] < limit:
-            del times[oldest]
+        while self._failed_at:
+            oldest = next(iter(self._failed_at))
+            if self._failed_at[oldest] >= limit:
+                return
+            del self._failed_at[oldest]

@@ -18,7 +18,8 @@ class TriedTokens:
 
     def add(self, digest: str, source: str, token: Token | None) -> None:
         """Note that a source failed with this token."""
-        self._hashes.setdefault(digest, {}).setdefault(source, set()).add(hash(token))
+        by_source = self._hashes.setdefault(digest, {})
+        by_source.setdefault(source, set()).add(hash(token))
 
     def is_new(self, digest: str, source: str, token: Token | None) -> bool:
         """Say whether the source is known to have failed only with other tokens.

@@ -49,7 +49,8 @@ class DamagedMounts:
 
         This never blocks.
         """
-        if (now := self._clock.monotonic()) - self._all_told_at >= _REPEAT_SECONDS:
+        now = self._clock.monotonic()
+        if now - self._all_told_at >= _REPEAT_SECONDS:
             self._all_told_at = now
             for reference in cache.references.all():
                 self._events.out_of_reach(reference)

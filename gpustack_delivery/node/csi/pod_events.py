@@ -40,7 +40,7 @@ class OfPod(Protocol):
 
 
 class PodEvents(BackgroundThread):
-    """The Events of one node's plugin. Thread-safe."""
+    """Queues the plugin's Events, and writes them in the background. Thread-safe."""
 
     def __init__(self, kube: Kube, clock: Clock, node_name: str) -> None:
         super().__init__("pod-events")

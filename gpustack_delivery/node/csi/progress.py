@@ -29,11 +29,11 @@ _INTERVAL_SECONDS: Final = 25.0
 class _Watched:
     request: MountRequest
     due: float
-    held_bytes: int | None = None  # at the last look
+    held_bytes: int | None = None  # at the last sample
 
 
 class ProgressEvents(BackgroundThread):
-    """The Events about the volumes of one node. Thread-safe."""
+    """Records the progress and the outcome of each volume as Events on its Pod. Thread-safe."""
 
     def __init__(
         self, events: PodEvents, attempts: Attempts, waiting: WaitingVolumes, clock: Clock
@@ -49,7 +49,8 @@ class ProgressEvents(BackgroundThread):
         """Report on a volume for as long as it waits and its download runs."""
         with self._changed:
             first = _Watched(request, self._clock.monotonic() + _SAMPLE_SECONDS)
-            self._watched.setdefault(request.resolved_target, first).request = request
+            watched = self._watched.setdefault(request.resolved_target, first)
+            watched.request = request
             self._changed.notify_all()
 
     def mounted(self, request: MountRequest, digest: str, since: float | None) -> None:
@@ -62,9 +63,11 @@ class ProgressEvents(BackgroundThread):
             self._watched.pop(request.resolved_target, None)
         outcome = "was on the node already"
         if since is not None:
-            outcome = f"arrived in {_duration(max(self._clock.monotonic() - since, 0.0))}"
-            if found := self._attempts.delivered(digest, since):
-                outcome += f": {_origins(found)}"
+            waited_seconds = max(self._clock.monotonic() - since, 0.0)
+            outcome = f"arrived in {_duration(waited_seconds)}"
+            delivered = self._attempts.delivered(digest, since)
+            if delivered is not None:
+                outcome += f": {_origins(delivered)}"
         self._events.record(request, NORMAL, "ModelMounted", f"{request.artifact} {outcome}")
         if ignored := request.ignored_attributes:
             self._events.record(request, WARNING, "UnknownAttribute", f"mounted, but {ignored}")
@@ -83,10 +86,11 @@ class ProgressEvents(BackgroundThread):
         with self._changed:
             while not self._stopping:
                 now = self._clock.monotonic()
-                if due := [one for one in self._watched.values() if one.due <= now]:
+                due = [watched for watched in self._watched.values() if watched.due <= now]
+                if due:
                     return due
-                first = min((one.due for one in self._watched.values()), default=None)
-                self._clock.wait(self._changed, None if first is None else first - now)
+                delays = [watched.due - now for watched in self._watched.values()]
+                self._clock.wait(self._changed, min(delays, default=None))
             return []
 
     def _report(self, watched: _Watched) -> None:
@@ -103,12 +107,15 @@ class ProgressEvents(BackgroundThread):
         needed = attempt.seconds_needed(now)
         before = watched.held_bytes
         watched.held_bytes = progress.downloaded_bytes
-        watched.due = now + (_FIRST_SECONDS if before is None else _INTERVAL_SECONDS)
         if before is None:
+            watched.due = now + _FIRST_SECONDS
             return
-        outlook = "" if needed is None else f"about {_duration(needed)} left"
+        watched.due = now + _INTERVAL_SECONDS
+        outlook = ""
         if progress.downloaded_bytes == before:
             outlook = "waiting for data"
+        elif needed is not None:
+            outlook = f"about {_duration(needed)} left"
         message = f"{request.artifact}: {_describe(progress, outlook, attempt.delay(now))}"
         self._events.record(request, NORMAL, "ModelDownloading", message, series=target)
 
@@ -117,7 +124,10 @@ def _describe(progress: AttemptProgress, outlook: str, delay: str) -> str:
     if progress.size_bytes is None:
         return delay or "listing the files"
     figures = f"{format_size(progress.downloaded_bytes)} of {format_size(progress.size_bytes)}"
-    return ", ".join(filter(None, (figures, delay or outlook)))
+    remark = delay or outlook
+    if remark:
+        return f"{figures}, {remark}"
+    return figures
 
 
 def _origins(progress: AttemptProgress) -> str:

@@ -91,7 +91,7 @@ class Registrar:
 
 
 class _Registration:
-    """pluginregistration.Registration."""
+    """The Registration service, which kubelet calls when it finds a new socket."""
 
     def __init__(self, name: str, endpoint: str) -> None:
         self._name = name

@@ -10,6 +10,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from contextlib import AbstractContextManager
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -52,7 +53,7 @@ class DriverSocket(SocketServer):
 
 
 class _Identity:
-    """csi.v1.Identity."""
+    """The CSI Identity service."""
 
     def GetPluginInfo(self, request: Any, context: Any) -> Any:  # noqa: N802 - the RPC name
         """Return the driver's name and version."""
@@ -68,7 +69,7 @@ class _Identity:
 
 
 class _Node:
-    """csi.v1.Node."""
+    """The CSI Node service."""
 
     def __init__(self, node_name: str, mounter: Mounter, extra_thread: ExtraThread) -> None:
         self._node_name = node_name
@@ -93,15 +94,15 @@ class _Node:
 
     def NodeUnpublishVolume(self, request: Any, context: Any) -> Any:  # noqa: N802 - the RPC name
         """Unmount the volume."""
-        volume_id = request.volume_id
-        target = request.target_path
-        waiting = self._extra_thread
-        _abort_on_error(context, lambda: self._mounter.unpublish(volume_id, target, waiting))
+        unpublish = partial(
+            self._mounter.unpublish, request.volume_id, request.target_path, self._extra_thread
+        )
+        _abort_on_error(context, unpublish)
         return csi_pb2.NodeUnpublishVolumeResponse()
 
 
 class _Caller:
-    """`mounting.Caller` for a gRPC context."""
+    """Adapts a gRPC context to the protocol `mounting.Caller`."""
 
     def __init__(self, context: Any, extra_thread: ExtraThread) -> None:
         self._context = context
@@ -125,11 +126,10 @@ def _abort_on_error(context: Any, call: Callable[[], None]) -> None:
     try:
         call()
     except DeliveryError as error:
-        code = next((c for kind, c in _CODES.items() if isinstance(error, kind)), None)
-        if code is None:
+        code = _status_code(error)
+        if code is grpc.StatusCode.INTERNAL:
             _log.error("call failed: %s detail=%s", error, error.detail)
         message = str(error)
-        code = code or grpc.StatusCode.INTERNAL
     except Exception as error:  # noqa: BLE001 - gRPC would send its text to the caller
         _log.error("call failed with an internal error: %s", describe_defect(error))
         message = "an internal error; the plugin's log names it"
@@ -138,6 +138,13 @@ def _abort_on_error(context: Any, call: Callable[[], None]) -> None:
         return
     # Most kubelet versions use the message as a format string for their event.
     context.abort(code, message.replace("%", "\N{FULLWIDTH PERCENT SIGN}"))
+
+
+def _status_code(error: DeliveryError) -> grpc.StatusCode:
+    for kind, code in _CODES.items():
+        if isinstance(error, kind):
+            return code
+    return grpc.StatusCode.INTERNAL
 
 
 def _read(request: Any) -> MountRequest:

@@ -122,11 +122,17 @@ class SocketServer:
     def _keep_bound(self) -> None:
         while not self._stopping.wait(POLL_SECONDS):
             problem = ""
-            if not (self._server and self._file and self._file == _file_identity(self._path)):
+            if not self._is_bound():
                 problem = self._bind_again()
             if problem and problem != self.problem:
                 _log.error("%s", problem)
             self.problem = problem
+
+    def _is_bound(self) -> bool:
+        """Say whether the file at the socket's path is still the one that this server made."""
+        if self._server is None or self._file is None:
+            return False
+        return self._file == _file_identity(self._path)
 
     def _bind_again(self) -> str:
         """Replace a lost socket; return why that failed, or ""."""
