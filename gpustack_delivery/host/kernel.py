@@ -118,7 +118,9 @@ def unmount(target: Path, *, detach: bool = False) -> None:
     Raises:
         OSError: EINVAL when nothing is mounted there; EBUSY while it is in use, unless `detach`.
     """
-    flags = _UMOUNT_NOFOLLOW | (_MNT_DETACH if detach else 0)
+    flags = _UMOUNT_NOFOLLOW
+    if detach:
+        flags |= _MNT_DETACH
     _check(_libc.umount2(ctypes.c_char_p(os.fsencode(target)), ctypes.c_int(flags)))
 
 
@@ -180,7 +182,9 @@ def first_extent(descriptor: int) -> int:
     except OSError:
         return 0
     *_, address, _, flags = _FIEMAP.unpack(answer)
-    return 0 if flags & _EXTENT_WITHOUT_ADDRESS else int(address)
+    if flags & _EXTENT_WITHOUT_ADDRESS:
+        return 0
+    return int(address)
 
 
 def _mount(source: Path, target: Path, flags: int) -> None:

@@ -186,14 +186,17 @@ def _mount_of(path: Path) -> tuple[bytes, int]:
 
 def _mount_line(mount: bytes) -> list[bytes]:
     """Return the mountinfo fields of a mount ID, or an empty list."""
-    lines = Path("/proc/self/mountinfo").read_bytes().splitlines()
-    return next((line.split(b" ") for line in lines if line.startswith(mount + b" ")), [])
+    for line in Path("/proc/self/mountinfo").read_bytes().splitlines():
+        if line.startswith(mount + b" "):
+            return line.split(b" ")
+    return []
 
 
 @lru_cache(16)  # mount IDs are reused, so `st_dev` is part of the key
 def _device_of(mount: bytes, number: int) -> str:
     """Return `major:minor` of a mount ID, falling back to `st_dev`."""
-    if fields := _mount_line(mount):
+    fields = _mount_line(mount)
+    if fields:
         return fields[2].decode()
     return f"{os.major(number)}:{os.minor(number)}"
 

@@ -31,9 +31,14 @@ def _limit_files(root: Path) -> Iterator[Path]:
         return
     for line in lines:
         controllers, _, group = line.partition(":")[2].partition(":")
-        if controllers and "memory" not in controllers.split(","):
+        if not controllers:  # cgroup v2
+            folder = ""
+            name = "memory.max"
+        elif "memory" in controllers.split(","):
+            folder = "memory"
+            name = "memory.limit_in_bytes"
+        else:
             continue
-        folder, name = ("memory", "memory.limit_in_bytes") if controllers else ("", "memory.max")
         own = PurePosixPath(group.lstrip("/"))
         for level in (own, *own.parents):
             yield root / "sys/fs/cgroup" / folder / level / name

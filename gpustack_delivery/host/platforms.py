@@ -24,7 +24,7 @@ UNSUPPORTED: Final = frozenset({errno.EOPNOTSUPP, errno.ENOTSUP, errno.ENOSYS})
 
 
 def require_linux(what: str) -> None:
-    """Raise a ConfigurationFault on any other system."""
+    """Raise a ConfigurationFault unless this system is Linux."""
     if not IS_LINUX:
         raise ConfigurationFault(f"{what} needs Linux: run it on a Linux machine or VM")
 

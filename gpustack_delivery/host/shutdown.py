@@ -45,7 +45,8 @@ class Shutdown:
         self.on_signal: Callable[[], None] = _nothing
         self.on_timeout: Callable[[], None] = _nothing
         self._changed = threading.Condition()
-        self.requested = self._closed = False
+        self.requested = False
+        self._closed = False
         self._thread = threading.Thread(target=self._listen, name="shutdown", daemon=True)
 
     def start(self) -> None:

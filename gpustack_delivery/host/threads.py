@@ -35,7 +35,7 @@ def in_parallel(
     items: Iterable[Item],
     *,
     threads: int,
-    stop: Callable[[], bool] = bool,
+    stop: Callable[[], bool] = lambda: False,
 ) -> list[Result]:
     """Call `function` for each item, and return the results in the order of the items.
 

@@ -70,7 +70,10 @@ class Watchdog(BackgroundThread):
         prober = None
         silent = 0
         while self._lasts(work):
-            silent = silent + 1 if prober and prober.is_alive() else 0
+            if prober is not None and prober.is_alive():
+                silent += 1
+            else:
+                silent = 0
             if silent == _SILENT_LOOKS:
                 _log.error("the cache's filesystem hangs")
             try:

@@ -21,7 +21,6 @@ import os
 import stat
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from functools import partial
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -298,7 +297,8 @@ def write_new_file(path: Path, content: bytes, mode: int) -> None:
     try:
         set_mode(descriptor, mode)
         while content:
-            content = content[os.write(descriptor, content) :]
+            written = os.write(descriptor, content)
+            content = content[written:]
     except OSError:
         with suppress(OSError):  # on a full disk, the incomplete file would waste an inode
             path.unlink()
@@ -315,9 +315,12 @@ def open_nofollow(path: Path) -> int:
 @contextmanager
 def try_lock(path: Path, *, wait: bool = False) -> Iterator[None]:
     """Hold an exclusive `flock` on a directory. If it is locked, wait or raise BlockingIOError."""
+    operation = fcntl.LOCK_EX
+    if not wait:
+        operation |= fcntl.LOCK_NB
     lock = open_nofollow(path)
     try:
-        fcntl.flock(lock, fcntl.LOCK_EX | (0 if wait else fcntl.LOCK_NB))
+        fcntl.flock(lock, operation)
         yield
     finally:
         os.close(lock)
@@ -349,7 +352,10 @@ def content_of(path: Path) -> bytes:
     """
     descriptor = open_nofollow(path)
     try:
-        return b"".join(iter(partial(os.read, descriptor, _CHUNK_BYTES), b""))
+        chunks = []
+        while chunk := os.read(descriptor, _CHUNK_BYTES):
+            chunks.append(chunk)
+        return b"".join(chunks)
     finally:
         os.close(descriptor)
 
@@ -380,7 +386,8 @@ def read_record(path: Path) -> Json | None:
     Raises:
         HostFault: the file cannot be read.
     """
-    if not (content := read_content(path)):
+    content = read_content(path)
+    if not content:
         return None
     try:
         return msgspec.json.decode(content, type=Json)

@@ -45,7 +45,10 @@ class Listings:
         """
         with self._reading.locked(digest):
             kept = self._kept.get(digest)
-            manifest = kept[0] if kept else read_listing(self._published / hex_of(digest), digest)
+            if kept is None:
+                manifest = read_listing(self._published / hex_of(digest), digest)
+            else:
+                manifest, _ = kept
             if keep and manifest is not None:
                 with self._lock:
                     self._kept[digest] = manifest, self._clock.monotonic()

@@ -76,7 +76,7 @@ class IngestProgress:
             return {path: (at, self._restarts[path]) for path, at in self._offsets.items()}
 
     def held_bytes(self) -> int:
-        """Return the sum of the offsets."""
+        """Return how many bytes of all files have been written and hashed."""
         return self._held_bytes
 
     def occupied_bytes(self) -> int:

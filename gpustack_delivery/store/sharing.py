@@ -16,7 +16,7 @@ from __future__ import annotations
 import os
 import threading
 from collections import defaultdict
-from collections.abc import Iterable, Set
+from collections.abc import Collection, Iterable, Set
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import islice
@@ -66,7 +66,9 @@ class Copies:
     """
 
     def __init__(self, wanted: Iterable[ManifestEntry] | None = None) -> None:
-        self._wanted = None if wanted is None else {entry.content for entry in wanted}
+        self._wanted: set[Content] | None = None
+        if wanted is not None:
+            self._wanted = {entry.content for entry in wanted}
         self._found: dict[Content, list[tuple[str, Path, str, bool]]] = defaultdict(list)
 
     def add(self, manifest: Manifest, tree: Path) -> None:
@@ -110,7 +112,10 @@ def published_copies(
         digest = marker.digest
         directory = published / hex_of(digest)
         with log_host_fault(f"no file is taken from {digest}"):
-            if may_list(directory, hashes) and (manifest := read_listing(directory, digest)):
+            if not may_list(directory, hashes):
+                continue
+            manifest = read_listing(directory, digest)
+            if manifest is not None:
                 copies.add(manifest, directory / "tree")
     return copies
 
@@ -170,7 +175,8 @@ def used_space(directory: Path, most_entries: int | None = None) -> UsedSpace:
         for found in islice(walk(top), most_entries):
             if not found.is_file(follow_symlinks=False):
                 continue
-            if (size_bytes := found.stat(follow_symlinks=False).st_size) > SMALL_BYTES:
+            size_bytes = found.stat(follow_symlinks=False).st_size
+            if size_bytes > SMALL_BYTES:
                 blocks.add((_first_block(found), size_bytes))
             elif top.name == "tree":
                 small_bytes += size_bytes
@@ -219,6 +225,11 @@ class TreeSizes:
         spaces = [self._used_space(marker) for marker in markers]
         blocks = set(trashed).union(*(each.blocks for each in spaces))
         return sum(each.small_bytes for each in spaces) + sum(size for _, size in blocks)
+
+    def own_bytes(self, digest: str, markers: Collection[Marker], trashed: Set[Blocks]) -> int:
+        """Return the bytes of one of these trees that no other tree or trashed file shares."""
+        others = [marker for marker in markers if marker.digest != digest]
+        return self.total_bytes(markers, trashed) - self.total_bytes(others, trashed)
 
     def _used_space(self, marker: Marker) -> UsedSpace:
         if marker.file_count > MEASURED_FILES:

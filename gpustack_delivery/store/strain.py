@@ -36,8 +36,11 @@ class DiskPace:
         self.limiting_bytes_per_second = 0
         self._clock = clock
         self._lock = threading.Lock()
-        self._calls = self._bytes = 0
-        self._first = self._last = self._idle_seconds = 0.0
+        self._calls = 0
+        self._bytes = 0
+        self._first = 0.0
+        self._last = 0.0
+        self._idle_seconds = 0.0
 
     @contextmanager
     def busy(self, size_bytes: int = 0) -> Iterator[None]:
@@ -68,9 +71,12 @@ class DiskPace:
             size_bytes = self._bytes
             self._bytes = 0
             seconds = self._last - self._first
-            limiting = seconds >= _LONG_SECONDS and self._idle_seconds <= seconds * _IDLE_SHARE
-            if size_bytes >= _LARGE_BYTES:
-                self.limiting_bytes_per_second = round(size_bytes / seconds) if limiting else 0
+            if size_bytes < _LARGE_BYTES:
+                return
+            if seconds >= _LONG_SECONDS and self._idle_seconds <= seconds * _IDLE_SHARE:
+                self.limiting_bytes_per_second = round(size_bytes / seconds)
+            else:
+                self.limiting_bytes_per_second = 0
 
 
 class Churn:
@@ -89,7 +95,10 @@ class Churn:
         """
         now = self._clock.monotonic()
         totals = self._totals
-        if removed_bytes > (totals[-1][1] if totals else self._day_ago):
+        last_total = self._day_ago
+        if totals:
+            _, last_total = totals[-1]
+        if removed_bytes > last_total:
             totals.append((now, removed_bytes))
         while totals and totals[0][0] < now - _DAY_SECONDS:
             self._day_ago = totals.popleft()[1]

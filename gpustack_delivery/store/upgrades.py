@@ -35,6 +35,10 @@ READ_ONLY_DIRECTORY: Final = stat.S_IFDIR | 0o555
 WEIGHTS_BYTES: Final = 16 << 20
 NAMED_BY_PATH: Final = re.compile(r"/\d+/(tree|state/[^/]+)/")
 """Matches the folders of a partial download in which files are stored under their own paths."""
+_OLD_NO_PEER_MESSAGE: Final = "no node holds"
+"""Earlier releases had no field for a failure's source, so only this text shows that it was peers.
+It describes records that are already written, and must not follow a rewording of today's message.
+"""
 
 
 def convert_partial(state: StateFolder) -> None:
@@ -59,10 +63,9 @@ def convert_partial(state: StateFolder) -> None:
 
 def was_reused(path: Path) -> bool:
     """Return whether an earlier release used this path for a file shared with another tree."""
-    folder = path.parent.parts[-2:]
-    return folder == ("state", "borrowed") or (
-        folder[-1] == "state" and path.suffix in {".link", ".new"}
-    )
+    if path.parent.parts[-2:] == ("state", "borrowed"):
+        return True
+    return path.parent.name == "state" and path.suffix in {".link", ".new"}
 
 
 def is_at_risk(entry: ManifestEntry, writer: int) -> bool:
@@ -87,7 +90,9 @@ def unrecorded_source(record: Mapping[str, object]) -> str:
     The result is "peers" if the message shows that only peers were tried. Otherwise it is "", which
     makes the failure apply to every source.
     """
-    return "peers" if "no node holds" in str(record.get("message", "")) else ""
+    if _OLD_NO_PEER_MESSAGE in str(record.get("message", "")):
+        return "peers"
+    return ""
 
 
 def unrecorded_audience(marker: Json) -> Audience:
@@ -96,4 +101,6 @@ def unrecorded_audience(marker: Json) -> Audience:
         return EVERYONE
     # A tree from a peer may be a copy of an import, which every namespace may mount, so its
     # audience is unknown. A tree from the hub cannot be such a copy.
-    return NOBODY if marker.get("source") == ByteSource.HUB else UNRECORDED
+    if marker.get("source") == ByteSource.HUB:
+        return NOBODY
+    return UNRECORDED

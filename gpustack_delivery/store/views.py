@@ -26,7 +26,7 @@ import os
 import re
 import stat
 from collections.abc import Callable, Mapping
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -35,7 +35,7 @@ from gpustack_delivery.errors import AttemptFault, HostFault, as_host_fault
 from gpustack_delivery.host.keyed_locks import KeyedLocks
 from gpustack_delivery.host.paths import exists, glob
 from gpustack_delivery.store.checks.comparing import compare_folder, restore_permissions
-from gpustack_delivery.store.checks.judging import State, judge
+from gpustack_delivery.store.checks.judging import Judgement, State, judge
 from gpustack_delivery.store.files import (
     DIRECTORY_MODE,
     FILE_MODE,
@@ -82,7 +82,10 @@ class HubCacheView:
                 the view uses the source's revision if that is one, or else the first 40 digits of
                 the tree's digest.
         """
-        commit = next(filter(_COMMIT.fullmatch, (commit, source.revision)), tree.parent.name[:40])
+        if not _COMMIT.fullmatch(commit):
+            commit = source.revision
+        if not _COMMIT.fullmatch(commit):
+            commit = tree.parent.name[:40]
         references = {"main": commit}
         if _REFERENCE.fullmatch(source.revision) and not _COMMIT.fullmatch(source.revision):
             references[source.revision] = commit
@@ -100,35 +103,41 @@ class HubCacheView:
         Raises:
             HostFault: the view cannot be read.
         """
-        judgement = judge(self._damage)
+        judgement = judge(self._check)
         if judgement.state is State.UNKNOWN:
             raise HostFault(f"the files in a hub cache's layout cannot be read: {judgement.reason}")
-        return judgement.state is State.INTACT
+        return judgement.intact
 
-    def _damage(self) -> str:
-        """Return a description of the view's damage, or "" if there is none."""
+    def _check(self) -> Judgement:
+        """Check the view's folders and refs, and then the metadata of its files."""
         snapshot = self._snapshot(self._top)
         refs = self._repository(self._top) / "refs"
         ends = (snapshot, *(refs / name for name in self.references))
-        ours = {p for end in ends for p in (end, *end.parents) if p.is_relative_to(self.path)}
+        ours: set[Path] = set()
+        for end in ends:
+            ours.update(path for path in (end, *end.parents) if path.is_relative_to(self.path))
         for path in sorted(ours):  # parents first
             info = path.lstat()
             plain = stat.S_ISDIR(info.st_mode) or stat.S_ISREG(info.st_mode)
             if not (plain and restore_permissions(path, info)):
-                return "a directory or a ref has another type or mode"
-        if any((refs / name).read_bytes() != ref.encode() for name, ref in self.references.items()):
-            return "a ref has changed"
-        built_ns, newer = (refs / "main").lstat().st_mtime_ns, []  # the refs are written last
+                return Judgement.damaged("a directory or a ref has another type or mode")
+        for name, commit in self.references.items():
+            if (refs / name).read_bytes() != commit.encode():
+                return Judgement.damaged("a ref has changed")
+        built_ns = (refs / "main").lstat().st_mtime_ns  # the refs are written last
+        newer = []
 
         def seen(entry: ManifestEntry, info: os.stat_result) -> None:
             if info.st_mtime_ns > built_ns:
                 newer.append(entry.path)
 
-        damage = compare_folder(snapshot, self.manifest, seen)
+        judgement = compare_folder(snapshot, self.manifest, seen)
         # A newer file is acceptable if it is a hard link to the tree's file, because the check of
         # the tree has covered it.
         shared = all((snapshot / name).samefile(self.tree / name) for name in newer)
-        return damage or ("" if shared else "a file has been modified")
+        if judgement.intact and not shared:
+            return Judgement.damaged("a file has been modified")
+        return judgement
 
     def build(self, workers: Workers, room_for: RoomFor) -> None:
         """Build the view unless it is already intact. A failed build leaves no files behind.
@@ -166,7 +175,9 @@ class HubCacheView:
                 workers.disk.sync_file(snapshot / entry.path)
         if unshared:
             size_bytes = sum(entry.size_bytes for entry in unshared)
-            with room_for(str(top), size_bytes) if size_bytes else nullcontext():
+            with ExitStack() as reservation:
+                if size_bytes:
+                    reservation.enter_context(room_for(str(top), size_bytes))
                 copies = self._copy(unshared, top / "copies", workers)
             for entry in unshared:
                 (copies / "tree" / entry.path).rename(snapshot / entry.path)
@@ -208,21 +219,26 @@ def view_snapshots(directory: Path) -> dict[Path, Path]:
     return {top: found for top in tops for found in glob(top, "*/*/tree/*/snapshots/*")}
 
 
-def view_damage(view: Path, manifest: Manifest) -> str:
-    """Check a view's `main` ref and its files against a listing; return the damage, or "".
+def compare_view(view: Path, manifest: Manifest) -> Judgement:
+    """Check a view's `main` ref, and compare the metadata of its files with a listing.
 
     Raises:
         OSError, HostFault: the view cannot be read.
     """
-    repository = next((one for one in subdirectories(view) if one.match("models--*")), view)
+    repositories = [one for one in subdirectories(view) if one.match("models--*")]
+    repository = repositories[0] if repositories else view
     commit = (repository / "refs" / "main").read_text(errors="replace")
     if not _COMMIT.fullmatch(commit):
-        return "its ref names no commit"
+        return Judgement.damaged("its ref names no commit")
     return compare_folder(repository / "snapshots" / commit, manifest)
 
 
 def _set_aside(path: Path) -> None:
     """Rename a damaged view instead of deleting it: a Pod may have it mounted."""
-    if exists(path):
-        free = (path.with_name(f"{path.name}-{n}") for n in itertools.count(1))
-        path.rename(next(name for name in free if not exists(name)))
+    if not exists(path):
+        return
+    for number in itertools.count(1):
+        aside = path.with_name(f"{path.name}-{number}")
+        if not exists(aside):
+            path.rename(aside)
+            return

@@ -67,7 +67,9 @@ class Budget:
 
     def for_a_list(self, share: float = 1) -> Deadline:
         """Return a deadline that begins now, or none for a full run."""
-        return (lambda: False) if self.full else self.for_random_runs(share)
+        if self.full:
+            return lambda: False
+        return self.for_random_runs(share)
 
 
 def crash(budget: Budget, rng: random.Random) -> str:
@@ -76,7 +78,8 @@ def crash(budget: Budget, rng: random.Random) -> str:
         explorer = StepExplorer(node)
         explorer.explore(budget.for_a_list(0.5), rng)
         named = f"{node.kills} kills at {len(node.killed_at)} of {len(explorer)} named steps"
-        before, time_is_up = node.kills, budget.for_random_runs(0.5)
+        before = node.kills
+        time_is_up = budget.for_random_runs(0.5)
         for plans in random_chains(explorer.steps, rng):
             if time_is_up():
                 break
@@ -119,7 +122,8 @@ def run_modes(budgets: Mapping[str, Budget], seed: int) -> int:
                 summary = MODES[name](budget, random.Random(seed))  # noqa: S311 - repeatable
         except Exception as error:  # noqa: BLE001 - the other modes still run
             traceback.print_exc()
-            status, summary = 1, f"FAILED: {str(error).partition(os.linesep)[0]}"
+            status = 1
+            summary = f"FAILED: {str(error).partition(os.linesep)[0]}"
         sys.stdout.write(f"{name:6} {summary} ({time.monotonic() - began:.0f} s, --seed {seed})\n")
         sys.stdout.flush()
     return status

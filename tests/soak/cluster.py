@@ -139,7 +139,8 @@ class SoakCluster:
         )
 
     def _model(self, number: int) -> SoakModel:
-        name, files = f"m{number}", self._files(number)
+        name = f"m{number}"
+        files = self._files(number)
         repository = f"org/{name}"
         self.hub.add_repository(repository, files, lfs=LfsRule(patterns=("*.safetensors",)))
         hub = HuggingFace(self.hub.url, self._http)

@@ -56,7 +56,9 @@ class History:
     """The steps of one history. `intact` has the digests that must stay intact."""
 
     def __init__(self, cluster: SoakCluster, node: SoakNode, rng: random.Random) -> None:
-        self.cluster, self.node, self.rng = cluster, node, rng
+        self.cluster = cluster
+        self.node = node
+        self.rng = rng
         self.cache = node.state.inside(node.cache)
         self.intact: set[str] = set()
         self.pods: dict[str, dict[str, bytes]] = {}  # what each model's Pod reads, by their name
@@ -75,7 +77,8 @@ class History:
 
     def import_(self, model: SoakModel) -> None:
         export = write_export(self.node.log.with_name(model.name), model.files, model.manifest)
-        if result := self._command("import", export):
+        result = self._command("import", export)
+        if result:
             status, printed = result
             assert status == 0
             assert (
@@ -88,7 +91,8 @@ class History:
 
     def verify(self, _: SoakModel) -> None:
         repair = ["--repair"] * self.rng.randrange(2)
-        if result := self._command("verify", "-o", "json", *repair):
+        result = self._command("verify", "-o", "json", *repair)
+        if result:
             damages = {tree["digest"]: tree["damages"] for tree in json.loads(result[1])}
             passed = {digest for digest, found in damages.items() if not found}
             assert self.intact <= passed <= self._found_intact()
@@ -96,18 +100,21 @@ class History:
             assert not repair or self.node.state.published() == passed
 
     def remove(self, model: SoakModel) -> None:
-        was_intact, mounted = model.digest in self.intact, model.name in self.pods
+        was_intact = model.digest in self.intact
+        mounted = model.name in self.pods
         if not mounted:
             self.intact.discard(model.digest)
         api = ("--node-name", NODE, "--kubeconfig", self.cluster.kubeconfig)
-        if result := self._command("gc", *api, "--remove", model.digest[:19]):
+        result = self._command("gc", *api, "--remove", model.digest[:19])
+        if result:
             assert result[0] == mounted or not was_intact, result
             if result[0] == 0:
                 assert not [*self.cache.glob(f"published/{model.hex}")]
                 assert not [*self.cache.glob(f"trash/{model.hex}*")]
 
     def damage(self, model: SoakModel) -> None:
-        kind, path = self.rng.choice(sorted(DAMAGES)), self.rng.choice(sorted(model.files))
+        kind = self.rng.choice(sorted(DAMAGES))
+        path = self.rng.choice(sorted(model.files))
         if model.digest in self.intact:
             self.done.append((kind, path))
             with suppress(FileNotFoundError):  # the plugin has noticed the first half of it
@@ -144,7 +151,8 @@ class History:
 
     def _command(self, *words: object) -> tuple[int, str] | None:
         """Return a command's exit status and output, or None if it was killed."""
-        plan, starts = self._plan(_OWNERS_STEPS + _IMPORTS_STEPS, 0.5), self.rng.random() < 0.3
+        plan = self._plan(_OWNERS_STEPS + _IMPORTS_STEPS, 0.5)
+        starts = self.rng.random() < 0.3
         had_plugin = self.node.is_running()
         self.node.begin_command(plan, *words)
         if starts and not had_plugin:

@@ -42,7 +42,8 @@ _ATTEMPTS = 4
 def _send(ingest, *, most=PIECE, end=None):
     """Ask for each piece whole, and get at most some bytes of it."""
     for entry, offset in ingest.missing().items():
-        content, start = FILES[entry.path][:end], offset
+        content = FILES[entry.path][:end]
+        start = offset
         while start < len(content):
             with ingest.range(entry, start, min(PIECE, entry.size_bytes - start)) as piece:
                 got = content[start : start + min(most, len(piece.view))]
@@ -76,7 +77,8 @@ def from_peers(cache):
     with attempt_in(cache, MANIFEST) as ingest:
         for direction in (-1, 1):
             for entry, offset in ingest.missing().items():
-                content, step = FILES[entry.path][::direction], min(PIECE, entry.size_bytes // 2)
+                content = FILES[entry.path][::direction]
+                step = min(PIECE, entry.size_bytes // 2)
                 for start in reversed(range(offset, len(content), step)):
                     put(ingest, entry, start, content[start : start + step])
 
@@ -135,7 +137,8 @@ def run(case, injection: Injection) -> Counter[str]:
             from_a_hub(cache)
             (cache.trees.directory(MANIFEST.digest) / "tree/tokenizer.json").unlink()
         for attempt in range(_ATTEMPTS):
-            folder, failing = None, nullcontext() if attempt else disk.installed()
+            folder = None
+            failing = nullcontext() if attempt else disk.installed()
             with failing, suppress(AttemptFault, HostFault, OSError):
                 folder = case(cache)
             with cache.trees.hold(MANIFEST.digest) as tree:

@@ -108,7 +108,8 @@ def _node():
                 for entry in ingest.missing():
                     with ingest.range(entry, 0, entry.size_bytes) as piece:
                         piece.view[:], piece.filled = files[entry.path], entry.size_bytes
-        trees, digest = cache.trees, DIGESTS["mounted"]
+        trees = cache.trees
+        digest = DIGESTS["mounted"]
         old = replace(trees.marker(DIGESTS["old"]), writer=1, sealed_ns=0)
         write_marker(trees.directory(old.digest), old, FakeDisk())
         source = SimpleNamespace(model_name="m", revision="")

@@ -113,7 +113,8 @@ class FailingDisk:
         self._synced[info.st_ino] = info.st_size
 
     def _fail(self, real, *args):
-        failure, first = self._injection.failure, args[0]
+        failure = self._injection.failure
+        first = args[0]
         if failure == "lost":
             return len(args[1])
         if failure in {"short", "torn"}:
@@ -121,7 +122,8 @@ class FailingDisk:
             if failure == "short":
                 return count
         elif failure in {"zeroed", "shortened"} and stat.S_ISREG((info := os.fstat(first)).st_mode):
-            path, synced = f"/proc/self/fd/{first}", self._synced.get(info.st_ino, 0)
+            path = f"/proc/self/fd/{first}"
+            synced = self._synced.get(info.st_ino, 0)
             if failure == "shortened":
                 return os.truncate(path, max(info.st_size - 1, 0))
             os.truncate(path, min(synced, info.st_size))
@@ -153,7 +155,8 @@ def empty_cache() -> Iterator[NodeCache]:
         patch.setattr(tree_check, "HASHERS", 1)
         patch.setattr(os, "fsync", lambda _: None)
         cache = NodeCache(Path(top, "cache"), Mock(), KernelDisk(), SystemClock())
-        cache.workers.piece_bytes, cache.workers.checkpoint_bytes = PIECE, 2 * PIECE
+        cache.workers.piece_bytes = PIECE
+        cache.workers.checkpoint_bytes = 2 * PIECE
         cache.root.path.mkdir()
         cache.open()
         try:

@@ -102,7 +102,9 @@ class NodeState:
     def digest_at(self, target: Path) -> str | None:
         """Return the digest that is mounted at a target."""
         found = [mount for mount in self._kubelet_mounts() if mount.target == target]
-        return f"sha256:{_mounted_hex(found[-1])}" if found else None
+        if not found:
+            return None
+        return f"sha256:{_mounted_hex(found[-1])}"
 
     def mounted_digests(self) -> set[str]:
         return {f"sha256:{_mounted_hex(mount)}" for mount in self._kubelet_mounts()}
@@ -141,7 +143,8 @@ class NodeState:
         attempts = sorted(self._children(f"partial/{name}"), key=lambda path: int(path.name))
         if not attempts:
             return 0
-        state, model = attempts[-1] / "state", self.models[name]
+        state = attempts[-1] / "state"
+        model = self.models[name]
         safe = {}
         for path in state.glob("*.json"):
             record = json.loads(path.read_bytes())
@@ -168,7 +171,9 @@ class NodeState:
 
     def _children(self, where: str) -> list[Path]:
         directory = self.inside(self.cache / where)
-        return sorted(directory.iterdir()) if directory.is_dir() else []
+        if not directory.is_dir():
+            return []
+        return sorted(directory.iterdir())
 
     def _check_content(self, tree: Path, model: SoakModel) -> None:
         found = {str(p.relative_to(tree)): _content(p) for p in tree.rglob("*") if p.is_file()}

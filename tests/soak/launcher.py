@@ -73,7 +73,8 @@ class Launcher:
     def poll(self, _: Message) -> Message:
         """Return whether the plugin still runs."""
         if self._child and (ended := os.waitpid(self._child, os.WNOHANG)) != (0, 0):
-            self._child, self._status = 0, ended[1]
+            self._child = 0
+            self._status = ended[1]
         return {"running": bool(self._child), "status": self._status}
 
     def unmount(self, _: Message) -> Message:

@@ -98,7 +98,8 @@ def _checkpoints_ignored(patch: Patch) -> None:
 
 def _reference_after_bind(patch: Patch) -> None:
     """Mount, and record the reference afterwards."""
-    record, bind = references.References.record, KernelMounts.bind_read_only
+    record = references.References.record
+    bind = KernelMounts.bind_read_only
     late: list[Callable[[], None]] = []
 
     def bound(self: Any, source: Path, target: Path) -> None:

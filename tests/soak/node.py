@@ -68,8 +68,11 @@ class SoakNode:
         """Make the node; no plugin runs yet."""
         with ExitStack() as stack:
             folder = Path(stack.enter_context(tempfile.TemporaryDirectory(dir="/tmp")))
-            self.kubelet, self.cache = folder / "kubelet", folder / "cache"
-            self.journal, self.traces, self.log = folder / "j", folder / "traces", folder / "log"
+            self.kubelet = folder / "kubelet"
+            self.cache = folder / "cache"
+            self.journal = folder / "j"
+            self.traces = folder / "traces"
+            self.log = folder / "log"
             for path in (self.kubelet / "pods", self.cache, self.journal, self.traces):
                 path.mkdir(parents=True)
             unshare = ["unshare", "--mount", "--propagation", "private", sys.executable]
@@ -146,11 +149,9 @@ class SoakNode:
     def mount_damaged(self, model: SoakModel, pod: str) -> None:
         """Damage a tree and mount it. What its repair does not request may hide no other bytes."""
         self._restart_if_killed()
-        starts, allowed, requested = (
-            self._starts,
-            self._allowed_bytes,
-            self._cluster.requested_bytes(),
-        )
+        starts = self._starts
+        allowed = self._allowed_bytes
+        requested = self._cluster.requested_bytes()
         self.damage(model)
         self.mount(model, pod)
         if self._starts == starts:  # a restart counts anew
@@ -164,7 +165,8 @@ class SoakNode:
 
     def finish(self) -> None:
         """Check the status and all invariants."""
-        state, reports = self.state, self._cluster.reports
+        state = self.state
+        reports = self._cluster.reports
         self._until(
             lambda: reports(state.published(), state.mounted_digests()), "an accurate status"
         )
@@ -204,9 +206,11 @@ class SoakNode:
             try:
                 call(request.SerializeToString(), timeout=60)
             except grpc.RpcError as error:
-                code, message = error.code().name, error.details()
+                code = error.code().name
+                message = error.details()
             else:
-                code, message = "OK", ""
+                code = "OK"
+                message = ""
         assert code in _EXPECTED, f"{method}: {code} {message}"
         return str(code)
 
@@ -259,7 +263,8 @@ class SoakNode:
         self._starts += 1
         arguments = [f"--{name}={value}" for name, value in flags.items()]
         reply = self._fork("start", plan, self._starts, arguments=arguments, output=str(self.log))
-        self.pid, self.alive = reply["pid"], True
+        self.pid = reply["pid"]
+        self.alive = True
         up = (self.kubelet / "csi.sock").exists
         eventually(lambda: up() or not self._command("poll")["running"], "the plugin's socket")
         return up()
@@ -316,7 +321,9 @@ class SoakNode:
         return self.traces / str(process)
 
     def log_tail(self) -> str:
-        return self.log.read_text(errors="replace")[-3000:] if self.log.exists() else ""
+        if self.log.exists():
+            return self.log.read_text(errors="replace")[-3000:]
+        return ""
 
 
 def publish_request(model: SoakModel, pod: str, target: Path) -> object:

@@ -105,7 +105,8 @@ class PowerCut:
         children: dict[int, list[tuple[str, int]]],
     ) -> None:
         for name, number in entries:
-            inode, path = inodes[number], folder / name
+            inode = inodes[number]
+            path = folder / name
             if inode.directory:
                 path.mkdir()
                 self._build(path, children.get(number, []), inodes, children)
@@ -165,15 +166,14 @@ def _read_durable(journal: Path, inodes: dict[int, Inode]) -> dict[Dentry, int]:
         if path.name.startswith("f") and path.name[1:].isdigit():
             content = path.read_bytes()
             inode = inodes.setdefault(int(path.name[1:]), Inode())
-            inode.durable_mode, inode.durable_bytes = (
-                int.from_bytes(content[:4], "big"),
-                content[4:],
-            )
+            inode.durable_mode = int.from_bytes(content[:4], "big")
+            inode.durable_bytes = content[4:]
         elif path.name.startswith("d"):
             listings.append((json.loads(path.read_text()), int(path.name[1:])))
     for listing, number in sorted(listings, key=lambda found: found[0]["serial"]):
         inode = inodes.setdefault(number, Inode(directory=True))
-        inode.directory, inode.durable_mode = True, listing["mode"]
+        inode.directory = True
+        inode.durable_mode = listing["mode"]
     for listing, number in sorted(listings, key=lambda found: found[0]["serial"]):
         for name, child in listing["entries"].items():
             if child in inodes:  # or it was never synced and is gone

@@ -141,7 +141,8 @@ def race(time_is_up: Callable[[], bool], rng: random.Random, mutant: str = "") -
     cluster = SoakCluster(models=MODELS, high=40, low=20, bytes_per_second=1 << 20)
     with cluster, SoakNode(cluster, mutant=mutant, abandons=True) as node:
         node.reset([])
-        gate, ended = CallGate(), threading.Event()
+        gate = CallGate()
+        ended = threading.Event()
         pods = [
             RacingPod(
                 node, gate, f"p{n}", lambda: time_is_up() or ended.is_set(), rng.randrange(1 << 32)
@@ -167,7 +168,8 @@ def race(time_is_up: Callable[[], bool], rng: random.Random, mutant: str = "") -
         node.finish()
         mounts = sum(pod.mounted for pod in pods)
         log = node.log.read_text(errors="replace")
-        collected, cancelled = log.count("collected: digest="), log.count("reason=Canceled")
+        collected = log.count("collected: digest=")
+        cancelled = log.count("reason=Canceled")
         return f"{mounts} mounts, {kills} kills, {collected} collections, {cancelled} cancellations"
 
 

@@ -13,7 +13,8 @@ from tests.soak.steps import KillPlan
 
 MAX_CHAIN_LENGTH: Final = 4
 MODELS: Final = 3
-HIGH, LOW = 27, 20
+HIGH = 27
+LOW = 20
 """Watermarks between which two models fit and a third one needs a collection."""
 
 REQUIRED_STEPS: Final = tuple(

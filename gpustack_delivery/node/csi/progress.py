@@ -69,7 +69,8 @@ class ProgressEvents(BackgroundThread):
             if delivered is not None:
                 outcome += f": {_origins(delivered)}"
         self._events.record(request, NORMAL, "ModelMounted", f"{request.artifact} {outcome}")
-        if ignored := request.ignored_attributes:
+        ignored = request.ignored_attributes
+        if ignored:
             self._events.record(request, WARNING, "UnknownAttribute", f"mounted, but {ignored}")
 
     def failed(self, request: MountRequest, why: str) -> None:

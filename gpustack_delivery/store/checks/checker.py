@@ -7,7 +7,7 @@ mount a tree at once, its files are hashed only once.
 
 A tree is "due" if it should get such a check in the background, without waiting for a mount. Every
 result goes through `Checker._act_on`, which discards a damaged tree. A tree that merely cannot be
-read is kept, unless the errors persist (see `judging`).
+read is kept, unless the errors persist (see `unreadable`).
 """
 
 from __future__ import annotations
@@ -21,8 +21,9 @@ from typing import Final, Protocol
 from gpustack_delivery.host.hashing import Hashing
 from gpustack_delivery.host.keyed_locks import KeyedLocks, Waiting
 from gpustack_delivery.ports import Clock
-from gpustack_delivery.store.checks.judging import Judgement, State, UnknownTrees, judge
+from gpustack_delivery.store.checks.judging import Judgement, State, judge
 from gpustack_delivery.store.checks.tree_check import TreeCheck
+from gpustack_delivery.store.checks.unreadable import UnknownTrees
 from gpustack_delivery.store.layout import CacheRoot
 from gpustack_delivery.store.listings import Listings
 from gpustack_delivery.store.markers import Marker, is_same_tree
@@ -89,12 +90,15 @@ class Checker:
                 return intact
         with waiting(), self._checking.locked(digest):
             self._postponed.discard(digest)
-            if (current := self._trees.marker(digest)) is None:
+            current = self._trees.marker(digest)
+            if current is None:
                 return False
             check = self._new_check(current, keep=keep)
             last = self.unknown.all().get(digest)
-            judgement = check.everything(last.file if last else None, lambda: self.stopping)
-            if intact := self._act_on(current, judgement):
+            unreadable = None if last is None else last.file
+            judgement = check.everything(unreadable, lambda: self.stopping)
+            intact = self._act_on(current, judgement)
+            if intact:
                 self.unknown.discard(digest)
                 if check.outdated:
                     self._trees.record_check(current, check.verified_marker())
@@ -107,7 +111,9 @@ class Checker:
             files: whether to check the files' metadata too, and not only the marker.
         """
         check = self._new_check(marker)
-        if self._act_on(marker, judge(check.files if files else check.records)) and check.outdated:
+        step = check.files if files else check.records
+        intact = self._act_on(marker, judge(step))
+        if intact and check.outdated:
             self.postpone(marker.digest)
 
     def check_file(
@@ -138,14 +144,18 @@ class Checker:
         """Discard the tree if the result shows damage, and return whether the tree is intact."""
         if not self._is_current(marker):
             return False  # the check was cut short, or was of a tree that has been replaced
-        if judgement.state is State.INTACT:
+        if judgement.intact:
             return True
         if judgement.state is State.UNKNOWN:
             self.unknown.raise_unless_lasting(marker.digest, judgement)
-        path, entry = judgement.file or (None, None)
-        damage = f"{entry.path!r}: {judgement.reason}" if entry else judgement.reason
-        in_tree = path is not None and path.is_relative_to(self._directory(marker) / "tree")
-        self._trees.discard_damaged(marker, damage, entry if in_tree else None)
+        damage = judgement.reason
+        entry_in_tree = None
+        if judgement.file is not None:
+            path, entry = judgement.file
+            damage = f"{entry.path!r}: {damage}"
+            if path.is_relative_to(self._directory(marker) / "tree"):
+                entry_in_tree = entry
+        self._trees.discard_damaged(marker, damage, entry_in_tree)
         return False
 
     def _is_current(self, marker: Marker) -> bool:

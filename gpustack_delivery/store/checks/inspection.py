@@ -42,11 +42,12 @@ class Inspection:
         trees.checker.listings.drop_idle()
         markers = sorted(trees.markers(), key=lambda m: (m.digest not in mounted, m.file_count))
         for marker in markers:
-            if files := marker.file_count <= budget:
+            in_budget = marker.file_count <= budget
+            if in_budget:
                 budget -= marker.file_count
                 covered.add(marker.digest)
             with log_host_fault(f"{marker.digest} not checked"):
-                trees.checker.inspect(marker, files=files)
+                trees.checker.inspect(marker, files=in_budget)
         self._take_turn([marker.digest for marker in markers if marker.digest not in covered])
         return covered
 
@@ -56,5 +57,6 @@ class Inspection:
         self._turns = {digest: self._turns.get(digest, -inf) for digest in digests}
         if digests and now - self._last_turn >= TURN_SECONDS:
             digest = min(digests, key=self._turns.__getitem__)
-            self._turns[digest] = self._last_turn = now
+            self._turns[digest] = now
+            self._last_turn = now
             self._trees.checker.postpone(digest)

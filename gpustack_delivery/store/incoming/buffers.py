@@ -121,7 +121,8 @@ class Buffers:
 
     def _take(self, size_bytes: int) -> memoryview:
         power_of_two = max(1 << (size_bytes - 1).bit_length(), SMALLEST_BYTES)
-        size_bytes = min(power_of_two, size_bytes + -size_bytes % _HUGE_PAGE_BYTES)
+        whole_huge_pages = size_bytes + -size_bytes % _HUGE_PAGE_BYTES
+        size_bytes = min(power_of_two, whole_huge_pages)
         with suppress(IndexError):
             return self._spare[size_bytes].pop()
         self._drop_spare(size_bytes)

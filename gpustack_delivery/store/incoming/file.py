@@ -50,7 +50,8 @@ class Piece:
     def fill(self, read_into: Callable[[memoryview], int]) -> bool:
         """Read until the piece is full. Return False if `read_into` reaches its end first."""
         while self.filled < len(self.view):
-            if not (count := read_into(self.view[self.filled :])):
+            count = read_into(self.view[self.filled :])
+            if not count:
                 return False
             self.filled += count
         return True
@@ -102,19 +103,27 @@ class IncomingFile:
         self.path = path
         self._workers = workers
         self._grew = grew
-        self._hashed, self._hasher = resumed or (
-            0,
-            workers.hashing.start(entry.algorithm, entry.size_bytes),
-        )
+        if resumed is None:
+            self._hashed = 0
+            self._hasher = workers.hashing.start(entry.algorithm, entry.size_bytes)
+        else:
+            self._hashed, self._hasher = resumed
         self._lock = threading.Lock()
         self._pieces: dict[int, _Held] = {}  # keyed by start offset
-        self._received = self._appended = self._offered = self._saved = self._hashed
+        self._received = self._hashed
+        self._appended = self._hashed
+        self._offered = self._hashed
+        self._saved = self._hashed
         self._limit = entry.size_bytes  # pieces at or after this offset are dropped
-        self._appending = self._hashing = self._saving = False
+        self._appending = False
+        self._hashing = False
+        self._saving = False
         self._newest: Checkpoint | None = None
         self._disk_lock = threading.Lock()
         self._file: AppendOnlyFile | None = None
-        self._sync_failed = self._wrong_length = self._accepted = False
+        self._sync_failed = False
+        self._wrong_length = False
+        self._accepted = False
         self.ended = False
 
     @property
@@ -129,13 +138,17 @@ class IncomingFile:
     def is_ahead_of_hash(self, start: int) -> bool:
         """Return whether the piece at `start` is next, but enough pieces already await hashing."""
         with self._lock:
-            return (
-                start == self._received and sum(s < start for s in self._pieces) >= _QUEUED_PIECES
-            )
+            if start != self._received:
+                return False
+            earlier = [offset for offset in self._pieces if offset < start]
+            return len(earlier) >= _QUEUED_PIECES
 
     def reserve(self, end: int) -> None:
         """Preallocate up to `end`, so that a full disk is noticed before the bytes are received."""
-        if self.entry.size_bytes > self._workers.piece_bytes and (file := self._opened()):
+        if self.entry.size_bytes <= self._workers.piece_bytes:
+            return
+        file = self._opened()
+        if file is not None:
             file.reserve(end, self.entry.size_bytes)
 
     def add(self, start: int, buffer: memoryview, size_bytes: int) -> bool:
@@ -150,18 +163,18 @@ class IncomingFile:
             if start >= self._limit:
                 self._workers.buffers.give_back(buffer)
                 return False
-            if start < self._received or any(
-                at < end and start < at + held.size_bytes for at, held in pieces.items()
-            ):
+            overlaps = any(at < end and start < at + held.size_bytes for at, held in pieces.items())
+            if start < self._received or overlaps:
                 raise ValueError(f"bytes {start}-{end} of a file were handed in twice")
             pieces[start] = _Held(buffer, size_bytes, queued=start == self._received)
             if start == self._received:
                 self._workers.buffers.note_queued()
             while self._received in pieces:
                 self._received += pieces[self._received].size_bytes
-            begins = not self._appending and start == self._appended
-            self._appending |= begins
-        return begins
+            if self._appending or start != self._appended:
+                return False
+            self._appending = True
+        return True
 
     def append_next(self) -> tuple[bool, bool]:
         """Append the next piece to the file.
@@ -171,7 +184,10 @@ class IncomingFile:
         """
         start = self._appended
         with self._using(start) as view:
-            if view is None or (file := self._opened()) is None:
+            if view is None:
+                return False, False
+            file = self._opened()
+            if file is None:
                 return False, False
             with self._workers.pace.busy(len(view)):
                 file.append(view)
@@ -216,10 +232,14 @@ class IncomingFile:
         distance = self._hashed - self._offered
         at_limit = distance + self._workers.buffer_bytes > 4 * least
         due = at_limit or distance >= max(self.entry.size_bytes // 64, least)
-        if not (due and (state := self._hasher.save())):
+        if not due:
+            return False
+        state = self._hasher.save()
+        if state is None:
             return False
         with self._lock:
-            self._offered, self._newest = self._hashed, Checkpoint(self._hashed, state)
+            self._offered = self._hashed
+            self._newest = Checkpoint(self._hashed, state)
             begins = not self._saving
             self._saving = True
         return begins
@@ -230,11 +250,12 @@ class IncomingFile:
             checkpoint = self._newest
             self._newest = None
             self._saving = checkpoint is not None
-        if checkpoint is not None:
-            with self._disk_lock:
-                if not self.ended and self._hashed < self.entry.size_bytes:
-                    self._save(checkpoint)
-        return checkpoint is not None
+        if checkpoint is None:
+            return False
+        with self._disk_lock:
+            if not self.ended and self._hashed < self.entry.size_bytes:
+                self._save(checkpoint)
+        return True
 
     def accept(self) -> bool:
         """Protect a verified file from `discard`. Return False if it has already been discarded."""
@@ -288,11 +309,15 @@ class IncomingFile:
     def _using(self, start: int) -> Iterator[memoryview | None]:
         """Yield a piece's bytes, or None if it was dropped. An error drops it and later pieces."""
         with self._lock:
-            if held := self._pieces.get(start):
+            held = self._pieces.get(start)
+            if held:
                 held.in_use = True
         try:
             with self._noting_length():
-                yield held.buffer[: held.size_bytes] if held else None
+                if held is None:
+                    yield None
+                else:
+                    yield held.buffer[: held.size_bytes]
         except BaseException:
             self._drop_from(start)
             raise
@@ -321,7 +346,8 @@ class IncomingFile:
 
     def _release(self, start: int) -> None:
         """Return a piece's buffer to the pool. The caller holds `_lock`."""
-        if held := self._pieces.pop(start, None):
+        held = self._pieces.pop(start, None)
+        if held:
             self._workers.buffers.give_back(held.buffer, queued=held.queued)
 
     def _opened(self) -> AppendOnlyFile | None:
@@ -346,8 +372,10 @@ class IncomingFile:
                 with self._noting_length():
                     # Truncate first, because on a full disk the checkpoint needs the space.
                     self._file.shorten(kept)
-                if kept > self._saved and (state := self._hasher.save()):
-                    self._save(Checkpoint(kept, state))
+                if kept > self._saved:
+                    state = self._hasher.save()
+                    if state is not None:
+                        self._save(Checkpoint(kept, state))
         finally:
             self._end()
             if self._wrong_length or not self._saved:
@@ -386,4 +414,7 @@ class IncomingFile:
 
     def _delete(self) -> None:
         delete_try(self.path)
-        self._grew(-(self._file.close() if self._file else self._saved))
+        freed_bytes = self._saved
+        if self._file is not None:
+            freed_bytes = self._file.close()
+        self._grew(-freed_bytes)

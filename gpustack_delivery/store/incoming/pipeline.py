@@ -45,7 +45,10 @@ class Pipeline(IngestProgress, ABC):
         """Open a file for reading; it is valid up to its `offset`. Raise OSError if it is gone."""
         file = self._files.get(entry.path)
         state = self._state
-        for path in (*([file.path] if file else ()), state.reused(entry), state.verified(entry)):
+        paths = [state.reused(entry), state.verified(entry)]
+        if file is not None:
+            paths.insert(0, file.path)
+        for path in paths:
             # Try the paths in the order of the file's renames, so that a concurrent rename cannot
             # hide it.
             with suppress(FileNotFoundError):
@@ -104,8 +107,10 @@ class Pipeline(IngestProgress, ABC):
                 return
             if size_bytes < file.entry.size_bytes:
                 self._append(file)
+                return
             # A file that has only one piece is not worth a switch of threads.
-            elif file.append_next()[1]:
+            _, hash_begins = file.append_next()
+            if hash_begins:
                 self._hash(file)
 
     def _append(self, file: IncomingFile, *, in_pool: bool = False) -> None:

@@ -58,13 +58,16 @@ class AppendOnlyFile:
     def __init__(
         self, path: Path, length: int, *, direct: bool, grew: Callable[[int], None]
     ) -> None:
-        flags = _FLAGS if length else _FLAGS | os.O_CREAT | os.O_EXCL
+        flags = _FLAGS
+        if not length:
+            flags |= os.O_CREAT | os.O_EXCL
         self._descriptor = os.open(path, flags, FILE_MODE)
         self._path = path
         self._direct = direct
         self._grew = grew
         self._lock = threading.Lock()
-        self._length = self._occupied = length
+        self._length = length
+        self._occupied = length
         self._reserves = True
         self._torn = False  # set if a failed write may have left bytes beyond `_length`
         try:
@@ -150,12 +153,14 @@ class AppendOnlyFile:
             raise WrongLength(self._path, found, self._length)
 
     def _occupy(self, size_bytes: int) -> None:
-        if grown := size_bytes - self._occupied:
+        grown = size_bytes - self._occupied
+        if grown:
             self._occupied = size_bytes
             self._grew(grown)
 
     def _write(self, view: memoryview) -> None:
-        if not (count := os.write(self._descriptor, view)):
+        count = os.write(self._descriptor, view)
+        if not count:
             raise OSError(errno.EIO, "the disk takes no bytes")
         self._length += count
 

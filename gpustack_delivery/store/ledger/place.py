@@ -142,7 +142,7 @@ class CachePlace:
         last = stored or record
         home = last.home
         away = last.away
-        returned = away is not None and away.path != here.path == home.path
+        returned = away is not None and here.path != away.path and here.path == home.path
         elsewhere = (here.path, here.filesystem) != (home.path, home.filesystem) and not returned
         moved = elsewhere and last.left_behind(trees)
         change = f"the cache {self._root} was {home}, and is now {here}"
@@ -180,7 +180,8 @@ class CachePlace:
         """Return the cache's current location, resolving bind mounts through the mount table."""
         root = Path(os.path.realpath(self._root))
         above = [mount for mount in table if root.is_relative_to(mount.target)]
-        if mount := max(reversed(above), key=lambda one: len(one.target.parts), default=None):
+        mount = max(reversed(above), key=lambda one: len(one.target.parts), default=None)
+        if mount:
             root = mount.root / root.relative_to(mount.target)
         with as_host_fault("the cache's filesystem cannot be read"):
             filesystem = f"{os.statvfs(self._root).f_fsid:x}"

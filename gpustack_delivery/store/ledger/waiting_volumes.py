@@ -86,8 +86,11 @@ class WaitingVolumes:
         now = clock.monotonic()
         with self._lock:
             known = self._waits.get(target)
-            is_new = known is None or known.request.manifest_digest != request.manifest_digest
-            since = now if known is None or is_new else min(known.since, now)
+            is_new = True
+            since = now
+            if known is not None and known.request.manifest_digest == request.manifest_digest:
+                is_new = False
+                since = min(known.since, now)
             self._waits[target] = _Wait(request, since, now)
         if is_new:
             with log_host_fault("waiting volume not recorded"):
@@ -103,7 +106,8 @@ class WaitingVolumes:
             self._failed_at.pop(target, None)
             self._failed_at[target] = clock.monotonic()
             if len(self._failed_at) > _REMEMBERED_FAILURES:
-                del self._failed_at[next(iter(self._failed_at))]
+                oldest = next(iter(self._failed_at))
+                del self._failed_at[oldest]
 
     def last_failed_at(self, target: str) -> float | None:
         """Return when a volume last got a final error, if that is still known."""
@@ -163,5 +167,7 @@ def _read(path: Path) -> _Wait | None:
         return None
     target = str(fields["resolved_target"])
     request = MountRequest(target=target, access=AccessType.MOUNT, ephemeral=True, **fields)  # type: ignore[arg-type]  # all are strings
-    since = record.get(_SINCE)  # without it, the wait counts from the next call
-    return _Wait(request, since if isinstance(since, int | float) else inf, -inf)
+    since = record.get(_SINCE)
+    if not isinstance(since, int | float):
+        since = inf  # the wait then counts from the next call
+    return _Wait(request, since, last_pending_at=-inf)

@@ -84,7 +84,8 @@ class _Holder:
     def __init__(self, directory: int, clock: Clock) -> None:
         self._directory = directory
         self._clock = clock
-        self._content, self._changed_at = b"", clock.monotonic()
+        self._content = b""
+        self._changed_at = clock.monotonic()
         self._seen_locked = b""
 
     def remove_if_dead(self) -> bool:
@@ -94,11 +95,9 @@ class _Holder:
         except FileNotFoundError:
             return False
         try:
-            return (
-                self._is_dead(descriptor)
-                and _is_first(descriptor)
-                and _unlink(self._directory, descriptor)
-            )
+            if not self._is_dead(descriptor) or not _is_first(descriptor):
+                return False
+            return _unlink(self._directory, descriptor)
         except FileNotFoundError:
             return False
         finally:
@@ -129,8 +128,8 @@ class _Holder:
         except OSError:
             holder = b""  # this filesystem has no locks
         same_mount = holder.partition(b" ")[0] == _mount_of(descriptor)
-        reaches = holder != b"" and (same_mount or holder == self._seen_locked)
-        return reaches or now - self._changed_at >= ABANDONED_SECONDS
+        lock_is_visible = holder != b"" and (same_mount or holder == self._seen_locked)
+        return lock_is_visible or now - self._changed_at >= ABANDONED_SECONDS
 
 
 @contextmanager
@@ -196,6 +195,7 @@ def _unlink(directory: int, descriptor: int) -> bool:
         opened = os.fstat(descriptor)
     except OSError:  # on NFS, the handle of a deleted file is stale
         return False
-    if same := os.path.samestat(opened, os.stat(LOCK, dir_fd=directory)):
-        os.unlink(LOCK, dir_fd=directory)
-    return same
+    if not os.path.samestat(opened, os.stat(LOCK, dir_fd=directory)):
+        return False
+    os.unlink(LOCK, dir_fd=directory)
+    return True

@@ -96,7 +96,8 @@ def fill_folder(folder: Path, manifest: Manifest, filler: Filler) -> None:
         return
     _make_durably(folder, workers.disk)
     with lock_folder(folder, workers.clock, filler.waiting) as file_mode:
-        if missing := present.missing():
+        missing = present.missing()
+        if missing:
             _check_distinct_names(folder, manifest)
             _check_places(folder, missing, overwrite=filler.overwrite)
             work = _work_folder(folder, manifest, filler)
@@ -139,7 +140,7 @@ def copy_if_matching(path: Path, entry: ManifestEntry, ingest: Ingest, hashing: 
     if path.stat().st_size != entry.size_bytes:
         return
     # Copying discards what an earlier run has downloaded of this file, so then compare first.
-    if ingest.offset(entry) and compare(path.resolve(), entry, hashing):
+    if ingest.offset(entry) and not compare(path.resolve(), entry, hashing).intact:
         return
     with path.open("rb", buffering=0) as file:
         ingest.copy(entry, file.readinto)
@@ -155,10 +156,12 @@ def remember(folder: Path, request: str, commit: str, manifest: Manifest, worker
 
 
 def recall(folder: Path, request: str) -> tuple[str, Manifest] | None:
-    """Return the commit and the manifest that `remember` has kept."""
+    """Return the commit and the manifest that this request last resolved to in this folder."""
     record = read_record(_record_of(folder, request)) or {}
     manifest = manifest_of(record, str(record.get("digest")))
-    return None if manifest is None else (str(record.get("revision", "")), manifest)
+    if manifest is None:
+        return None
+    return (str(record.get("revision", "")), manifest)
 
 
 def _key_of(request: str) -> str:
@@ -188,7 +191,10 @@ def _rename(source: Path, target: Path, *, overwrite: bool) -> None:
     neither. On those, both calls still fail if the target exists, so the plain rename can only
     replace a file that appears just after the last of them.
     """
-    for create in () if overwrite else (kernel.rename_no_replace, os.link):
+    if overwrite:
+        source.replace(target)
+        return
+    for create in (kernel.rename_no_replace, os.link):
         try:
             create(source, target)
         except OSError as error:
@@ -219,7 +225,7 @@ class _PresentFiles:
             info = path.lstat()
             version = entry.path, info.st_ino, info.st_size, info.st_mtime_ns, info.st_ctime_ns
             if version not in self._right:
-                self._right[version] = not compare(path, entry, self._hashing, bool)
+                self._right[version] = compare(path, entry, self._hashing).intact
             return self._right[version]
         return False
 
@@ -312,7 +318,7 @@ def _check_distinct_names(folder: Path, manifest: Manifest) -> None:
 
 
 def _are_same_name(folder: Path, first: str, second: str) -> bool:
-    """Ask the folder's filesystem, by creating one path and looking for the other."""
+    """Return whether the folder's filesystem takes two paths for the same, by creating one."""
     with tempfile.TemporaryDirectory(prefix=".pull-", dir=folder) as scratch:
         _make_folders(Path(scratch, first))
         return lexists(Path(scratch, second))
@@ -323,7 +329,10 @@ def _check_places(folder: Path, missing: list[ManifestEntry], *, overwrite: bool
     for name in _parents(missing):
         if lexists(folder / name) and not is_dir(folder / name):
             raise ConfigurationFault(f"{folder} has a file {name!r} where the model has a folder")
-    for name in (entry.path for entry in missing if lexists(folder / entry.path)):
+    for entry in missing:
+        name = entry.path
+        if not lexists(folder / name):
+            continue
         if stat.S_ISDIR((folder / name).lstat().st_mode):
             raise ConfigurationFault(f"{folder} has a folder {name!r} where the model has a file")
         if not overwrite:
@@ -399,8 +408,11 @@ def _copy(source: Path, target: Path, entry: ManifestEntry, filler: Filler) -> N
         temporary.unlink(missing_ok=True)  # it may be a hard link to the previously copied file
         shutil.copyfile(source, temporary)
         filler.workers.disk.sync_file(temporary)
-        if damage := compare(temporary, entry, filler.workers.hashing, bool):
-            raise HostFault(f"the copy of {entry.path!r} in {target.parent} is wrong: {damage}")
+        judgement = compare(temporary, entry, filler.workers.hashing)
+        if not judgement.intact:
+            raise HostFault(
+                f"the copy of {entry.path!r} in {target.parent} is wrong: {judgement.reason}"
+            )
         _rename(temporary, target, overwrite=filler.overwrite)
     finally:
         temporary.unlink(missing_ok=True)
@@ -409,7 +421,9 @@ def _copy(source: Path, target: Path, entry: ManifestEntry, filler: Filler) -> N
 def _parents(entries: list[ManifestEntry]) -> list[str]:
     """Return all parent folders of these files, parents first. The top folder is ""."""
     found: set[str] = set()
-    for name in (entry.path for entry in entries):
-        while (name := name.rpartition("/")[0]) not in found:
-            found.add(name)
+    for entry in entries:
+        parent = entry.path.rpartition("/")[0]
+        while parent not in found:
+            found.add(parent)
+            parent = parent.rpartition("/")[0]
     return sorted(found)

@@ -59,7 +59,8 @@ class OwnerClient:
             )
         for _ in lock_tries():
             try:
-                if connection := connect(self.root):
+                connection = connect(self.root)
+                if connection:
                     return _ask_plugin(connection, request)
                 return self._handle_here(request)
             except NotReady as error:
@@ -95,8 +96,10 @@ def _ask_plugin(connection: socket.socket, request: Request) -> Reply:
             reply = msgspec.json.decode(stream.readline(), type=Reply)
     except (OSError, msgspec.DecodeError) as error:
         raise NotReady("the plugin does not answer: run this as root, and see its log") from error
+    if reply.error and reply.temporary:
+        raise NotReady(reply.error)
     if reply.error:
-        raise NotReady(reply.error) if reply.temporary else HostFault(reply.error)
+        raise HostFault(reply.error)
     return reply
 
 

@@ -85,7 +85,8 @@ class Handler:
         directory = self.cache.root.import_of(digest)
         # If the command is killed now, this lock keeps the next import out of its directory.
         with shared_lock(cache.root.imported):
-            if marker := read_marker(directory, digest):  # else this is a repeated request
+            marker = read_marker(directory, digest)
+            if marker:  # else this is a repeated request
                 if replaces:
                     cache.trees.report_damage(digest, replaces, "it cannot be read", discard=True)
                 cache.publish_import(directory, marker)
@@ -97,17 +98,20 @@ class Handler:
         with trees.hold(digest) as tree:  # the check that a mount makes
             if trees.checker.stopping:
                 raise NotReady("the plugin is stopping")
-            if mountable := tree is not None and trees.audience(digest) == EVERYONE:
+            mountable = tree is not None and trees.audience(digest) == EVERYONE
+            if mountable:
                 self.cache.record_import(digest)
         return mountable
 
     def _restore_permissions(self, digest: str) -> None:
         directory = self.cache.root.directory_of(digest)
-        if manifest := read_listing(directory, digest):
+        manifest = read_listing(directory, digest)
+        if manifest:
             compare_folder(directory / "tree", manifest)
 
     def _remove_tree(self, digest: str) -> Verdict:
-        if (pins := self.pins()) is None:
+        pins = self.pins()
+        if pins is None:
             raise NotReady("the plugin has not read its NodeModelStore, so the pins are unknown")
         cache = self.cache
         table = self.mounts.table()

@@ -54,7 +54,8 @@ class RequestServer:
     def stop(self) -> None:
         """Finish the running request and remove the socket; idempotent, and safe before `start`."""
         self._stopping.set()
-        if listener := self._listener:
+        listener = self._listener
+        if listener:
             with suppress(OSError):
                 listener.shutdown(socket.SHUT_RDWR)  # wakes `_accept`
         if self._thread.ident is not None:
@@ -66,7 +67,8 @@ class RequestServer:
 
     def _run(self) -> None:
         while not self._stopping.is_set():
-            if connection := self._accept():
+            connection = self._accept()
+            if connection:
                 with suppress(OSError), connection:  # the command may have been killed
                     self._serve(connection)
             if not self._stopping.is_set():
@@ -79,7 +81,10 @@ class RequestServer:
                 # A timeout on the socket would not do, because `shutdown` does not end that wait.
                 poll = select.poll()
                 poll.register(self._listener, select.POLLIN)
-                return self._listener.accept()[0] if poll.poll(POLL_SECONDS * 1000) else None
+                if not poll.poll(POLL_SECONDS * 1000):
+                    return None
+                connection, _ = self._listener.accept()
+                return connection
         except OSError as error:
             _log.debug("no command accepted: %s", error)
         self._stopping.wait(POLL_SECONDS)
@@ -90,7 +95,8 @@ class RequestServer:
             return
         connection.settimeout(_READ_SECONDS)
         with connection.makefile("rb") as stream:
-            if line := stream.readline(_REQUEST_BYTES):
+            line = stream.readline(_REQUEST_BYTES)
+            if line:
                 connection.sendall(msgspec.json.encode(self._reply_to(line)) + b"\n")
 
     def _reply_to(self, line: bytes) -> Reply:
@@ -98,7 +104,8 @@ class RequestServer:
             request = msgspec.json.decode(line, type=Request)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
             return Reply(error="the plugin is of another release: run this command in its Pod")
-        if problem := self._problem():
+        problem = self._problem()
+        if problem:
             self._handler.changed()  # the cache may have recovered since its last check
             return Reply(error=problem)
         try:
@@ -143,13 +150,14 @@ class RequestServer:
         self._listener = listener
 
     def _has_file(self) -> bool:
+        if self._file is None:
+            return False
         with suppress(OSError):
-            return self._file is not None and os.path.samestat(
-                self._file, self._root.socket.lstat()
-            )
+            return os.path.samestat(self._file, self._root.socket.lstat())
         return False
 
     def _close(self) -> None:
         if self._listener:
             self._listener.close()
-        self._listener = self._file = None
+        self._listener = None
+        self._file = None

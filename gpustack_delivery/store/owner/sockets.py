@@ -62,6 +62,8 @@ def connect(root: CacheRoot) -> socket.socket | None:
 
 def plugin_listens(root: CacheRoot) -> bool:
     """Return whether a plugin takes requests for this cache."""
-    if connection := connect(root):
-        connection.close()
-    return connection is not None
+    connection = connect(root)
+    if connection is None:
+        return False
+    connection.close()
+    return True

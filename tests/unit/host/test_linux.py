@@ -78,7 +78,9 @@ def test_a_hung_mount_call_blocks_no_other(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, call: str
 ) -> None:
     """Other targets and the table stay usable while one filesystem hangs."""
-    mounts, answering, entered = KernelMounts(), threading.Event(), threading.Event()
+    mounts = KernelMounts()
+    answering = threading.Event()
+    entered = threading.Event()
     seen: list[Path] = []
 
     def hanging(*paths: Path) -> None:

@@ -27,7 +27,8 @@ FILES = {"config.json": b"{}\n", "model.safetensors": bytes(range(256)) * 40}
 def unverified_tls_context() -> ssl.SSLContext:
     """Return a client's TLS context that checks no certificate."""
     context = ssl.create_default_context()
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
     return context
 
 
@@ -98,7 +99,8 @@ class Installation:
 
     def files(self, pod: Json) -> dict[str, bytes]:
         """Wait until a Pod runs; return the files that it sees."""
-        client, metadata = self.cluster.client, pod["metadata"]
+        client = self.cluster.client
+        metadata = pod["metadata"]
 
         def running() -> bool:
             read = client.get("v1", "Pod", metadata["name"], namespace=metadata["namespace"])

@@ -59,7 +59,8 @@ def test_a_bad_seed_is_named_by_its_variable_and_not_quoted(implementation):
 
 def test_refusals_come_at_once_and_name_their_field(warming):
     """So do those that the contract does not ask for: of a store's watermarks, of a blank image."""
-    world, hub = warming.world, {"huggingFace": {"repository": "acme/tiny"}}
+    world = warming.world
+    hub = {"huggingFace": {"repository": "acme/tiny"}}
     claim = {"persistentVolumeClaim": {"claimName": "weights"}}
     create = partial(world.unresolved, "a", world.default_repository())
     for field, given in (
@@ -86,7 +87,8 @@ def test_refusals_come_at_once_and_name_their_field(warming):
 
 def test_waiting_pods_follow_the_image_and_go_with_the_artifact(warming):
     """A corrected image reaches Pods that exist; a deleted artifact shows in three conditions."""
-    world, wanted = warming.world, "registry.example/busybox:1.36"
+    world = warming.world
+    wanted = "registry.example/busybox:1.36"
     artifact = world.artifact()
     warming.prefetch(artifact)
     warming.rendered(1)

@@ -115,7 +115,8 @@ class WarmNode:
     """node-a, with a pinned model and a `Link` to the API server."""
 
     def __init__(self, env: Installation, link: Link) -> None:
-        self.env, self._link = env, link
+        self.env = env
+        self._link = link
         self.node = env.cluster.add_node("node-a")
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr("conformance.embedded.connect", link.connect)
@@ -135,7 +136,8 @@ class WarmNode:
         self.env.cluster.settle()
 
     def answers(self, path: str) -> bool:
-        port, context = self._plugin.secure_port, unverified_tls_context()
+        port = self._plugin.secure_port
+        context = unverified_tls_context()
         with closing(HTTPSConnection("127.0.0.1", port, context=context, timeout=20)) as client:
             client.request("GET", path)
             return client.getresponse().status == 200
@@ -155,7 +157,8 @@ class WarmNode:
 
     def counted_by(self, capsys: Capture) -> set[str]:
         """Return everything that counts the node as ready."""
-        cluster, worker = self.env.cluster, self.env.embedded._worker
+        cluster = self.env.cluster
+        worker = self.env.embedded._worker
         assert worker is not None
         cluster.settle()
         with pytest.MonkeyPatch.context() as patch:
@@ -235,7 +238,8 @@ def change_leader(env: Installation) -> None:
 
 def test_an_upgrade_changes_no_status(warm: WarmNode, capsys: Capture) -> None:
     """The node has no Pod for a while, then an unready one, and the leader changes meanwhile."""
-    env, client = warm.env, warm.env.cluster.client
+    env = warm.env
+    client = warm.env.cluster.client
     before = client.list(API, "ModelArtifact"), client.list(API, "ModelPrefetch")
     warm.delete_plugin()
     env.clock.advance(45)
@@ -351,7 +355,8 @@ def test_doctor_names_a_closed_peer_port(capsys: Capture) -> None:
     with refusing_address() as reserved, ExitStack() as stack:
         port = int(reserved.rpartition(":")[2])
         env = stack.enter_context(installed({"modelManager": {"port": port}}))
-        holder, cold = env.cluster.add_node("node-a"), env.cluster.add_node("node-b")
+        holder = env.cluster.add_node("node-a")
+        cold = env.cluster.add_node("node-b")
         peers = env.embedded.start_plugin(holder)._plugin._peers
         assert peers is not None
         env.embedded.start_plugin(cold)

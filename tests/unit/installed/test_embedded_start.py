@@ -28,13 +28,15 @@ def test_a_long_poll_outlasts_a_manual_clock_that_stands_still():
             options = embedded._peer_sync(node, embedded._plugin_pod(node))
             with closing(PeerClient(options)) as client, Origin(answer_late) as peer:
                 poll = ProgressRequest(wait_seconds=2)
-                digest, seconds = "sha256:" + "a" * 64, client.overdue_seconds
+                digest = "sha256:" + "a" * 64
+                seconds = client.overdue_seconds
                 assert client.progress(peer.url, digest, poll, seconds).readable_bytes == 7
 
 
 def test_the_peer_address_is_awaited_although_the_cluster_looks_idle(monkeypatch):
     """Kubelet starts the plugin's Pod only after `settle` has returned too early."""
-    settled, run = threading.Event(), PodWorker._run_containers
+    settled = threading.Event()
+    run = PodWorker._run_containers
     monkeypatch.setattr(PodWorker, "_run_containers", lambda pod: settled.wait(60) and run(pod))
     with Cluster(clock=ManualClock(), translate=host_fault) as cluster:
         node = cluster.add_node("node-a")

@@ -93,7 +93,8 @@ def test_a_claim_name_that_no_container_mounts(installation):
 
 def test_a_real_claim_wins_until_it_is_deleted(installation):
     """A terminating claim would keep a new Pod pending forever."""
-    client, name = installation.cluster.client, "model-artifact-hf.tiny"
+    client = installation.cluster.client
+    name = "model-artifact-hf.tiny"
     metadata = {"name": name, "namespace": "team-a", "finalizers": ["example.com/hold"]}
     spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
     kind = {"apiVersion": "v1", "kind": "PersistentVolumeClaim"}
@@ -144,7 +145,8 @@ def test_pods_without_a_preference(installation):
 
 def test_beside_karpenter_only_pods_that_ask_get_the_preference(installation):
     """The preference follows Karpenter's installation and removal without a restart."""
-    client, name = installation.cluster.client, "nodepools.karpenter.sh"
+    client = installation.cluster.client
+    name = "nodepools.karpenter.sh"
     version = {"name": "v1", "served": True, "storage": True}
     version["schema"] = {"openAPIV3Schema": {"type": "object"}}
     spec = {"group": "karpenter.sh", "scope": "Cluster", "versions": [version]}

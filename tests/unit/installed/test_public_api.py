@@ -284,7 +284,8 @@ def test_watches_leave_room_for_probes(monkeypatch: pytest.MonkeyPatch) -> None:
     """The API refuses requests beyond its share of the port, until a watch ends."""
     monkeypatch.setattr(service, "MAX_OPEN_REQUESTS", 4)
     with installed() as installation, ExitStack() as watches:
-        pair, context = installation.cluster.front_proxy.pair, unverified_tls_context()
+        pair = installation.cluster.front_proxy.pair
+        context = unverified_tls_context()
         pair.present(context)
         host, port = installation.cluster.webhooks.routes[NAMESPACE, WORKER]
         statuses = []
@@ -320,7 +321,8 @@ def test_settings_follow_the_api_conventions(installation: Installation) -> None
     settings = f"/apis/gpustack.ai/v1/namespaces/{NAMESPACE}/settings"
     name = "model-artifact-https-proxy"
     path = f"{settings}/{name}"
-    before, version = admin.read(path), admin.read(settings)["metadata"]["resourceVersion"]
+    before = admin.read(path)
+    version = admin.read(settings)["metadata"]["resourceVersion"]
     assert admin.request("DELETE", path)[0] == admin.request("POST", settings, before)[0] == 405
     assert admin.request("GET", f"{settings}/unknown")[0] == 404
     assert reader.request("GET", path)[0] == 403
@@ -360,7 +362,8 @@ def test_a_setting_can_be_applied_twice(kubectl: Kubectl) -> None:
 @pytest.mark.needs("kubectl")
 def test_settings_are_selected_by_several_fields(kubectl: Kubectl) -> None:
     """Every term counts, and an unknown field is an error rather than an empty list."""
-    name, get = SETTING["metadata"]["name"], ("get", "settings", "-A", "-oname", "--field-selector")
+    name = SETTING["metadata"]["name"]
+    get = ("get", "settings", "-A", "-oname", "--field-selector")
     found = kubectl(*get, f"metadata.name={name},metadata.namespace=={NAMESPACE}")
     assert found.split() == [f"setting.gpustack.ai/{name}"]
     others = kubectl(*get, f"metadata.name!={name}")

@@ -12,7 +12,8 @@ from tests.unit.installed.installation import API, FILES, installed
 def test_an_artifact_carries_on_if_its_branch_has_the_same_files(*, same_files: bool) -> None:
     """It moves to the new commit. Other files revoke it, and it keeps its commit and digest."""
     with installed(settings={REVALIDATE_INTERVAL.name: "2m"}) as installation:
-        hub, cluster = installation.hub, installation.cluster
+        hub = installation.hub
+        cluster = installation.cluster
         hub.remove_repository("acme/tiny")
         hub.add_repository("acme/tiny", {"config.json": b"draft"}).commit(dict(FILES))
         installation.artifact("model", "team-a")

@@ -67,8 +67,10 @@ class Team:
     """The namespace team-a, with the accounts dev and prod and a Secret for the keys of each."""
 
     def __init__(self, installation):
-        self.installation, self.admin = installation, installation.cluster.client
-        self.tokens, self.logins = [], []
+        self.installation = installation
+        self.admin = installation.cluster.client
+        self.tokens = []
+        self.logins = []
 
     def set_up(self, url):
         entries = f"lake={url} sts={url}/lake, other={url} sts={url}/other"
@@ -172,7 +174,8 @@ def test_a_secrets_writer_gets_no_other_accounts_keys(team):
 @row("create Pods, ModelDeployments or Instances")
 def test_a_pod_mounts_the_artifacts_of_its_own_namespace(team):
     """Another namespace's is refused although the node has that very model."""
-    one, user = team.installation, team.user("eve", rule("", "pods", "create"))
+    one = team.installation
+    user = team.user("eve", rule("", "pods", "create"))
     one.embedded.start_plugin(one.cluster.add_node("node-a"))
     for name, namespace in (("own", "team-a"), ("foreign", "team-b")):
         one.artifact(name, namespace)

@@ -92,9 +92,11 @@ def test_doctor_does_not_store_an_address_whose_key_was_removed(capsys):
 
 def test_doctor_ends_both_watermarks_at_once(capsys):
     """Ending only the high one would cross them. Its seed comes from a ConfigMap."""
-    high, low = "model-store-high-watermark", "model-store-low-watermark"
+    high = "model-store-high-watermark"
+    low = "model-store-low-watermark"
     with installed(settings={high: "95", low: "90"}) as run:
-        client, metadata = run.cluster.client, {"name": "seeds", "namespace": NAMESPACE}
+        client = run.cluster.client
+        metadata = {"name": "seeds", "namespace": NAMESPACE}
         client.create(
             {"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": {"high": "85"}}
         )
@@ -188,7 +190,8 @@ def test_a_policy_that_names_a_missing_namespace(capsys):
 
 def test_a_new_leader_looks_for_the_signatures_of_new_signers():
     """A policy in worker.env changes only with a restart."""
-    old, new = Key("old"), Key("new")
+    old = Key("old")
+    new = Key("new")
     with installed(settings={POLICY: policy(old.signer)}) as run:
         repository = run.hub.add_repository("acme/m", FILES | {"model.sig": old.sign(FILES)})
         run.artifact("m", "team-a", "acme/m")

@@ -105,14 +105,17 @@ class FakeOrigin:
         url_of: Callable[[ManifestEntry], str],
         credential: Callable[[], Token | None],
     ) -> None:
-        self.hub, self.credential, self._url_of = hub, credential, url_of
+        self.hub = hub
+        self.credential = credential
+        self._url_of = url_of
         self.name = str(id(self))
 
     def available(self, entry: ManifestEntry) -> int:
         return entry.size_bytes
 
     def open(self, wanted: Wanted) -> Body:
-        hub, entry = self.hub, wanted.entry
+        hub = self.hub
+        entry = wanted.entry
         owner, name, path = self._url_of(entry).removeprefix("hub://").split("/", 2)
         content = hub.repositories[f"{owner}/{name}"][path]
         if threading.current_thread().name.startswith("streams/"):
@@ -134,12 +137,16 @@ class _Download:
     delimited = True
 
     def __init__(self, origin: FakeOrigin, wanted: Wanted, content: bytes) -> None:
-        self._origin, self._wanted, self._content = origin, wanted, content
+        self._origin = origin
+        self._wanted = wanted
+        self._content = content
         self._position = wanted.start
         self._counted = False
 
     def read_into(self, view: memoryview) -> int:
-        hub, position, end = self._origin.hub, self._position, len(self._content) // 2
+        hub = self._origin.hub
+        position = self._position
+        end = len(self._content) // 2
         hub.before_read(self._wanted.entry)
         if position >= end:
             self._pass_gate()

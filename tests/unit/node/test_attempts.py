@@ -82,7 +82,8 @@ def test_the_next_artifact_needs_no_second_reservation(
     digest = node.add_artifact(files=files)
     node.add_artifact("copy", "team-b", repository="other/copy", files=files)
     node.disk.total_bytes = 10_000
-    both_joined, open_ = threading.Event(), FakeOrigin.open
+    both_joined = threading.Event()
+    open_ = FakeOrigin.open
 
     def gated(origin: FakeOrigin, wanted: Any) -> Any:
         both_joined.wait(20)

@@ -203,7 +203,8 @@ def test_a_skipped_collection_removes_nothing_and_reports_why(
 
 def test_a_model_larger_than_the_disk_removes_nothing(node: NodeHarness) -> None:
     """Emptying the cache would not make it fit."""
-    old, huge = add_model(node, "old", 30 * KIB), add_model(node, "huge", 90 * KIB)
+    old = add_model(node, "old", 30 * KIB)
+    huge = add_model(node, "huge", 90 * KIB)
     node.start()
     mount_and_unmount(node, old, "old")
     node.clock.advance(GRACE)
@@ -309,7 +310,8 @@ def test_an_unremovable_tree_does_not_end_the_collection(
 @contextmanager
 def slow_collection(node: NodeHarness, oldest: str) -> Iterator[None]:
     """Fill the disk, and hold the plugin's own collection after it has removed one tree."""
-    held, released = threading.Event(), threading.Event()
+    held = threading.Event()
+    released = threading.Event()
 
     def measure() -> int:
         if threading.current_thread().name == "reporter" and not node.tree(oldest).exists():

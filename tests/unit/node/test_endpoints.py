@@ -24,7 +24,8 @@ def test_probes_are_answered_while_every_connection_is_taken(
     node.start()
     address = ("127.0.0.1", node.plugin.secure_port)
     context = ssl.create_default_context()
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
 
     def threads() -> int:
         return sum(thread.name.startswith("endpoints:") for thread in threading.enumerate())

@@ -15,7 +15,8 @@ GIB = 1 << 30
 
 def test_the_condition_and_the_refusal_name_other_data(node: NodeHarness) -> None:
     """Neither blames models that are not there."""
-    node.disk.total_bytes, node.disk.used_bytes = 100 * GIB, 90 * GIB
+    node.disk.total_bytes = 100 * GIB
+    node.disk.used_bytes = 90 * GIB
     digest = node.add_artifact()
     node.start()
     other_data = "about 90.0 GiB of the 100.0 GiB are other data"
@@ -59,7 +60,8 @@ def test_a_disk_without_a_free_block_names_other_data() -> None:
 @pytest.mark.parametrize(("other_gib", "advised"), [(5, False), (30, True)])
 def test_reserved_blocks_alone_get_no_advice(node: NodeHarness, other_gib: int, advised) -> None:
     """A dedicated ext4 disk has five percent for root, which nobody can remove."""
-    node.disk.total_bytes, node.disk.used_bytes = 100 * GIB, other_gib * GIB
+    node.disk.total_bytes = 100 * GIB
+    node.disk.used_bytes = other_gib * GIB
     node.configure(watermarks={"highPercent": 4, "lowPercent": 3})
     node.start()
     message = eventually(lambda: node.condition("CapacityLow").get("message"), "the condition")

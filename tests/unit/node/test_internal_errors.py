@@ -21,7 +21,8 @@ def test_the_info_rpcs_describe_the_driver(node: NodeHarness) -> None:
     """They return the driver's and the node's name and no capabilities."""
     node.start()
     assert driver_name(node.socket, timeout_seconds=10) == "model.csi.gpustack.ai"
-    identity, service = "/csi.v1.Identity", "/csi.v1.Node"
+    identity = "/csi.v1.Identity"
+    service = "/csi.v1.Node"
     info = node.call_empty(f"{identity}/GetPluginInfo", csi_pb2.GetPluginInfoResponse)
     assert info.vendor_version
     optional = node.call_empty(

@@ -22,7 +22,8 @@ from tests.unit.download.harness import SEGMENT, EngineHarness, entry, files_of,
 from tests.unit.node.harness import NodeHarness
 from tests.unit.origin import Origin
 
-LARGE, SMALL = pattern(SEGMENT * 9), pattern(100, 1)
+LARGE = pattern(SEGMENT * 9)
+SMALL = pattern(100, 1)
 MESSAGE = "the plugin can start no more threads"
 
 
@@ -50,7 +51,8 @@ class ThreadLimit:
     def allow(self, left: float, part: str = "") -> None:
         """Let only `left` more threads with `part` in their name start."""
         with self._lock:
-            self._left, self._part = left, part
+            self._left = left
+            self._part = part
 
     def lift(self) -> None:
         """Remove the limit."""

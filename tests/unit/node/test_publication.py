@@ -150,14 +150,16 @@ def test_a_waiting_mount_call_goes_on(node, monkeypatch):
 @pytest.mark.parametrize("moment", ["during the import", "before the download has stopped"])
 def test_a_model_that_arrives_twice_gets_no_other_model_collected(node, monkeypatch, moment):
     """Either copy fits under the high watermark beside the other model, but not both."""
-    files, other = {"weights": b"w" * 40_000}, {"other": b"o" * 20_000}
+    files = {"weights": b"w" * 40_000}
+    other = {"other": b"o" * 20_000}
     digest = node.add_artifact(files=files)
     node.disk.total_bytes = 100_000
     node.start()
     import_into(node.cache, node, other)
     node.clock.advance(3600)
     node.disk.used_bytes = 20_000
-    reads, released = [], threading.Event()
+    reads = []
+    released = threading.Event()
 
     def hang_halfway(entry):
         reads.append(entry)

@@ -100,7 +100,8 @@ def test_repeated_conflicts_trigger_another_reconcile(node: NodeHarness) -> None
     """After three conflicts the status is written by the next reconcile."""
     start_serving(node)
     digest = node.add_artifact()
-    update, tries = node.kube.update, []
+    update = node.kube.update
+    tries = []
 
     def conflict(*args: object, **kwargs: object) -> object:
         tries.append(1)
@@ -160,7 +161,8 @@ def test_a_hit_waits_for_no_fsync(node: NodeHarness) -> None:
     record = node.cache / "ledger" / "digests" / f"{digest.removeprefix('sha256:')}.json"
     first = json.loads(record.read_text())["lastUsedTime"]
     node.clock.advance(60)
-    syncing, released = threading.Event(), threading.Event()
+    syncing = threading.Event()
+    released = threading.Event()
 
     def block(_: object) -> bool:
         syncing.set()

@@ -38,7 +38,8 @@ def test_a_download_resumes_before_the_cache_is_inspected(
     node: NodeHarness, digest: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """After a reboot, the inspection has to read thousands of files' metadata from the disk."""
-    resumed, run = threading.Event(), Inspection.run
+    resumed = threading.Event()
+    run = Inspection.run
     monkeypatch.setattr(Inspection, "run", lambda *a: resumed.wait(60) and run(*a))
     node.start(wait=False)
     try:

@@ -18,6 +18,7 @@ from gpustack_delivery.__main__ import main
 from gpustack_delivery.node import scrubber
 from gpustack_delivery.store import ingest, views
 from gpustack_delivery.store.checks import comparing, tree_check
+from gpustack_delivery.store.checks.judging import INTACT, Judgement
 from gpustack_delivery.store.planning import CollectionInputs, plan
 from gpustack_delivery.vocabulary.manifest import ManifestEntry
 from gpustack_delivery.vocabulary.node_store import Watermarks
@@ -98,7 +99,7 @@ def test_damage_heals_while_memory_has_the_right_bytes(node, monkeypatch):
     """As it has soon after a download; the bad file must not be taken over on that word."""
 
     def compare(*arguments, uncached=False):
-        return comparing.compare(*arguments) if uncached else ""
+        return comparing.compare(*arguments) if uncached else INTACT
 
     monkeypatch.setattr(ingest, "compare", compare)
     digest = rot(node)
@@ -126,7 +127,8 @@ def test_the_old_files_are_counted_listed_and_collected(node: NodeHarness) -> No
     node.plugin._reporter.stop()
     (mount,), (trashed,) = node.mounts.table(), node.cache.glob("trash/*/tree")
     node.mounts.mounts = [replace(mount, root=str(trashed))]  # as the kernel follows a rename
-    cache, seen = node.plugin._cache, []
+    cache = node.plugin._cache
+    seen = []
     for mounted, full in ((True, True), (False, False), (False, True)):
         if not mounted:
             node.unpublish()
@@ -145,7 +147,7 @@ def test_an_intact_tree_is_read_at_the_rate_and_once(
     """Neither a restart nor a peer that keeps complaining has it read again and again."""
     times: list[float] = []
 
-    def compare(*arguments: Any, **more: Any) -> str:
+    def compare(*arguments: Any, **more: Any) -> Judgement:
         times.append(node.clock.now())
         return comparing.compare(*arguments, **more)
 
@@ -182,7 +184,8 @@ def test_a_small_file_does_not_wait_for_a_large_one_of_another_tree(node: NodeHa
 
 def test_a_paused_check_keeps_no_file_open(node, monkeypatch):
     """Removing that tree would free no space, so a collection would remove further trees."""
-    digest, open_in_pause = node.add_artifact(files={"w": noise((2 << 20) + 5)}), []
+    digest = node.add_artifact(files={"w": noise((2 << 20) + 5)})
+    open_in_pause = []
 
     def pace(*_):
         open_in_pause.append(str(node.tree(digest) / "w") in open_files().values())
@@ -213,7 +216,8 @@ def test_a_layouts_file_that_goes_in_a_pause_does_not_cost_the_tree(node):
     """The next mount rebuilds the layout from the tree, with no download."""
     digest = node.start_with_mount({"m.onnx": noise(2 << 20)})
     node.mount(digest, "u2", layout="HuggingFaceCache")
-    trees, copy = node.plugin._cache.trees, next(node.cache.glob("published/*/views/**/m.onnx"))
+    trees = node.plugin._cache.trees
+    copy = next(node.cache.glob("published/*/views/**/m.onnx"))
     (entry,) = trees.manifest(digest).entries
     assert trees.checker.check_file(trees.marker(digest), copy, entry, lambda _: copy.unlink())
     assert (trees.has(digest), node.metric(DAMAGED)) == (True, 0)
@@ -221,7 +225,8 @@ def test_a_layouts_file_that_goes_in_a_pause_does_not_cost_the_tree(node):
 
 def test_only_small_reads_pause_for_longer_than_the_rate_asks(node, monkeypatch):
     """Otherwise no setting could make the check of large files faster than 100 MiB/s."""
-    digest, pauses = node.add_artifact(files={"small": b"s", "w": noise(2 << 20)}), []
+    digest = node.add_artifact(files={"small": b"s", "w": noise(2 << 20)})
+    pauses = []
     pause = scrubber.Scrubber._pause
     monkeypatch.setattr(scrubber.Scrubber, "_pause", lambda *a: pauses.append(a[1]) or pause(*a))
     node.start(scrub_bytes_per_second=500 << 20)
@@ -270,15 +275,19 @@ def test_a_layouts_copy_is_hashed(node: NodeHarness, when: str) -> None:
 @pytest.mark.needs("direct-writes")
 def test_a_check_reads_past_the_page_cache(node: NodeHarness) -> None:
     """The file's end need not be a whole block."""
-    digest, flags = node.start_with_mount(FILES), list[int]()
-    manifest, path = node.plugin._cache.trees.manifest(digest), node.tree(digest) / "good"
+    digest = node.start_with_mount(FILES)
+    flags = list[int]()
+    manifest = node.plugin._cache.trees.manifest(digest)
+    path = node.tree(digest) / "good"
     assert manifest
 
     def look(_: int) -> None:
         own = (descriptor for descriptor, file in open_files().items() if file == str(path))
         flags.extend(fcntl.fcntl(descriptor, fcntl.F_GETFL) for descriptor in own)
 
-    assert not comparing.compare(path, manifest.by_path["good"], HASHING, bool, look, uncached=True)
+    assert comparing.compare(
+        path, manifest.by_path["good"], HASHING, bool, look, uncached=True
+    ).intact
     assert any(each & os.O_DIRECT for each in flags)
 
 
@@ -295,7 +304,7 @@ def test_a_refused_direct_read_is_no_damage(tmp_path, monkeypatch):
     monkeypatch.setattr(os, "fdopen", lambda descriptor, *_, **__: Refusing(descriptor))
     (tmp_path / "good").write_bytes(FILES["good"])
     entry = Folder(tmp_path, FILES).entries["good"]
-    assert not comparing.compare(tmp_path / "good", entry, HASHING, uncached=True)
+    assert comparing.compare(tmp_path / "good", entry, HASHING, uncached=True).intact
 
 
 def test_a_long_check_keeps_its_files_in_order_and_in_little_memory():

@@ -30,7 +30,9 @@ def fail(node: NodeHarness, digest: str, pod: str = "u1", **fields: Any) -> floa
 
 def only_good(token: Token | None) -> HubFault | None:
     """Refuse every token but one."""
-    return None if token == Token("good") else HubFault(ResolutionReason.ACCESS_DENIED, "HTTP 403")
+    if token == Token("good"):
+        return None
+    return HubFault(ResolutionReason.ACCESS_DENIED, "HTTP 403")
 
 
 def test_a_commit_ends_the_wait_also_after_a_restart(node: NodeHarness) -> None:

@@ -31,7 +31,8 @@ def digests(node, monkeypatch):
 def test_a_start_reads_no_more_listings_than_the_budget_allows(node, digests, monkeypatch):
     """And it keeps none of them."""
     node.stop()
-    read, read_listing = [], listings.read_listing
+    read = []
+    read_listing = listings.read_listing
     monkeypatch.setattr(listings, "read_listing", lambda *a: read.append(a[1]) or read_listing(*a))
     monkeypatch.delattr(sharing, "used_space")
     node.configure(generation=2)
@@ -59,7 +60,8 @@ def test_trees_beyond_the_budget_take_turns(node, digests):
 
 def test_a_long_check_holds_no_thread_of_the_server(node, monkeypatch):
     """More Pods than threads wait for it, each with a second call, as kubelet repeats them."""
-    digest, pods = node.start_with_mount(), [f"p{number}" for number in range(17)] * 2
+    digest = node.start_with_mount()
+    pods = [f"p{number}" for number in range(17)] * 2
     node.wait_for_attempts()
     done = threading.Event()
 

@@ -226,12 +226,14 @@ def test_a_cache_that_became_read_only_is_served() -> None:
 @pytest.mark.parametrize("change", ["a publication", "a removal"])
 def test_a_cache_hit_waits_for_no_sync(node: NodeHarness, change: str) -> None:
     """On a busy disk the sync of another tree's rename may take seconds."""
-    digest, trees = node.start_with_mount(), node.plugin._cache.trees
+    digest = node.start_with_mount()
+    trees = node.plugin._cache.trees
     other = node.add_artifact("other", repository="org/other", files={"f": b"other"})
     if change == "a removal":
         node.mount(other, "u2", name="other")
         node.unpublish("u2")
-    syncing, go_on = threading.Event(), threading.Event()
+    syncing = threading.Event()
+    go_on = threading.Event()
 
     def hang(path: Path) -> bool:
         if path.name == "published":

@@ -14,6 +14,7 @@ import pytest
 from gpustack_delivery.errors import ConfigurationFault, HostFault
 from gpustack_delivery.ports import ListSelection
 from gpustack_delivery.store.checks import comparing
+from gpustack_delivery.store.checks.judging import Judgement
 from gpustack_delivery.store.checks.tree_check import TreeCheck
 from gpustack_delivery.store.files import read_record, write_record
 from gpustack_delivery.store.layout import CacheRoot
@@ -45,7 +46,8 @@ GARBAGE = [
 
 def test_a_malformed_digest_record_is_ignored(tmp_path: Path) -> None:
     """One invalid field discards the record; a valid record beside it is read."""
-    root, disk = CacheRoot(tmp_path, FakeDisk()), FakeDisk()
+    root = CacheRoot(tmp_path, FakeDisk())
+    disk = FakeDisk()
     root.digests.mkdir(parents=True)
     for number, text in enumerate([*GARBAGE, '{"lastAttempt": 7}']):
         (root.digests / f"{number:064}.json").write_text(text)
@@ -104,14 +106,18 @@ def test_a_directory_with_a_records_name_is_ignored(node: NodeHarness, where: st
 def test_a_symlink_in_place_of_the_top_directory_is_damage(node: NodeHarness, check: str) -> None:
     """A mount would follow it, although the files behind it may be right for now."""
     digest = node.start_with_mount()
-    tree, trees = node.tree(digest), node.plugin._cache.trees
-    manifest, marker = trees.manifest(digest), trees.marker(digest)
+    tree = node.tree(digest)
+    trees = node.plugin._cache.trees
+    manifest = trees.manifest(digest)
+    marker = trees.marker(digest)
     node.stop()
     tree.symlink_to(tree.rename(node.root / "elsewhere"))
     if check == "of the records":
-        assert "another type" in TreeCheck(tree.parent, marker, lambda: None, HASHING).records()
+        assert (
+            "another type" in TreeCheck(tree.parent, marker, lambda: None, HASHING).records().reason
+        )
     else:
-        assert "another type" in comparing.compare_folder(tree, manifest)
+        assert "another type" in comparing.compare_folder(tree, manifest).reason
 
 
 def test_a_download_whose_modes_are_lost_is_not_published(
@@ -119,7 +125,8 @@ def test_a_download_whose_modes_are_lost_is_not_published(
 ) -> None:
     """Every mount would find it damaged, and download it again."""
     node.start()
-    cache, folder = node.plugin._cache, Folder(node.root / "download", FILES)
+    cache = node.plugin._cache
+    folder = Folder(node.root / "download", FILES)
     folder.path.mkdir()
     with folder.open() as ingest:
         sealed = folder.finish(ingest)
@@ -213,14 +220,16 @@ def test_a_damaged_layout_file_is_refused_untouched(
 def test_only_one_of_two_concurrent_first_starts_gets_the_root(tmp_path: Path) -> None:
     """The lock is acquired before the first write."""
     disk = FakeDisk()
-    syncing, resume = threading.Event(), threading.Event()
+    syncing = threading.Event()
+    resume = threading.Event()
 
     def slow(path: Path) -> bool:
         syncing.set()
         return not resume.wait(20)
 
     disk.fail_sync = slow
-    first, second = CacheRoot(tmp_path / "c", disk), CacheRoot(tmp_path / "c", FakeDisk())
+    first = CacheRoot(tmp_path / "c", disk)
+    second = CacheRoot(tmp_path / "c", FakeDisk())
     opening = threading.Thread(target=first.open)
     opening.start()
     assert syncing.wait(20)
@@ -246,10 +255,11 @@ def test_a_slow_check_does_not_remove_the_replacement_tree(
     """Two mounts find the same damage, and the tree is replaced before the slower one acts."""
     digest = node.start_with_mount()
     trees = node.plugin._cache.trees
-    checked, resume = threading.Event(), threading.Event()
+    checked = threading.Event()
+    resume = threading.Event()
     damage = TreeCheck.files
 
-    def slow(self: TreeCheck) -> str:
+    def slow(self: TreeCheck) -> Judgement:
         found = damage(self)
         checked.set()
         resume.wait(20)

@@ -75,7 +75,9 @@ def test_a_write_protected_tree_is_deleted(protected: Path) -> None:
 @pytest.mark.parametrize("call", ["chmod", "scandir", "unlink", "rmdir"])
 def test_a_deletion_finishes_when_another_process_is_ahead(tmp_path, monkeypatch, call):
     """The plugin empties the trash while `gc --remove` deletes what it has moved there."""
-    tree, real, overtaken = tmp_path / "tree", getattr(os, call), []
+    tree = tmp_path / "tree"
+    real = getattr(os, call)
+    overtaken = []
     for name in "ab":
         (tree / name).mkdir(parents=True)
         (tree / name / "weights").touch()

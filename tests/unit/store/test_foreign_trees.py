@@ -15,7 +15,7 @@ from gpustack_delivery.decisions.node.reporting import reported_foreign_trees
 from gpustack_delivery.errors import HostFault
 from gpustack_delivery.store import files
 from gpustack_delivery.store.checks.foreign import ForeignTrees
-from gpustack_delivery.store.checks.judging import LASTING_SECONDS
+from gpustack_delivery.store.checks.unreadable import LASTING_SECONDS
 from gpustack_delivery.store.markers import read_marker, unknown_kind
 from gpustack_delivery.vocabulary.node_store import NodeStoreStatus
 from spec_tests.waiting import eventually

@@ -11,7 +11,8 @@ import pytest
 from gpustack_delivery.__main__ import main
 from gpustack_delivery.cli.doctor.statuses import complaints
 from gpustack_delivery.store import upgrades
-from gpustack_delivery.store.checks import comparing, judging
+from gpustack_delivery.store.checks import comparing
+from gpustack_delivery.store.checks.unreadable import LASTING_SECONDS
 from gpustack_delivery.vocabulary.node_store import NodeModelStore
 from gpustack_delivery.vocabulary.resources import NODE_MODEL_STORES
 from spec_tests.waiting import eventually
@@ -204,7 +205,8 @@ def test_a_filesystem_that_refuses_the_owner_still_gets_models(node, monkeypatch
 @pytest.fixture
 def bad_sectors(monkeypatch):
     """Return a set of paths whose content cannot be read."""
-    paths, read = set(), comparing._read
+    paths = set()
+    read = comparing._read
 
     def failing(file, buffer):
         if any(
@@ -249,7 +251,7 @@ def test_a_lasting_read_error_is_damage_only_if_the_disk_works(node, bad_sectors
         bad_sectors.add(node.cache / "layout")
     for step in range(6):
         assert step > 4 or node.tree(digest).exists()
-        node.clock.advance(judging.LASTING_SECONDS / 5)
+        node.clock.advance(LASTING_SECONDS / 5)
         node.publish(digest, "u2")
     assert node.metric(DAMAGED) == (outage == "none")
     bad_sectors.clear()
@@ -261,7 +263,7 @@ def test_errors_before_and_after_an_outage_are_not_a_lasting_error(node, bad_sec
     """Nothing reads the tree in between, because the plugin checks no tree on an unusable disk."""
     digest = with_unreadable_file(node, bad_sectors)
     node.plugin._scrubber.stop()
-    for seconds in (0, 0, 0, 0, 0, 2 * judging.LASTING_SECONDS):
+    for seconds in (0, 0, 0, 0, 0, 2 * LASTING_SECONDS):
         node.clock.advance(seconds)
         assert "cannot be read, will try again" in node.publish(digest, "u2")[1]
     assert node.tree(digest).exists()
@@ -301,7 +303,8 @@ def test_collection_keeps_a_mounted_tree_that_is_discarded_meanwhile(node, monke
 
 def test_collection_keeps_a_discarded_tree_that_a_mount_is_about_to_bind(node):
     """No mount table shows it yet."""
-    digest, trees = published(node), node.plugin._cache.trees
+    digest = published(node)
+    trees = node.plugin._cache.trees
     node.unpublish()
     with trees.hold(digest):
         trees.discard_damaged(trees.marker(digest), "a file is wrong")

@@ -19,6 +19,7 @@ import pytest
 
 from gpustack_delivery.errors import AttemptFault, DiskFault, FailureReason
 from gpustack_delivery.store import workers
+from gpustack_delivery.store.checks.judging import INTACT
 from gpustack_delivery.store.files import delete_tree
 from gpustack_delivery.store.ingest import Ingest
 from gpustack_delivery.store.markers import read_listing, read_marker
@@ -54,7 +55,8 @@ def test_a_sealed_tree_looks_like_a_hub_clients_folder(folder: Folder) -> None:
     finally:
         os.umask(umask)
     assert {path.name for path in folder.path.iterdir()} == {"tree", "marker", "manifest.json"}
-    tree, digest = folder.path / "tree", folder.manifest.digest
+    tree = folder.path / "tree"
+    digest = folder.manifest.digest
     for path in (tree, *tree.rglob("*")):
         assert stat.S_IMODE(path.stat().st_mode) == (0o755 if path.is_dir() else 0o644)
     synced = {path.name.partition(".")[0] for path in folder.disk.synced}
@@ -98,7 +100,8 @@ def test_pieces_arrive_in_any_order_from_any_thread(tmp_path: Path, seed: int) -
 @pytest.mark.parametrize("name", ["w/large", "small"])
 def test_a_wrong_file_is_deleted_and_begins_again(folder: Folder, name: str) -> None:
     """Its end was never readable, and no checkpoint of it is left."""
-    entry, seen = folder.entries[name], set()
+    entry = folder.entries[name]
+    seen = set()
     with folder.open() as ingest, ingest.watch(lambda: seen.add(ingest.offset(entry))):
         folder.send(ingest, name, 0, len(FILES[name]) - 1)
         put(ingest, entry, entry.size_bytes - 1, bytes([FILES[name][-1] ^ 1]))
@@ -335,7 +338,8 @@ def test_memory_is_linear_in_the_length_of_paths(tmp_path: Path) -> None:
 
 def test_a_slow_disk_writes_only_the_newest_checkpoint(tmp_path: Path) -> None:
     """No sender waits for a sync, and the checkpoints that fell due meanwhile are skipped."""
-    folder, go_on = Folder(tmp_path, {"f": noise(21 * CHECKPOINT)}), threading.Event()
+    folder = Folder(tmp_path, {"f": noise(21 * CHECKPOINT)})
+    go_on = threading.Event()
     with folder.open() as ingest:
         folder.disk.fail_sync = lambda _: not go_on.wait(20)
         folder.send(ingest, "f", 0, 20 * CHECKPOINT)
@@ -351,7 +355,8 @@ def test_small_files_are_synced_together_and_while_they_are_open(
     """Several syncs run at once, none on the sender's thread, in few of the descriptors."""
     monkeypatch.setattr(workers.resource, "getrlimit", lambda _: (256, 256))
     folder = Folder(tmp_path, {f"f{number}": b"x" for number in range(64)})
-    together, open_counts = threading.Barrier(8, timeout=20), []
+    together = threading.Barrier(8, timeout=20)
+    open_counts = []
 
     def sync(path: Path) -> bool:
         if path.suffix == ".part":
@@ -488,7 +493,7 @@ def test_an_interrupted_start_does_not_wait_for_local_hashes(
         patched.setattr(ingest, "_wait_for_tasks", interrupt)
         patched.setattr(
             "gpustack_delivery.store.ingest.compare",
-            lambda _path, _entry, _hashing, cancelled, *_, **__: eventually(cancelled) and "",
+            lambda _path, _entry, _hashing, cancelled, *_, **__: eventually(cancelled) and INTACT,
         )
         with ingest:
             pass

@@ -102,7 +102,8 @@ def test_a_move_needs_models_that_were_left_behind(
     tmp_path, changed, before, after, required, told, *, stays
 ):
     """A renumbered disk or a copied cache is no move; removing the record accepts a move."""
-    file, said = tmp_path / "place.json", []
+    file = tmp_path / "place.json"
+    said = []
     place = CachePlace(tmp_path, FakeDisk(), file, required=required, tell=said.append)
     place.update((), before)
     file.write_text(file.read_text().replace(f'"{changed}":"', f'"{changed}":"other'))
@@ -159,8 +160,10 @@ def test_the_plugin_waits_for_a_required_mount(node):
 
 def test_a_required_mount_must_be_the_one_that_the_plugin_sees(tmp_path, monkeypatch):
     """A container keeps the directory that it was started with."""
-    disk, host = tmp_path / "disk", tmp_path / "host"
-    point, required = host / disk.relative_to("/"), RequiredMount(disk, host)
+    disk = tmp_path / "disk"
+    host = tmp_path / "host"
+    point = host / disk.relative_to("/")
+    required = RequiredMount(disk, host)
     (disk / "cache").mkdir(parents=True)
     point.mkdir(parents=True)
     with pytest.raises(DiskMissing):

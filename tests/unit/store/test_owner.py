@@ -43,8 +43,10 @@ def unused_model(node):
 
 def test_nothing_changes_without_the_lock(node):
     digest = unused_model(node)
-    cache, directory = node.plugin._cache, node.tree(digest).parent
-    trees, marker = cache.trees, cache.trees.marker(digest)
+    cache = node.plugin._cache
+    directory = node.tree(digest).parent
+    trees = cache.trees
+    marker = cache.trees.marker(digest)
     node.stop()
     for change in (
         lambda: trees.remove(digest, in_use=lambda _: False),
@@ -118,7 +120,8 @@ def test_a_lock_whose_holder_takes_no_requests_is_respected(node, monkeypatch):
 
 
 def test_a_late_report_of_damage_spares_the_replacement(node):
-    digest, owner = unused_model(node), OwnerClient(node.cache)
+    digest = unused_model(node)
+    owner = OwnerClient(node.cache)
     report = ReportDamage(digest, copy_id(node.tree(digest).parent), "wrong", [], discard=True)
     owner.ask(report)
     assert not node.tree(digest).exists()
@@ -128,7 +131,8 @@ def test_a_late_report_of_damage_spares_the_replacement(node):
 
 
 def test_a_request_that_is_not_understood_is_refused(node):
-    digest, owner = unused_model(node), OwnerClient(node.cache)
+    digest = unused_model(node)
+    owner = OwnerClient(node.cache)
     newer = {"type": "RemoveTree", "digest": digest, "dryRun": True}
     for request in (newer, {"type": "Other"}, RemoveTree("sha256:../ledger"), "text"):
         with pytest.raises(HostFault, match="of another release"):
@@ -166,7 +170,8 @@ def test_a_stopping_plugin_calls_no_tree_unmountable(node):
 
 def test_a_repeated_or_outdated_request_changes_nothing(node):
     """The import has been published already, or the tree has been removed."""
-    digest, owner = unused_model(node), OwnerClient(node.cache)
+    digest = unused_model(node)
+    owner = OwnerClient(node.cache)
     copy = copy_id(node.tree(digest).parent)
     assert owner.ask(Publish(digest, copy)).mountable
     assert not owner.ask(RestorePermissions(f"sha256:{'0' * 64}")).error
@@ -182,7 +187,8 @@ def test_a_request_is_repeated_if_the_plugin_hangs_up(node, monkeypatch):
 
 def test_the_plugin_serves_on_after_an_internal_error(node, monkeypatch):
     """The exception's text may hold a secret, so the command does not get it."""
-    digest, owner = unused_model(node), OwnerClient(node.cache)
+    digest = unused_model(node)
+    owner = OwnerClient(node.cache)
     with monkeypatch.context() as patch:
         patch.setattr(Handler, "handle", Mock(side_effect=KeyError("secret")))
         with pytest.raises(HostFault, match=r"^the plugin had an internal error: see its log$"):
@@ -200,7 +206,8 @@ def test_a_plugin_whose_cache_has_a_problem_changes_nothing(node, monkeypatch):
 
 def test_a_command_says_that_it_waits_for_a_slow_plugin(node, monkeypatch):
     """It does not give up, because deleting can take minutes."""
-    digest, warned = unused_model(node), threading.Event()
+    digest = unused_model(node)
+    warned = threading.Event()
     monkeypatch.setattr(client, "LOCK_WAIT_SECONDS", 0.01)
     monkeypatch.setattr(client._log, "warning", lambda _: warned.set())
     monkeypatch.setattr(node.plugin._requests, "_problem", lambda: "" if warned.wait(60) else "no")
@@ -209,7 +216,8 @@ def test_a_command_says_that_it_waits_for_a_slow_plugin(node, monkeypatch):
 
 def test_a_user_who_may_not_write_the_cache_is_told(node, monkeypatch, caplog):
     """A command that only reads goes on without the imports of an earlier release."""
-    digest, owner = unused_model(node), OwnerClient(node.cache)
+    digest = unused_model(node)
+    owner = OwnerClient(node.cache)
     node.stop()
     monkeypatch.setattr(os, "access", Mock(return_value=False))
     with pytest.raises(ConfigurationFault, match="run this as root"):

@@ -31,7 +31,8 @@ def test_a_symlink_is_not_followed(
     tmp_path: Path, folder: Folder, partials: Partials, name: str
 ) -> None:
     """The attempt gets a directory of its own."""
-    outside, digest = tmp_path / "outside", folder.manifest.digest
+    outside = tmp_path / "outside"
+    digest = folder.manifest.digest
     link = tmp_path / "partial" / hex_of(digest) / name
     outside.mkdir()
     link.parent.mkdir(parents=True)

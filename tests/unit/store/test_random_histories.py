@@ -61,7 +61,8 @@ class History:
         self.faults: list[str] = []
         self.disk = FakeDisk()
         self.cache = NodeCache(root, Mock(), self.disk, SystemClock())
-        self.cache.workers.piece_bytes, self.cache.workers.checkpoint_bytes = PIECE, CHECKPOINT
+        self.cache.workers.piece_bytes = PIECE
+        self.cache.workers.checkpoint_bytes = CHECKPOINT
         self.cache.open()
 
     def download(self, digest: str, *, faulty: bool = True) -> None:
@@ -84,7 +85,8 @@ class History:
             self._attempt(digest)
 
     def _attempt(self, digest: str) -> None:
-        partials, manifest = self.cache.partials, manifest_of(TREES[digest])
+        partials = self.cache.partials
+        manifest = manifest_of(TREES[digest])
         with partials.ingest(partials.begin(digest, 0), manifest, cancelled=bool) as opened:
             sample = Mock(side_effect=lambda entry, start, end: FILES[entry.path][start:end])
             proof = None if "no sample" in self.faults else sample
@@ -119,7 +121,8 @@ class History:
 
     def damage(self, digest: str) -> None:
         """Let a published file rot, and remove the trees that `verify` would report."""
-        if directory := self.cache.trees.directory(digest):
+        directory = self.cache.trees.directory(digest)
+        if directory:
             file = directory / "tree/a"
             before = file.stat()
             file.write_bytes(WEIGHTS[::-1])
@@ -147,11 +150,13 @@ class History:
 @pytest.mark.parametrize("seed", [5, 6])
 def test_every_published_tree_has_the_right_bytes(tmp_path: Path, seed: int) -> None:
     """No order of failed downloads, reuse, imports and removals publishes other bytes."""
-    history, done = History(tmp_path, seed), []
+    history = History(tmp_path, seed)
+    done = []
     steps = {"download": 9, "complete": 2, "import_tree": 1, "collect": 3, "damage": 2, "mount": 1}
     try:
         for step in history.random.choices(list(steps), list(steps.values()), k=200):
-            digest, history.faults = history.random.choice(list(TREES)), []
+            digest = history.random.choice(list(TREES))
+            history.faults = []
             getattr(history, step)(digest)
             done.append(f"{step} {digest[:11]} {history.faults}")
             assert not history.wrong_trees(), "\n".join(done)

@@ -33,7 +33,9 @@ def add(node: NodeHarness, name: str, files: dict[str, bytes], layout: str = "")
     digest = node.add_artifact(name, repository=f"org/{name}", files=files)
     node.mount(digest, name, name=name, layout=layout)
     (mount,) = node.mounts.at(node.target(name))
-    return next(Path(mount.root).glob("*/snapshots/*")) if layout else Path(mount.root)
+    if layout:
+        return next(Path(mount.root).glob("*/snapshots/*"))
+    return Path(mount.root)
 
 
 def looks(folder: Path) -> set[tuple[int, int]]:
@@ -84,7 +86,8 @@ def test_a_view_that_cannot_be_linked_is_copied_counted_and_verified(
     """The Pod with the plain layout notices nothing."""
     if not links:
         monkeypatch.setattr(os, "link", refuse)
-    tree, trees = add(started, "plain", files), started.plugin._cache.trees
+    tree = add(started, "plain", files)
+    trees = started.plugin._cache.trees
     before = trees.stored_bytes()
     view = add(started, "by-name", files, "HuggingFaceCache")
     assert looks(tree) == looks(view) == {(1, 0o644)}
@@ -108,7 +111,8 @@ def test_a_view_that_fails_leaves_nothing(started: NodeHarness, lack: str) -> No
         assert code != "OK"
     assert ("do not fit" if lack == "room" else "disk failed: EIO") in message
     assert not list(tree.parent.glob("views/*"))
-    started.disk.used_bytes, started.disk.fail_sync = 0, lambda _: False
+    started.disk.used_bytes = 0
+    started.disk.fail_sync = lambda _: False
     started.mount(digest, "u2", layout="HuggingFaceCache")
 
 
@@ -133,7 +137,8 @@ def test_a_deep_tree_works_in_every_command(
 ) -> None:
     """It is deeper than Python's recursion limit, and nearly as long as a download accepts."""
     path = "twelve-bytes/" * 265 + "f"
-    other, medium = NodeHarness(), started.root / "medium"
+    other = NodeHarness()
+    medium = started.root / "medium"
     limit = sys.getrecursionlimit()
     sys.setrecursionlimit(len(traceback.extract_stack()) + 200)  # 1,000 folders would be slow
     try:
@@ -172,7 +177,8 @@ def test_a_tree_that_changed_while_it_was_measured_is_measured_again(started, mo
     add(started, "old", PLAIN)
     (marker,) = started.plugin._cache.trees.markers()
     started.stop()
-    sizes, measure = sharing.TreeSizes(started.cache / "published"), Mock(wraps=sharing.used_space)
+    sizes = sharing.TreeSizes(started.cache / "published")
+    measure = Mock(wraps=sharing.used_space)
     monkeypatch.setattr(sharing, "used_space", measure)
     measure.side_effect = lambda _: sizes.changed(marker.digest) or DEFAULT
     sizes.total_bytes([marker])
@@ -182,7 +188,8 @@ def test_a_tree_that_changed_while_it_was_measured_is_measured_again(started, mo
 
 
 def test_a_tree_is_discarded_although_a_check_has_updated_its_marker(started):
-    path, trees = add(started, "old", PLAIN) / "data", started.plugin._cache.trees
+    path = add(started, "old", PLAIN) / "data"
+    trees = started.plugin._cache.trees
     started.wait_for_attempts()
     started.plugin._reporter.stop()
     (marker,) = trees.markers()
@@ -211,14 +218,16 @@ def test_a_disk_error_spares_no_tree_that_shares_a_damaged_file(started, monkeyp
 @pytest.mark.parametrize("finder", ["a check", "a download", "a copy"])
 def test_damage_in_a_replaced_tree_does_not_discard_its_replacement(started, monkeypatch, finder):
     """Another thread finds the damage too, and the tree is delivered again meanwhile."""
-    path, trees = add(started, "old", PLAIN) / "data", started.plugin._cache.trees
+    path = add(started, "old", PLAIN) / "data"
+    trees = started.plugin._cache.trees
     started.wait_for_attempts()
     started.plugin._reporter.stop()
     (marker,) = trees.markers()
     owner, name = (trees, "discard_damaged") if finder == "a check" else (ingest, "compare")
     if finder == "a copy":
         monkeypatch.setattr(ingest, "share", lambda *_, **__: False)
-        owner, name = ingest.Ingest, "copy"
+        owner = ingest.Ingest
+        name = "copy"
     original = getattr(owner, name)
 
     def after_replacement(*args, **options):
@@ -249,8 +258,10 @@ def test_a_reflink_gets_its_own_mode_and_is_synced(started, monkeypatch):
 
 def test_a_separate_copy_of_a_damaged_file_is_not_discarded(started):
     """Only a hard link shares the damage."""
-    plain, onnx = add(started, "plain", PLAIN), add(started, "onnx", ONNX)
-    trees, digest = started.plugin._cache.trees, f"sha256:{plain.parent.name}"
+    plain = add(started, "plain", PLAIN)
+    onnx = add(started, "onnx", ONNX)
+    trees = started.plugin._cache.trees
+    digest = f"sha256:{plain.parent.name}"
     trees.discard_damaged(trees.marker(digest), "wrong", trees.manifest(digest).by_path["data"])
     assert (plain.exists(), onnx.exists()) == (False, True)
 

@@ -58,7 +58,8 @@ def test_power_cuts_mount_no_wrong_byte(cluster: SoakCluster) -> None:
 
 def test_a_power_cut_keeps_every_synced_name_of_a_file(tmp_path: Path) -> None:
     """A repaired tree shares its files with the damaged one in the trash."""
-    cache, journal = tmp_path / "cache", tmp_path / "journal"
+    cache = tmp_path / "cache"
+    journal = tmp_path / "journal"
     for folder in (cache, journal):
         folder.mkdir()
     (cache / "a").write_bytes(b"weights")

@@ -27,7 +27,8 @@ def test_only_a_disk_that_is_always_busy_is_the_limit(pause, rate) -> None:
 def test_churn_counts_one_day() -> None:
     """It shows once twice the disk was removed, and passes a day later."""
     clock = ManualClock()
-    churn, seen = Churn(clock), []
+    churn = Churn(clock)
+    seen = []
     for removed in (150, 250, 250, 250):
         seen.append(churn.excess(removed, 100))
         clock.advance(10 * 3600)

@@ -83,10 +83,12 @@ def test_a_file_whose_sync_has_failed_is_never_finished(tmp_path):
 
 
 def test_a_file_that_shrinks_while_it_is_hashed_differs(tmp_path):
-    path, content = tmp_path / "f", noise(READ_BYTES + 1)
+    path = tmp_path / "f"
+    content = noise(READ_BYTES + 1)
     path.write_bytes(content)
     entry = Folder(tmp_path, {"f": content}).entries["f"]
-    assert "does not have" in compare(path, entry, HASHING, hashed=lambda _: os.truncate(path, 0))
+    judgement = compare(path, entry, HASHING, hashed=lambda _: os.truncate(path, 0))
+    assert "does not have" in judgement.reason
 
 
 def test_a_read_error_is_no_verdict_on_the_content(tmp_path, monkeypatch):

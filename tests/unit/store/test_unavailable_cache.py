@@ -133,7 +133,8 @@ def test_a_filesystem_that_hangs_is_reported_until_it_answers(node: NodeHarness)
     """The reporting thread hangs in it too."""
     digest = node.start_with_mount()
     eventually(lambda: node.model(digest).get("referenced"), "the report")
-    answers, statvfs = threading.Event(), os.statvfs
+    answers = threading.Event()
+    statvfs = os.statvfs
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(os, "statvfs", lambda path: answers.wait() and statvfs(path))
         try:

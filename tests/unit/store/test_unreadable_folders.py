@@ -14,7 +14,7 @@ from gpustack_delivery.store.owner.client import OwnerClient
 from gpustack_delivery.store.owner.requests import RemoveTree
 from gpustack_delivery.store.partials import partial_bytes
 from gpustack_delivery.store.selecting import published_digests
-from gpustack_delivery.store.views import view_damage
+from gpustack_delivery.store.views import compare_view
 from tests.unit.fakes import FakeDisk
 
 
@@ -36,7 +36,8 @@ def unreadable(folder):
 def test_a_start_keeps_partial_downloads_whose_records_cannot_be_listed(node):
     """A download without a record would be deleted as an orphan."""
     node.start()
-    cache, digest = node.plugin._cache, f"sha256:{'a' * 64}"
+    cache = node.plugin._cache
+    digest = f"sha256:{'a' * 64}"
     cache.digest_records.update(digest, asked_at=node.clock.now(), last_attempt=1)
     workspace = cache.partials.begin(digest, 0)
     node.stop()
@@ -62,7 +63,7 @@ def test_a_view_that_cannot_be_listed_is_not_damaged(node):
     digest = node.start_with_mount()
     node.mount(digest, "u2", layout="HuggingFaceCache")
     (view,) = node.cache.glob("published/*/views/*/published/*/tree")
-    check = partial(view_damage, view, node.plugin._cache.trees.manifest(digest))
+    check = partial(compare_view, view, node.plugin._cache.trees.manifest(digest))
     with unreadable(view):
         assert judge(check).state is State.UNKNOWN
     assert judge(check).state is State.INTACT
@@ -78,7 +79,8 @@ def test_a_cache_whose_trees_cannot_be_listed_is_not_empty(node):
 
 def test_a_partial_download_that_is_gone_or_unreadable_counts_as_empty(tmp_path, caplog):
     """Only the second is worth a warning."""
-    root, digest = CacheRoot(tmp_path, FakeDisk()), f"sha256:{'a' * 64}"
+    root = CacheRoot(tmp_path, FakeDisk())
+    digest = f"sha256:{'a' * 64}"
     assert (partial_bytes(root, digest), caplog.text) == (0, "")
     with unreadable(root.partial / ("a" * 64)):
         assert partial_bytes(root, digest) == 0

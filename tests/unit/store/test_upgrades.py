@@ -33,11 +33,13 @@ def test_a_partial_of_a_release_is_converted(tmp_path, monkeypatch, unfinished, 
     with folder.open() as ingest:
         folder.send(ingest, "weights", 0, 3000)
         folder.send(ingest, "d/large", 0, 3000)
-    unfinished, whole = folder.path / unfinished, folder.path / whole
+    unfinished = folder.path / unfinished
+    whole = folder.path / whole
     (unfinished / "d").mkdir(parents=True)
     whole.mkdir(exist_ok=True)
     for name in ("weights", "d/large"):
-        part, key = folder.part(name), hashlib.sha256(name.encode()).hexdigest()
+        part = folder.part(name)
+        key = hashlib.sha256(name.encode()).hexdigest()
         part.with_suffix(".json").rename(part.with_name(f"{key}.json"))
         os.truncate(part.rename(unfinished / name), len(files[name]))  # as it was preallocated
     (unfinished / "weights").write_bytes(bytes(3000))
@@ -90,7 +92,8 @@ def test_a_tree_with_zeros_is_found_without_a_mount(node):
 
 def test_small_files_are_hashed_on_one_thread(node, monkeypatch):
     """More threads would take the interpreter from downloads and mounts."""
-    digest, threads = cached_by_first_writer(node, FILES["tokenizer.json"]), []
+    digest = cached_by_first_writer(node, FILES["tokenizer.json"])
+    threads = []
     monkeypatch.setattr(tree_check, "HASHERS", 16)
     monkeypatch.setattr(
         tree_check, "in_parallel", lambda *_, **more: threads.append(more["threads"])
@@ -120,7 +123,9 @@ def test_the_check_of_one_tree_holds_up_no_mount_of_another(node, monkeypatch):
     markers = node.plugin._cache.trees._markers
     for digest in (small, many):
         markers[digest] = replace(markers[digest], writer=1)
-    began, mounted, waits = threading.Event(), threading.Event(), []
+    began = threading.Event()
+    mounted = threading.Event()
+    waits = []
 
     def compare(path, *arguments, **more):
         if path.name == "slow":

@@ -12,7 +12,7 @@ from huggingface_hub.errors import LocalEntryNotFoundError
 
 from gpustack_delivery.__main__ import main
 from gpustack_delivery.store import views
-from gpustack_delivery.store.views import HubCacheView, view_damage
+from gpustack_delivery.store.views import HubCacheView, compare_view
 from gpustack_delivery.vocabulary.resources import MODEL_ARTIFACTS
 from gpustack_delivery.vocabulary.sources import HubKind, HubSource
 from spec_tests.waiting import eventually
@@ -51,7 +51,8 @@ def test_the_hubs_client_finds_a_model_by_its_name(node: NodeHarness) -> None:
 
 def test_a_view_without_a_hub_has_the_commit_that_its_spec_names() -> None:
     """An artifact that resolved to its expected digest has no commit in its status."""
-    tree, manifest = Path("published", "f" * 64, "tree"), manifest_of(FILES)
+    tree = Path("published", "f" * 64, "tree")
+    manifest = manifest_of(FILES)
     for revision, commit in ((COMMIT, COMMIT), ("main", "f" * 40)):
         member = {"repository": "org/name", "revision": revision}
         source = HubSource.from_wire(HubKind.HUGGING_FACE, member)
@@ -123,7 +124,7 @@ def test_a_view_whose_ref_has_changed_is_rebuilt(node: NodeHarness, change: str)
     else:
         ref.write_text("d" * 40 if change == "another commit" else "..")
     if change == "no commit":
-        assert view_damage(cache, manifest_of(FILES)) == "its ref names no commit"
+        assert compare_view(cache, manifest_of(FILES)).reason == "its ref names no commit"
     ref = mount_view(node, digest, "u2") / "models--org--name/refs/main"
     assert (ref.is_symlink(), ref.read_text()) == (False, COMMIT)
 

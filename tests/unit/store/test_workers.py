@@ -15,6 +15,7 @@ import pytest
 
 from gpustack_delivery.errors import DiskFault
 from gpustack_delivery.host.linux import SystemClock
+from gpustack_delivery.store.checks.judging import INTACT
 from gpustack_delivery.store.incoming.buffers import READER_PIECES, Buffers
 from gpustack_delivery.store.incoming.file import IncomingFile
 from gpustack_delivery.store.incoming.writer import AppendOnlyFile
@@ -56,7 +57,9 @@ def test_buffers_of_all_sizes_together_stay_below_the_most_that_was_lent(workers
 def test_many_small_files_wait_for_a_slow_hash(tmp_path, monkeypatch):
     """None of them is long enough to fill a queue of its own."""
     folder = Folder(tmp_path, {f"f{n}": noise(2 * PIECE, n) for n in range(20)})
-    go_on, hash_next, buffers = threading.Event(), IncomingFile.hash_next, folder.workers.buffers
+    go_on = threading.Event()
+    hash_next = IncomingFile.hash_next
+    buffers = folder.workers.buffers
     monkeypatch.setattr(IncomingFile, "hash_next", lambda file: go_on.wait(20) and hash_next(file))
     with ThreadPoolExecutor(1) as reader:
         files = reader.submit(folder.complete)
@@ -70,7 +73,8 @@ def test_many_small_files_wait_for_a_slow_hash(tmp_path, monkeypatch):
 def test_readers_hold_two_buffers_each_while_the_hash_stands_still(readers):
     """The chart's memory request relies on this. All readers but one are slow to fill theirs."""
     buffers = Buffers(Mock(monotonic=lambda: 0.0, wait=Mock(side_effect=BlockingIOError)))
-    held, together = [], threading.Barrier(readers, timeout=60)
+    held = []
+    together = threading.Barrier(readers, timeout=60)
 
     def read(number):
         with buffers.reading():
@@ -99,7 +103,9 @@ def test_a_failed_download_leaves_no_memory_queued(tmp_path, monkeypatch):
 
 def test_downloads_take_turns_at_a_pool():
     """One with a thousand tasks does not make another wait for them."""
-    pool, go_on, order = Pool("test", 1, SystemClock()), threading.Event(), []
+    pool = Pool("test", 1, SystemClock())
+    go_on = threading.Event()
+    order = []
     pool.submit(go_on.wait)
     for owner in "aaaab":
         pool.submit(partial(order.append, owner), owner)
@@ -112,12 +118,14 @@ def test_downloads_take_turns_at_a_pool():
 def test_hashing_whole_files_again_holds_up_no_other_download(tmp_path, monkeypatch):
     """That takes minutes for each, and there may be more of them than hashing threads."""
     slow = Folder(tmp_path / "slow", {f"f{n}": b"x" for n in range(HASHERS + 1)})
-    other, go_on, begun = Folder(tmp_path / "other", {"f": noise(3 * PIECE)}), threading.Event(), []
+    other = Folder(tmp_path / "other", {"f": noise(3 * PIECE)})
+    go_on = threading.Event()
+    begun = []
     other.workers = slow.workers
     slow.complete()
     monkeypatch.setattr(
         "gpustack_delivery.store.ingest.compare",
-        lambda *_, **__: begun.append(1) or not go_on.wait(20),
+        lambda *_, **__: begun.append(1) or not go_on.wait(20) or INTACT,
     )
     with ThreadPoolExecutor(1) as attempt:
         offsets = attempt.submit(slow.offsets)

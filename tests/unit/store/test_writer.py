@@ -138,7 +138,8 @@ def is_direct(descriptor: int, *_: object) -> bool:
 @pytest.fixture
 def direct(monkeypatch: pytest.MonkeyPatch) -> list[tuple[int, int]]:
     """Return the offset and length of every direct write."""
-    writes, write = [], os.write
+    writes = []
+    write = os.write
 
     def written(descriptor: int, data: memoryview) -> int:
         writes.extend([(os.fstat(descriptor).st_size, len(data))] * is_direct(descriptor))

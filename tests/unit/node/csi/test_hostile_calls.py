@@ -101,7 +101,9 @@ def digest(node: NodeHarness) -> str:
 
 def expand(node: NodeHarness, value: object) -> object:
     """Replace the placeholders for the node's directories in a string."""
-    return value.format(kubelet=node.kubelet, root=node.root) if isinstance(value, str) else value
+    if isinstance(value, str):
+        return value.format(kubelet=node.kubelet, root=node.root)
+    return value
 
 
 def check_response(

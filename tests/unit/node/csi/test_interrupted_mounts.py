@@ -44,7 +44,8 @@ def test_a_target_that_is_a_symlink_is_refused(node, digest):
 
 def test_a_tree_that_is_discarded_after_its_check_gets_no_view(node, digest, monkeypatch):
     """The call can be repeated, and then downloads the tree again."""
-    trees, view = node.plugin._cache.trees, Mounter._view
+    trees = node.plugin._cache.trees
+    view = Mounter._view
 
     def discard_first(*arguments):
         trees.discard_damaged(trees.marker(digest), "wrong")
@@ -68,7 +69,8 @@ def test_a_published_tree_that_never_passes_its_check_ends_the_call(node, digest
 
 def test_a_call_without_a_spare_thread_answers_with_the_progress(node, monkeypatch, caplog):
     """The download goes on, so this is no failure."""
-    digest, node.call_seconds = node.start_blocked_download(), 120
+    digest = node.start_blocked_download()
+    node.call_seconds = 120
     monkeypatch.setattr(CallThreads, "extra_thread", Mock(side_effect=HostFault("no thread")))
     assert node.publish(digest)[0] == "ABORTED"
     assert "answered without waiting: no thread" in caplog.text

@@ -92,7 +92,8 @@ def test_a_lack_of_threads_only_delays_the_new_socket(
 ) -> None:
     """The replacement needs two new threads in gRPC, and either can fail to start."""
     node.start()
-    starts, real_start = count(1), threading.Thread.start
+    starts = count(1)
+    real_start = threading.Thread.start
 
     def start(thread: threading.Thread) -> None:
         if threading.current_thread().name == "socket-keeper" and next(starts) == failing:
@@ -110,7 +111,8 @@ def test_the_registrar_leaves_the_socket_of_another_process_alone(node: NodeHarn
     node.start()
     registry = node.kubelet / "plugins_registry"
     registry.mkdir()
-    registrar, stopping = Registrar(node.socket, registry), threading.Event()
+    registrar = Registrar(node.socket, registry)
+    stopping = threading.Event()
     path = registry / f"{DRIVER_NAME}-reg.sock"
     with ThreadPoolExecutor() as pool:
         running = pool.submit(registrar.run, stopping)

@@ -26,7 +26,9 @@ def test_the_plugin_is_live_but_not_ready_until_the_artifacts_are_read(node: Nod
 def test_unpublish_removes_only_an_empty_target_directory(node: NodeHarness) -> None:
     """A file, a directory with content, and a path outside kubelet's directory stay."""
     node.start_with_mount()
-    file, full, outside = node.target("file"), node.target("full"), node.root / "outside"
+    file = node.target("file")
+    full = node.target("full")
+    outside = node.root / "outside"
     file.touch()
     (full / "data").mkdir(parents=True)
     outside.mkdir()

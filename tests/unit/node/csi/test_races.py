@@ -23,7 +23,8 @@ def run_pod(node: NodeHarness, pod: str, digests: list[str], rng: random.Random)
     """Mount, read and unmount random models."""
     for _ in range(STEPS):
         number = rng.randrange(MODELS)
-        digest, name = digests[number], f"m{number}"
+        digest = digests[number]
+        name = f"m{number}"
         for _ in range(200):
             code, message = node.publish(digest, pod, name=name)
             if code == "OK":

@@ -185,7 +185,9 @@ def test_an_import_waits_for_the_collection_of_an_earlier_one(
     shutil.rmtree(node.cache / "published" / hex_of(digests[0]))
     node.start()
     (node.cache / "imported" / f"{hex_of(digests[0])}.part").mkdir(parents=True)
-    tidying, import_locks, flock = threading.Event(), threading.Event(), fcntl.flock
+    tidying = threading.Event()
+    import_locks = threading.Event()
+    flock = fcntl.flock
 
     def tidy_until_the_import_locks(_: Path) -> None:
         tidying.set()
@@ -298,7 +300,8 @@ def test_a_damaged_tree_that_shares_a_file_spoils_no_import(
     cache: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, damage: str
 ) -> None:
     """Not even if that tree cannot be discarded."""
-    first, second = {"d/a": b"1" * SIZE}, {"d/a": b"1" * SIZE, "b": b"2"}
+    first = {"d/a": b"1" * SIZE}
+    second = {"d/a": b"1" * SIZE, "b": b"2"}
     assert run("import", cache, write_export(tmp_path / "first", first)) == 0
     directory = cache / "published" / hex_of(manifest_of(first).digest)
     DAMAGES[damage](directory / "tree/d/a")

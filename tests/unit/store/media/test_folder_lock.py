@@ -47,7 +47,8 @@ def test_the_lock_of_a_killed_pull_on_this_machine_costs_no_wait(tmp_path):
 
 def test_a_machine_whose_locks_do_not_reach_is_waited_for_while_it_renews(tmp_path):
     """As on NFS with `nolock`."""
-    clock, alive_seconds = Skipping(), 3 * ABANDONED_SECONDS
+    clock = Skipping()
+    alive_seconds = 3 * ABANDONED_SECONDS
 
     def other_machine():
         (tmp_path / LOCK).write_text(f"other/1 {min(clock.seconds, alive_seconds) // 5}")
@@ -68,7 +69,8 @@ def test_the_holder_renews_its_lock(tmp_path):
 @pytest.mark.parametrize("lacks", ["locks", "permission to write"])
 def test_an_abandoned_lock_is_taken_after_a_minute(tmp_path, monkeypatch, lacks):
     """Also on a filesystem without `flock`, and if it is another user's."""
-    clock, open_file = Skipping(), os.open
+    clock = Skipping()
+    open_file = os.open
     (tmp_path / LOCK).write_text("other/1 1 0")
 
     def open_to_read(path, flags, *mode, **options):
@@ -86,7 +88,8 @@ def test_an_abandoned_lock_is_taken_after_a_minute(tmp_path, monkeypatch, lacks)
 
 def test_an_abandoned_lock_that_another_waiter_looks_at_stays(tmp_path):
     """If both removed it, the second could delete the new lock of the first."""
-    clock, late = Skipping(), 2 * ABANDONED_SECONDS
+    clock = Skipping()
+    late = 2 * ABANDONED_SECONDS
     with (tmp_path / LOCK).open("w") as other:
         fcntl.flock(other, fcntl.LOCK_SH)
         with lock_folder(tmp_path, clock, lambda: clock.seconds > late and other.close()):

@@ -83,7 +83,8 @@ def test_a_right_file_that_appears_during_the_download_is_accepted(model):
 
 
 def test_another_pull_may_write_the_same_listing_first(model, monkeypatch):
-    write, listing = plain_folders._write, encode_listing(model.manifest)
+    write = plain_folders._write
+    listing = encode_listing(model.manifest)
 
     def write_second(path, *arguments, **options):
         path.write_bytes(listing)

@@ -101,7 +101,8 @@ def test_trees_at_several_depths_are_all_imported(
     node: NodeHarness, tree: Path, tmp_path: Path
 ) -> None:
     """But not those in the medium's trash."""
-    usb, names = tree.parents[1], {tree.name}
+    usb = tree.parents[1]
+    names = {tree.name}
     for number, place in enumerate((usb, usb / "a" / "b", usb / ".Trashes" / "501")):
         name = f"m{number}"
         digest = node.add_artifact(name, repository=f"org/{name}", files={name: b"1"})

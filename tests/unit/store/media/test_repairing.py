@@ -12,7 +12,7 @@ from gpustack_delivery.__main__ import main
 from gpustack_delivery.cli import import_
 from gpustack_delivery.host.linux import KernelDisk
 from gpustack_delivery.ports import FilesystemUsage
-from gpustack_delivery.store import trees
+from gpustack_delivery.store import trash
 from gpustack_delivery.store.checks import comparing
 from gpustack_delivery.store.files import subdirectories
 from gpustack_delivery.store.layout import hex_of
@@ -114,8 +114,10 @@ def test_a_model_that_fills_the_disk_is_repaired(node, tmp_path, monkeypatch, ca
 
 def test_a_damaged_revision_that_a_pod_mounts_shares_its_intact_files(node, tmp_path, monkeypatch):
     """It may be the only copy of them, because a full disk loses its unmounted damaged trees."""
-    mounted, files = imported(node, tmp_path / "first"), FILES | {"d/small": b"revised"}
-    digest, export = manifest_of(files).digest, write_export(tmp_path / "second", files)
+    mounted = imported(node, tmp_path / "first")
+    files = FILES | {"d/small": b"revised"}
+    digest = manifest_of(files).digest
+    export = write_export(tmp_path / "second", files)
     assert run(node, "import", export) == 0
     node.mount(mounted)
     for each in (mounted, digest):
@@ -146,7 +148,8 @@ def test_a_model_that_is_removed_before_the_import_ends_fails_it(node, tmp_path,
 
 
 def test_an_unreadable_copy_stays_until_its_replacement_is_complete(node, tmp_path, monkeypatch):
-    digest, read = imported(node, tmp_path), comparing._read
+    digest = imported(node, tmp_path)
+    read = comparing._read
     bad = (node.tree(digest) / "other").stat()
 
     def failing(file, buffer):
@@ -166,7 +169,7 @@ def test_a_copy_that_cannot_be_discarded_fails_the_command(node, tmp_path, monke
     digest = imported(node, tmp_path)
     DAMAGES["content"](node.tree(digest) / "other")
     with monkeypatch.context() as patch:
-        patch.setattr(trees, "move_to_trash", Mock(side_effect=OSError(errno.ENOSPC, "full")))
+        patch.setattr(trash, "move_to_trash", Mock(side_effect=OSError(errno.ENOSPC, "full")))
         assert (run(node, "import", tmp_path), run(node, "verify", "--repair")) == (1, 1)
     assert "not imported, a tree cannot be moved to the trash: full" in capsys.readouterr().out
     assert run(node, "import", tmp_path) == 0
