@@ -118,7 +118,8 @@ class SoakCluster:
         """Return the file bytes requested since `forget_requests`."""
         total = 0
         for entry in self.hub.requests.entries(method="GET"):
-            if entry.status in {200, 206} and (span := _RANGE.fullmatch(entry.range)):
+            span = _RANGE.fullmatch(entry.range)
+            if span and entry.status in {200, 206}:
                 total += int(span[2]) - int(span[1]) + 1
         return total
 
@@ -134,9 +135,8 @@ class SoakCluster:
         store = self.cluster.client.get(VERSION, "NodeModelStore", NODE)
         entries = store.get("status", {}).get("models", [])
         found = {e["digest"] for e in entries if e["state"] == "Ready"}
-        return (
-            found == ready and {e["digest"] for e in entries if e.get("referenced")} == referenced
-        )
+        in_use = {e["digest"] for e in entries if e.get("referenced")}
+        return found == ready and in_use == referenced
 
     def _model(self, number: int) -> SoakModel:
         name = f"m{number}"

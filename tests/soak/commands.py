@@ -90,7 +90,7 @@ class History:
             self._unmount("probe")
 
     def verify(self, _: SoakModel) -> None:
-        repair = ["--repair"] * self.rng.randrange(2)
+        repair = self.rng.choice([[], ["--repair"]])
         result = self._command("verify", "-o", "json", *repair)
         if result:
             damages = {tree["digest"]: tree["damages"] for tree in json.loads(result[1])}
@@ -138,7 +138,8 @@ class History:
 
     def restart(self, _: object, *, doomed: bool = True) -> None:
         self.node.kill()
-        self.node.launch(self._plan(_OWNERS_STEPS, 0.7) if doomed else NO_KILL)
+        plan = self._plan(_OWNERS_STEPS, 0.7) if doomed else NO_KILL
+        self.node.launch(plan)
         self._configure(high=95, pinned=[])
 
     def stop(self, _: SoakModel) -> None:
@@ -146,7 +147,9 @@ class History:
 
     def _plan(self, steps: tuple[str, ...], chance: float) -> KillPlan:
         plan = KillPlan(f"{self.rng.choice(('before', 'after'))} {self.rng.choice(steps)}")
-        self.done.append(plan := plan if self.rng.random() < chance else NO_KILL)
+        if self.rng.random() >= chance:
+            plan = NO_KILL
+        self.done.append(plan)
         return plan
 
     def _command(self, *words: object) -> tuple[int, str] | None:

@@ -47,7 +47,8 @@ def _send(ingest, *, most=PIECE, end=None):
         while start < len(content):
             with ingest.range(entry, start, min(PIECE, entry.size_bytes - start)) as piece:
                 got = content[start : start + min(most, len(piece.view))]
-                piece.view[: len(got)], piece.filled = got, len(got)
+                piece.view[: len(got)] = got
+                piece.filled = len(got)
             start += len(got)
 
 

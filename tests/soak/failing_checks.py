@@ -50,7 +50,10 @@ class Node:
     """The parts of a plugin that look after a cache, without their threads."""
 
     def __init__(self, path, mounts):
-        self.clock, self.mounts, self.disk, self.damaged = _Clock(), mounts, FakeDisk(), []
+        self.clock = _Clock()
+        self.mounts = mounts
+        self.disk = FakeDisk()
+        self.damaged = []
         kubelet = KubeletDirectory(_KUBELET, _KUBELET)
         self.cache = NodeCache(path, kubelet, self.disk, self.clock, self.damaged.append)
         self.health = CacheHealth(self.cache, mounts, self.clock, None, lambda _: None)
@@ -72,7 +75,7 @@ def background_check(node):
         node.clock,
         bytes_per_second=10**9,
         niceness=0,
-        changed=bool,
+        changed=lambda: None,
         usable=lambda: True,
     )
     scrubber._check_due(before=(True, inf))
@@ -85,10 +88,13 @@ def mount(node):
 
 
 def collection(node, *, full=False):
-    spec = SimpleNamespace(pinned={DIGESTS["pinned"], *([DIGESTS["old"]] if full else [])})
+    spec = SimpleNamespace(pinned={DIGESTS["pinned"]})
+    node.disk.used_bytes = 0
+    if full:
+        spec.pinned.add(DIGESTS["old"])
+        node.disk.used_bytes = node.disk.total_bytes
     configuration = SimpleNamespace(fault="", spec=spec, watermarks=Mock())
     configuration.watermarks.return_value.watermarks = Watermarks(80, 70)
-    node.disk.used_bytes = node.disk.total_bytes * full
     parts = {"clock": node.clock, "disk": node.disk, "mounts": node.mounts}
     Collector(node.cache, configuration, Mock(), **parts).collect()
 
@@ -107,7 +113,8 @@ def _node():
             with attempt_in(cache, manifest_of(files)) as ingest:
                 for entry in ingest.missing():
                     with ingest.range(entry, 0, entry.size_bytes) as piece:
-                        piece.view[:], piece.filled = files[entry.path], entry.size_bytes
+                        piece.view[:] = files[entry.path]
+                        piece.filled = entry.size_bytes
         trees = cache.trees
         digest = DIGESTS["mounted"]
         old = replace(trees.marker(DIGESTS["old"]), writer=1, sealed_ns=0)

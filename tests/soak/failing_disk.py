@@ -54,9 +54,12 @@ FAILURES = {
 }
 """An error's name, or what a call does instead.
 
-    short      writes half                    torn       writes half, and fails
-    lost       writes nothing, and says all   done       does its work, and fails
-    zeroed     loses the unsynced, and fails  shortened  loses the last byte, and says nothing
+    short      writes half of the bytes
+    torn       writes half of the bytes, and fails
+    lost       writes nothing, and reports success
+    done       does its work, and fails
+    zeroed     replaces the unsynced bytes with zeros, and fails
+    shortened  loses the last byte, and reports success
 """
 _MODULES = {"os": os, "fcntl": fcntl, "kernel": kernel, "comparing": comparing}
 
@@ -121,7 +124,8 @@ class FailingDisk:
             count = real(first, args[1][: (len(args[1]) + 1) // 2], *args[2:])
             if failure == "short":
                 return count
-        elif failure in {"zeroed", "shortened"} and stat.S_ISREG((info := os.fstat(first)).st_mode):
+        elif failure in {"zeroed", "shortened"} and stat.S_ISREG(os.fstat(first).st_mode):
+            info = os.fstat(first)
             path = f"/proc/self/fd/{first}"
             synced = self._synced.get(info.st_ino, 0)
             if failure == "shortened":

@@ -72,9 +72,11 @@ class Launcher:
 
     def poll(self, _: Message) -> Message:
         """Return whether the plugin still runs."""
-        if self._child and (ended := os.waitpid(self._child, os.WNOHANG)) != (0, 0):
-            self._child = 0
-            self._status = ended[1]
+        if self._child:
+            ended, status = os.waitpid(self._child, os.WNOHANG)
+            if ended:
+                self._child = 0
+                self._status = status
         return {"running": bool(self._child), "status": self._status}
 
     def unmount(self, _: Message) -> Message:

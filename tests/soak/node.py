@@ -223,7 +223,10 @@ class SoakNode:
 
     def _restart_if_killed(self) -> None:
         """If the plugin was killed, check the invariants and start the next one."""
-        while not (found := self._command("poll"))["running"]:
+        while True:
+            found = self._command("poll")
+            if found["running"]:
+                return
             killed = found["status"] in {signal.SIGKILL, signal.SIGALRM}
             assert killed, f"the plugin exited unexpectedly: {found['status']}\n{self.log_tail()}"
             self.alive = False
@@ -244,7 +247,8 @@ class SoakNode:
             self._start()
 
     def _start(self) -> None:
-        if self.launch(self._plans.pop(0) if self._plans else NO_KILL):
+        plan = self._plans.pop(0) if self._plans else NO_KILL
+        if self.launch(plan):
             self.state.check_recovered()
 
     def launch(self, plan: KillPlan) -> bool:
@@ -290,6 +294,7 @@ class SoakNode:
         return status, (self.traces / "output").read_text(), self._trace(0).read_text().splitlines()
 
     def _fork(self, name: str, plan: KillPlan, process: int, **more: object) -> dict[str, Any]:
+        journal = "" if self._power is None else str(self.journal)
         return self._command(
             name,
             step=plan.step,
@@ -299,7 +304,7 @@ class SoakNode:
             mutant=self._mutant,
             abandons=self._abandons,
             log=str(self.log),
-            journal=str(self.journal) if self._power is not None else "",
+            journal=journal,
             **more,
         )
 

@@ -80,9 +80,9 @@ class PowerCut:
             chosen[number] = self._rng.choice((*[inode.present] * 11, inode.durable))
         for number, inode in inodes.items():
             before = inode.durable
-            replacement = (
-                current_owners.get(before) if before is not None and inode.present is None else None
-            )
+            if before is None or inode.present is not None:
+                continue
+            replacement = current_owners.get(before)
             if replacement is not None:  # exactly one of the two keeps the name
                 chosen[number] = None if chosen[replacement] == before else before
         pending = list(inodes)

@@ -29,8 +29,9 @@ def prove(time_is_up: Callable[[], bool], rng: random.Random) -> str:
     caught = 0
     for mutant in rng.sample(list(MUTANTS.values()), len(MUTANTS)):
         violation = ""
+        run = _race if mutant.mode == "race" else _run_scenario
         try:
-            (_race if mutant.mode == "race" else _run_scenario)(mutant, time_is_up, rng)
+            run(mutant, time_is_up, rng)
         except AssertionError as error:
             violation = str(error)
         if violation or not time_is_up():

@@ -22,7 +22,8 @@ def test_usage_counts_roots_reserve_as_used(tmp_path: Path) -> None:
     blocks = Mock(f_frsize=512, f_blocks=100, f_bfree=30, f_bavail=25)
     with patch("os.statvfs", return_value=blocks):
         usage = KernelDisk().usage(tmp_path)
-    assert (usage.total_bytes, usage.used_bytes) == (100 * 512, 75 * 512)
+    assert usage.total_bytes == 100 * 512
+    assert usage.used_bytes == 75 * 512
 
 
 def test_device_matches_the_mount_table(tmp_path: Path) -> None:

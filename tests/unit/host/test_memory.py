@@ -28,7 +28,9 @@ def test_the_lowest_limit_counts(
 ) -> None:
     """A parent's limit binds too, and a missing file is no limit."""
     written = {f"sys/fs/cgroup/{name}": text for name, text in files.items()}
-    for name, text in (written | ({"proc/self/cgroup": groups} if groups else {})).items():
+    if groups:
+        written["proc/self/cgroup"] = groups
+    for name, text in written.items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(text)
     assert memory_limit_bytes(tmp_path) == limit

@@ -89,7 +89,8 @@ class Link:
             target.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             while data := source.recv(1 << 16):
                 holding = {"dropped", "crawling", f"{direction} dropped"}
-                holding |= {"large packets lost"} if len(data) > 1400 else set()
+                if len(data) > 1400:
+                    holding.add("large packets lost")
                 with self._changed:
                     while data and self._fault in holding:
                         if self._fault == "crawling":
@@ -149,7 +150,10 @@ class WarmNode:
             self.env.cluster.faults.add(Refuse(int(fault)), user=ACCOUNT)
         for second in range(0, seconds, 15):
             down = fault == "flapping" and second % 120 < 75
-            self._link.set("refused" if down else fault)
+            if down:
+                self._link.set("refused")
+            else:
+                self._link.set(fault)
             self.env.clock.advance(15)
             self.probes.append(self.answers("/readyz"))
             if self.probes[-1] != self.probes[-2]:
@@ -218,7 +222,8 @@ def test_a_plugin_loses_the_api_server(
 
     warm.live(300, fault)
     assert all(warm.probes) != cut_off
-    assert warm.counted_by(capsys) == (set() if cut_off else EVERYTHING)
+    counting = set() if cut_off else EVERYTHING
+    assert warm.counted_by(capsys) == counting
     assert warm.answers("/livez")
     assert client.get(API, "NodeModelStore", "node-a")["spec"]["pinned"] == [warm.digest]
     assert warm.env.mounted("known", "tiny", "team-a") == FILES

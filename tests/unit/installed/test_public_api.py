@@ -76,7 +76,8 @@ class Kubectl:
     def __call__(self, *words: str, sent: Json | None = None) -> str:
         """Run a command that succeeds without a warning; return what it prints."""
         done = self.run(*words, sent=sent)
-        assert (done.returncode, done.stderr) == (0, "")
+        assert done.returncode == 0
+        assert done.stderr == ""
         return done.stdout
 
 
@@ -234,7 +235,8 @@ def test_headers_without_the_front_proxys_certificate_are_refused(
 ) -> None:
     """Identity headers count only on requests from the aggregator."""
     status, body = get_directly(installation, None, ADMIN)
-    assert (status, body["reason"]) == (401, "Unauthorized")
+    assert status == 401
+    assert body["reason"] == "Unauthorized"
     stranger = Authority("front-proxy-ca").issue("front-proxy-client", client=True)
     with pytest.raises((ssl.SSLError, ConnectionError, http.client.HTTPException)):
         get_directly(installation, stranger, ADMIN)
@@ -306,12 +308,14 @@ def test_settings_support_metadata_only_requests(installation: Installation) -> 
     form = "application/json;as=PartialObjectMetadata{};g=meta.k8s.io;v=v1"
     pair = installation.cluster.front_proxy.pair
     status, listed = get_directly(installation, pair, ADMIN | {"Accept": form.format("List")}, path)
-    assert (status, listed["kind"]) == (200, "PartialObjectMetadataList")
+    assert status == 200
+    assert listed["kind"] == "PartialObjectMetadataList"
     name = listed["items"][0]["metadata"]["name"]
     status, one = get_directly(
         installation, pair, ADMIN | {"Accept": form.format("")}, f"{path}/{name}"
     )
-    assert (status, one) == (200, listed["items"][0])
+    assert status == 200
+    assert one == listed["items"][0]
     assert set(one) == {"apiVersion", "kind", "metadata"}
 
 
@@ -328,13 +332,16 @@ def test_settings_follow_the_api_conventions(installation: Installation) -> None
     assert reader.request("GET", path)[0] == 403
 
     status, message = admin.put(path, before | {"spec": {"value": "http://user:word@127.0.0.1"}})
-    assert (status, name in message, "user:word" in message) == (422, True, False)
+    assert status == 422
+    assert name in message
+    assert "user:word" not in message
     assert admin.put(path, before | {"spec": {"value": "http://127.0.0.1:1"}})[0] == 200
     assert admin.put(path, before | {"spec": {"value": "http://127.0.0.1:2"}})[0] == 409
 
     query = f"watch=1&resourceVersion={version}&fieldSelector=metadata.name%3D{name}"
     (event,) = admin.watch_events(f"{settings}?{query}", 1)
-    assert (event["type"], event["object"]["status"]["value"]) == ("MODIFIED", "http://127.0.0.1:1")
+    assert event["type"] == "MODIFIED"
+    assert event["object"]["status"]["value"] == "http://127.0.0.1:1"
 
 
 def test_a_watch_of_settings_ends_after_timeout_seconds(installation: Installation) -> None:
@@ -367,5 +374,6 @@ def test_settings_are_selected_by_several_fields(kubectl: Kubectl) -> None:
     found = kubectl(*get, f"metadata.name={name},metadata.namespace=={NAMESPACE}")
     assert found.split() == [f"setting.gpustack.ai/{name}"]
     others = kubectl(*get, f"metadata.name!={name}")
-    assert (name in others, "model-store-low-watermark" in others) == (False, True)
+    assert name not in others
+    assert "model-store-low-watermark" in others
     assert "metadata.name and" in kubectl.run(*get, f"metadata.name={name},spec.value=1").stderr

@@ -85,7 +85,8 @@ def test_doctor_does_not_store_an_address_whose_key_was_removed(capsys):
     with installed() as run:
         remove(run, ENDPOINT)
         (finding,) = findings(run, capsys)
-        assert (finding["commands"], '{"value":null}' in finding["remedy"]) == ([], True)
+        assert finding["commands"] == []
+        assert '{"value":null}' in finding["remedy"]
         assert run.hub.url not in finding["remedy"]
         assert "`kubectl --kubeconfig=" in finding["remedy"]  # not the reader's current cluster
 
@@ -181,7 +182,8 @@ def test_a_policy_that_names_a_missing_namespace(capsys):
         missing = "do not exist: prodution, stagin;"
         run.until(lambda: missing in events(run, "InvalidSetting"), "the Event")
         (finding,) = findings(run, capsys)
-        assert (finding["warning"], missing in finding["message"]) == (True, True)
+        assert finding["warning"] is True
+        assert missing in finding["message"]
         for name in ("prodution", "stagin"):
             body = {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}}
             run.cluster.client.create(body)

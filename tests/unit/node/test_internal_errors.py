@@ -44,7 +44,8 @@ def test_an_exception_in_a_call_is_internal_and_its_text_is_withheld(
     digest = node.start_with_mount()
     with patch.object(node.mounts, "bind_read_only", side_effect=ZeroDivisionError(CANARY)):
         code, message = node.publish(digest, "u2", token=CANARY)
-    assert (code, CANARY in message) == ("INTERNAL", False)
+    assert code == "INTERNAL"
+    assert CANARY not in message
     assert "ZeroDivisionError" in caplog.text
     assert CANARY not in caplog.text
 
@@ -97,7 +98,8 @@ def test_unmounting_stacked_mounts_is_bounded(node: NodeHarness) -> None:
     node.start_with_mount()
     with patch.object(node.mounts, "unmount"):
         code, message = node.unpublish()
-    assert (code, "stacked mounts" in message) == ("INTERNAL", True)
+    assert code == "INTERNAL"
+    assert "stacked mounts" in message
     assert node.unpublish() == ("OK", "")
 
 

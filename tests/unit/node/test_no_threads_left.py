@@ -79,7 +79,8 @@ def test_a_download_uses_fewer_threads_or_fails_with_the_reason(
         eventually(lambda: running.done, "an end")
         fault = running.outcome()
         if isinstance(fault, AttemptFault):
-            assert (fault.reason, str(fault)) == (FailureReason.SOURCE_UNAVAILABLE, MESSAGE)
+            assert fault.reason == FailureReason.SOURCE_UNAVAILABLE
+            assert str(fault) == MESSAGE
             assert limit.refused
         else:
             assert fault is None
@@ -96,7 +97,8 @@ def test_a_mount_reports_that_no_download_can_start(node: NodeHarness, limit: Th
     node.start()
     limit.allow(0, "download:")
     code, message = node.publish(digest)
-    assert (code, MESSAGE in message) == ("UNAVAILABLE", True)
+    assert code == "UNAVAILABLE"
+    assert MESSAGE in message
     limit.lift()
     node.mount(digest)
     node.stop()

@@ -93,7 +93,9 @@ def assert_holds_nothing(node):
     assert DIGEST not in plugin._collector._reservations
     assert not [*node.cache.glob(f"partial/{hex_of(DIGEST)}"), *node.cache.glob("imported/*")]
     record = plugin._cache.digest_records.get(DIGEST)
-    assert (record.reason, record.retry_at, record.failures) == (None, None, 0)
+    assert record.reason is None
+    assert record.retry_at is None
+    assert record.failures == 0
 
 
 @pytest.mark.parametrize("state", [downloading, restarting, queued, backing_off])

@@ -72,12 +72,14 @@ def test_a_spec_change_applies_without_a_restart(node: NodeHarness) -> None:
     assert scheduler.budget.streams == 4
     node.configure(generation=2, download={"concurrency": 2, "bytesPerSecond": 1000})
     eventually(lambda: node.status().get("observedGeneration") == 2)
-    assert (scheduler.budget.streams, scheduler.bandwidth.bytes_per_second) == (2, 1000)
+    assert scheduler.budget.streams == 2
+    assert scheduler.bandwidth.bytes_per_second == 1000
     assert node.metric('gpustack_model_manager_watermark_ratio{watermark="high"}') == 0.75
     assert len(node.bundles) == 1
     node.configure(generation=3, hub={"huggingFaceEndpoint": "https://other.example"})
     eventually(lambda: node.status().get("observedGeneration") == 3)
-    assert (len(node.bundles), node.hub.closed) == (2, 1)
+    assert len(node.bundles) == 2
+    assert node.hub.closed == 1
 
 
 def test_running_downloads_are_served_live(node: NodeHarness) -> None:

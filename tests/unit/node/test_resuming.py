@@ -121,7 +121,8 @@ def test_a_raised_watermark_is_tried_at_once(node: NodeHarness) -> None:
     eventually(lambda: "InsufficientCapacity" in node.publish(digest)[1], "the failure")
     node.configure(generation=2, watermarks={"highPercent": 74, "lowPercent": 70})
     eventually(lambda: node.status().get("observedGeneration") == 2, "a report")
-    assert (node.publish(digest)[0], len(node.hub.listed)) == ("UNAVAILABLE", 1)
+    assert node.publish(digest)[0] == "UNAVAILABLE"
+    assert len(node.hub.listed) == 1
     node.configure(generation=3, watermarks={"highPercent": 79, "lowPercent": 70})
     eventually(lambda: node.model(digest).get("state") == "Ready", "a published tree")
 

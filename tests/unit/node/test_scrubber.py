@@ -166,7 +166,8 @@ def test_an_intact_tree_is_read_at_the_rate_and_once(
         node.plugin._scrubber.suspect(digest)
         eventually(lambda: len(times) >= 2 * len(FILES))
     node.plugin._scrubber.stop()
-    assert (len(times), node.metric(DAMAGED)) == (2 * len(FILES), 0)
+    assert len(times) == 2 * len(FILES)
+    assert node.metric(DAMAGED) == 0
 
 
 def test_a_small_file_does_not_wait_for_a_large_one_of_another_tree(node: NodeHarness) -> None:
@@ -209,7 +210,8 @@ def test_a_removal_in_the_pause_of_a_check_is_no_damage(node):
         assert cache.trees.remove(digest, in_use=lambda _: False)
 
     assert not cache.trees.checker.check_file(marker, node.tree(digest) / "w", entry, remove)
-    assert (cache.trees.has(digest), node.metric(DAMAGED)) == (False, 0)
+    assert not cache.trees.has(digest)
+    assert node.metric(DAMAGED) == 0
 
 
 def test_a_layouts_file_that_goes_in_a_pause_does_not_cost_the_tree(node):
@@ -220,7 +222,8 @@ def test_a_layouts_file_that_goes_in_a_pause_does_not_cost_the_tree(node):
     copy = next(node.cache.glob("published/*/views/**/m.onnx"))
     (entry,) = trees.manifest(digest).entries
     assert trees.checker.check_file(trees.marker(digest), copy, entry, lambda _: copy.unlink())
-    assert (trees.has(digest), node.metric(DAMAGED)) == (True, 0)
+    assert trees.has(digest)
+    assert node.metric(DAMAGED) == 0
 
 
 def test_only_small_reads_pause_for_longer_than_the_rate_asks(node, monkeypatch):

@@ -94,7 +94,8 @@ def test_two_dead_sources_each_back_off(node: NodeHarness) -> None:
     node.hub.listing_fault = DOWN
     node.start()
     for seconds in (60, 120):
-        assert (fail(node, digest), fail(node, digest, "u2", **TEAM_B)) == (seconds, seconds)
+        assert fail(node, digest) == seconds
+        assert fail(node, digest, "u2", **TEAM_B) == seconds
         node.restart()
         assert node.publish(digest)[0] == "UNAVAILABLE"
         assert node.publish(digest, "u2", **TEAM_B)[0] == "UNAVAILABLE"

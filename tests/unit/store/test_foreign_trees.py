@@ -164,7 +164,8 @@ def test_commands_leave_it_alone(node, tmp_path, capsys, *, plugin_runs):
     assert run(node, "gc", "--dry-run", "--high=2", "--low=1", "-o", "json") == 0
     (item,) = json.loads(capsys.readouterr().out)["items"]
     assert item["kind"] == "tree of an unknown kind"
-    assert (item["removed"], item["sizeBytes"]) == (False, SIZE)
+    assert item["removed"] is False
+    assert item["sizeBytes"] == SIZE
     assert read_files(node.tree(digest).parent) == content
 
 

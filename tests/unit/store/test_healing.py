@@ -239,7 +239,9 @@ def test_a_read_error_is_reported_and_retried(node, bad_sectors):
     bad_sectors.clear()
     node.advance_until(lambda: not node.condition("ModelsDamaged"), "the retry")
     assert node.publish(digest, "u2") == ("OK", "")
-    assert (node.metric(DAMAGED), node.events("ModelDamaged"), node.hub.fetched) == (0, [], [])
+    assert node.metric(DAMAGED) == 0
+    assert node.events("ModelDamaged") == []
+    assert node.hub.fetched == []
 
 
 @pytest.mark.parametrize("outage", ["none", "writes", "reads"])

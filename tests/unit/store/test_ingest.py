@@ -435,7 +435,8 @@ def test_a_reused_file_replaces_an_unfinished_one_and_needs_no_space(
         folder.send(ingest, "w/large", 0, PIECE)
     with folder.open() as ingest:
         assert ingest.reuse(folder.entries["w/large"], copy)
-        assert (ingest.unwritten_bytes(), ingest.occupied_bytes()) == (len(FILES["small"]), 0)
+        assert ingest.unwritten_bytes() == len(FILES["small"])
+        assert ingest.occupied_bytes() == 0
     assert not [path for path in folder.path.rglob("*") if path.is_file()]
     assert folder.offsets()["w/large"] == 0
 

@@ -109,7 +109,8 @@ def test_a_move_needs_models_that_were_left_behind(
     file.write_text(file.read_text().replace(f'"{changed}":"', f'"{changed}":"other'))
     place.update((), after)
     place.update((), [*after, AGAIN])
-    assert (len(said), bool(place.moved)) == (told, stays)
+    assert len(said) == told
+    assert bool(place.moved) == stays
     file.unlink()
     place.update((), after)
     assert not place.moved

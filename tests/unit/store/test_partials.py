@@ -49,7 +49,8 @@ def test_the_size_follows_a_download_and_is_scanned_once_after_it(
         workspace = partials.begin(digest, 0)
         with partials.ingest(workspace, folder.manifest, cancelled=lambda: False) as ingest:
             folder.send(ingest, "large", (number - 1) * PIECE, number * PIECE)
-            assert (workspace.number, partials.sizes()) == (number, {digest: 3 * PIECE})
+            assert workspace.number == number
+            assert partials.sizes() == {digest: 3 * PIECE}
         assert partials.sizes() == {digest: number * PIECE}
     ended = weakref.ref(ingest)
     del ingest
@@ -66,4 +67,5 @@ def test_only_an_unfinished_import_is_ever_abandoned(tmp_path: Path, partials: P
         path.mkdir(parents=True)
         os.utime(path, (0, 0))
     partials.tidy_imports()
-    assert (finished.exists(), unfinished.exists()) == (True, False)
+    assert finished.exists()
+    assert not unfinished.exists()

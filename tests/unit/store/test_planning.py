@@ -20,5 +20,7 @@ def test_a_plan_stops_at_the_low_watermark(node):
     later = node.clock.now() + 700
     inputs = CollectionInputs(FilesystemUsage(1000, 800), Watermarks(75, 70), set(), later)
     old, new = plan(CacheRoot(node.cache, node.disk), node.disk, (), inputs)
-    assert (old.removed, new.removed, new.digest) == (True, False, digest)
+    assert old.removed is True
+    assert new.removed is False
+    assert new.digest == digest
     assert new.reason == "usage is down to the low watermark without it"

@@ -127,7 +127,8 @@ def test_a_write_protected_tree_mounts_and_passes_its_mode_only_to_weights(
         path.chmod(0o555 if path.is_dir() else 0o444)
     assert started.publish(f"sha256:{old.parent.name}", "u2", name="old") == ("OK", "")
     new = add(started, "new", files | {"name": b"2"})
-    assert (looks(old / "code"), looks(new / "code")) == ({(1, 0o444)}, {(1, 0o644)})
+    assert looks(old / "code") == {(1, 0o444)}
+    assert looks(new / "code") == {(1, 0o644)}
     assert (new / "data").samefile(old / "data")
     assert main(["verify", "--cache-root", str(started.cache)]) == 0
 
@@ -252,7 +253,8 @@ def test_a_reflink_gets_its_own_mode_and_is_synced(started, monkeypatch):
     add(started, "first", PLAIN)
     monkeypatch.setattr(kernel, "reflink", lambda old, new: os.sendfile(new, old, 0, len(WEIGHTS)))
     view = add(started, "second", PLAIN, "HuggingFaceCache")
-    assert (read_files(view), looks(view)) == (PLAIN, {(1, 0o644)})
+    assert read_files(view) == PLAIN
+    assert looks(view) == {(1, 0o644)}
     assert {path.name for path in started.disk.synced if "snapshots" in path.parts} == set(PLAIN)
 
 
@@ -263,7 +265,8 @@ def test_a_separate_copy_of_a_damaged_file_is_not_discarded(started):
     trees = started.plugin._cache.trees
     digest = f"sha256:{plain.parent.name}"
     trees.discard_damaged(trees.marker(digest), "wrong", trees.manifest(digest).by_path["data"])
-    assert (plain.exists(), onnx.exists()) == (False, True)
+    assert not plain.exists()
+    assert onnx.exists()
 
 
 def share_by_reflinks(node: NodeHarness) -> None:

@@ -65,7 +65,9 @@ def test_a_file_that_is_discarded_between_two_stages_goes_no_further(tmp_path, s
         file.append_next()
     assert file.discard()
     assert getattr(file, stage)() in {False, (False, False)}
-    assert (file.hashed_bytes, file.accept(), file.path.exists()) == (0, False, False)
+    assert file.hashed_bytes == 0
+    assert not file.accept()
+    assert not file.path.exists()
 
 
 def test_a_file_whose_sync_has_failed_is_never_finished(tmp_path):

@@ -81,7 +81,8 @@ def test_a_partial_download_that_is_gone_or_unreadable_counts_as_empty(tmp_path,
     """Only the second is worth a warning."""
     root = CacheRoot(tmp_path, FakeDisk())
     digest = f"sha256:{'a' * 64}"
-    assert (partial_bytes(root, digest), caplog.text) == (0, "")
+    assert partial_bytes(root, digest) == 0
+    assert caplog.text == ""
     with unreadable(root.partial / ("a" * 64)):
         assert partial_bytes(root, digest) == 0
     assert "cannot be measured" in caplog.text

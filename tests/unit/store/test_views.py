@@ -126,7 +126,8 @@ def test_a_view_whose_ref_has_changed_is_rebuilt(node: NodeHarness, change: str)
     if change == "no commit":
         assert compare_view(cache, manifest_of(FILES)).reason == "its ref names no commit"
     ref = mount_view(node, digest, "u2") / "models--org--name/refs/main"
-    assert (ref.is_symlink(), ref.read_text()) == (False, COMMIT)
+    assert not ref.is_symlink()
+    assert ref.read_text() == COMMIT
 
 
 def test_an_intact_view_is_never_rebuilt(
@@ -139,7 +140,8 @@ def test_an_intact_view_is_never_rebuilt(
     with monkeypatch.context() as patch:
         patch.setattr(views, "compare_folder", Mock(side_effect=OSError(errno.EIO, "failed")))
         code, message = node.publish(digest, "u2", layout="HuggingFaceCache")
-    assert (code, "cannot be read: failed" in message) == ("INTERNAL", True)
+    assert code == "INTERNAL"
+    assert "cannot be read: failed" in message
     monkeypatch.setattr("gpustack_delivery.node.csi.mounting.MANY_FILES", 0)
     assert mount_view(node, digest, "u2").stat().st_ino == before
 

@@ -29,7 +29,8 @@ def second_call(node: NodeHarness) -> Future[tuple[str, str]]:
     node.start()
     node.call_seconds = 120
     code, message = node.publish("", attributes=BY_NAME)
-    assert (code, "there is no 'qwen'" in message) == ("PERMISSION_DENIED", True)
+    assert code == "PERMISSION_DENIED"
+    assert "there is no 'qwen'" in message
     pool = ThreadPoolExecutor(1)
     call = pool.submit(node.publish, "", attributes=BY_NAME)
     pool.shutdown(wait=False)
@@ -60,7 +61,8 @@ def test_a_running_pod_keeps_its_tree(node: NodeHarness) -> None:
     second = recreate(node, OTHER_FILES)
     node.mount("", "later", attributes=BY_NAME)
     code, message = node.publish("", "pinned", attributes=BY_NAME | {"manifestDigest": first})
-    assert (code, "must equal the manifestDigest" in message) == ("PERMISSION_DENIED", True)
+    assert code == "PERMISSION_DENIED"
+    assert "must equal the manifestDigest" in message
     assert node.publish("", "named", attributes=BY_NAME) == ("OK", "")
     node.kube.remove(MODEL_ARTIFACTS, "qwen", "team-a")
     node.restart()
@@ -142,5 +144,6 @@ def test_an_unknown_attribute_beside_the_contracts_earns_a_warning(node: NodeHar
     whole = {"artifact": "qwen", "artifactUID": "uid-team-a-qwen", "manifestDigest": digest}
     assert node.publish("", "typo", attributes=whole | {"layuot": "Files"}) == ("OK", "")
     (event,) = eventually(lambda: [e for e in node.kube.all(EVENTS) if e["type"] == "Warning"])
-    assert (event["reason"], event["involvedObject"]["uid"]) == ("UnknownAttribute", "typo")
+    assert event["reason"] == "UnknownAttribute"
+    assert event["involvedObject"]["uid"] == "typo"
     assert "did you mean layout?" in event["message"]

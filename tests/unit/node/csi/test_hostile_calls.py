@@ -217,7 +217,9 @@ def test_the_registrar_accepts_any_error_text(node: NodeHarness, digest: str) ->
         notify(plugins_pb2.RegistrationStatus(plugin_registered=True, error=ODD), timeout=20)
         assert registrar.refused == ""
         info = method(channel, f"{REGISTRATION}GetInfo")(plugins_pb2.Empty(), timeout=20)
-        assert (info.type, info.name) == ("CSIPlugin", "model.csi.gpustack.ai")
-        assert (info.endpoint, list(info.supported_versions)) == (str(node.socket), ["1.0.0"])
+        assert info.type == "CSIPlugin"
+        assert info.name == "model.csi.gpustack.ai"
+        assert info.endpoint == str(node.socket)
+        assert list(info.supported_versions) == ["1.0.0"]
     registrar.stop()
     assert list(registry.iterdir()) == []

@@ -38,7 +38,8 @@ def test_a_target_that_is_a_symlink_is_refused(node, digest):
     (node.root / "outside").mkdir()
     node.target("u2").symlink_to(node.root / "outside")
     code, message = node.publish(digest, "u2")
-    assert (code, "itself a symlink" in message) == ("PERMISSION_DENIED", True)
+    assert code == "PERMISSION_DENIED"
+    assert "itself a symlink" in message
     assert_not_mounted(node)
 
 
@@ -54,7 +55,8 @@ def test_a_tree_that_is_discarded_after_its_check_gets_no_view(node, digest, mon
     with monkeypatch.context() as patch:
         patch.setattr(Mounter, "_view", discard_first)
         code, message = node.publish(digest, "u2", layout="HuggingFaceCache")
-    assert (code, "was damaged" in message) == ("UNAVAILABLE", True)
+    assert code == "UNAVAILABLE"
+    assert "was damaged" in message
     assert_not_mounted(node)
     node.mount(digest, "u2", layout="HuggingFaceCache")
 
@@ -63,7 +65,8 @@ def test_a_published_tree_that_never_passes_its_check_ends_the_call(node, digest
     """The call does not loop, and kubelet repeats it."""
     monkeypatch.setattr(node.plugin._cache.trees.checker, "check", Mock(return_value=False))
     code, message = node.publish(digest, "u2")
-    assert (code, "was damaged" in message) == ("UNAVAILABLE", True)
+    assert code == "UNAVAILABLE"
+    assert "was damaged" in message
     assert_not_mounted(node)
 
 

@@ -70,7 +70,8 @@ def test_another_mount_at_the_target_is_replaced(
     node.mounts.mounts = [replace(node.mounts.mounts[0], **change)]  # type: ignore[arg-type]
     assert node.publish(digest) == ("OK", "")
     (mount,) = node.mounts.mounts
-    assert (mount.read_only, mount.device) == (True, "8:1")
+    assert mount.read_only is True
+    assert mount.device == "8:1"
 
 
 def test_only_an_existing_target_needs_the_mount_table(node: NodeHarness) -> None:

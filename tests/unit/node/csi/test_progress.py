@@ -43,7 +43,8 @@ def test_progress_is_reported_between_kubelets_calls(
     wanted = "qwen: 1.0 KiB of 4.0 KiB, about 1m42s left"
     eventually(lambda: message(node, "ModelDownloading") == wanted)
     (event,) = events(node, "ModelDownloading")
-    assert (event["type"], event["source"]["host"]) == ("Normal", NODE)
+    assert event["type"] == "Normal"
+    assert event["source"]["host"] == NODE
 
 
 def test_progress_goes_on_after_a_restart_and_ends_with_the_volume(node: NodeHarness) -> None:

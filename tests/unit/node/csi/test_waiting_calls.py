@@ -46,7 +46,8 @@ def test_a_call_answers_after_half_a_minute(node: NodeHarness, digest: str) -> N
     began = node.clock.now()
     node.advance_until(call.done, "the response")
     code, message = call.result()
-    assert (code, "received" in message) == ("ABORTED", True)
+    assert code == "ABORTED"
+    assert "received" in message
     assert node.clock.now() - began >= 30
 
 

@@ -242,6 +242,7 @@ def test_an_unusable_export_target_is_refused(
     monkeypatch.setattr(sys.stdout, "isatty", lambda: True, raising=False)
     assert run("export", node, target) == 2
     output = capsys.readouterr()
-    assert (output.out, output.err.count("\n")) == ("", 1)
+    assert output.out == ""
+    assert output.err.count("\n") == 1
     assert expected in output.err
     assert [path.name for path in tmp_path.iterdir()] == ["file"]

@@ -68,7 +68,8 @@ def test_another_users_unfinished_pull_is_not_written_to(model, monkeypatch):
     monkeypatch.setattr(os, "access", lambda path, _: path != work_folder(model))
     seen = []
     pull(model, meanwhile=lambda: seen.append(list(work_folder(model).iterdir())))
-    assert (seen, read_files(model.path)) == ([[]], FILES)
+    assert seen == [[]]
+    assert read_files(model.path) == FILES
 
 
 def test_a_filesystem_that_tells_no_usage_is_written(model):

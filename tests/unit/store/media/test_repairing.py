@@ -88,7 +88,8 @@ def test_an_intact_model_is_left_alone(node, tmp_path):
     node.mount(digest)
     before = node.tree(digest).stat()
     assert run(node, "import", tmp_path) == 0
-    assert (node.tree(digest).stat().st_ino, node.metric(DAMAGED)) == (before.st_ino, 0)
+    assert node.tree(digest).stat().st_ino == before.st_ino
+    assert node.metric(DAMAGED) == 0
 
 
 @pytest.mark.parametrize("first", [[], ["verify"], ["verify", "--repair"]], ids=" ".join)
@@ -170,7 +171,8 @@ def test_a_copy_that_cannot_be_discarded_fails_the_command(node, tmp_path, monke
     DAMAGES["content"](node.tree(digest) / "other")
     with monkeypatch.context() as patch:
         patch.setattr(trash, "move_to_trash", Mock(side_effect=OSError(errno.ENOSPC, "full")))
-        assert (run(node, "import", tmp_path), run(node, "verify", "--repair")) == (1, 1)
+        assert run(node, "import", tmp_path) == 1
+        assert run(node, "verify", "--repair") == 1
     assert "not imported, a tree cannot be moved to the trash: full" in capsys.readouterr().out
     assert run(node, "import", tmp_path) == 0
     assert_starts_at_once(node, digest)
