@@ -13,14 +13,16 @@ RBAC = "rbac.authorization.k8s.io"
 def test_the_rights_beyond_our_own_kinds_and_namespace():
     """A new one must be added to the security page."""
     roles = [one for one in ours(LEAST_PRIVILEGE).values() if one["kind"] == "ClusterRole"]
-    assert {
-        f"{'read' if verb in {'get', 'list', 'watch'} else verb} {resource}"
+    reading = {"get": "read", "list": "read", "watch": "read"}
+    granted = {
+        f"{reading.get(verb, verb)} {resource}"
         for role in roles
         for rule in role["rules"]
         if not any(group.endswith("gpustack.ai") for group in rule["apiGroups"])
         for resource in rule["resources"]
         for verb in rule["verbs"]
-    } == {
+    }
+    assert granted == {
         *("read nodes", "read nodes/configz", "read csinodes", "read csidrivers", "read pods"),
         *("read persistentvolumeclaims", "create events", "patch events", "create tokenreviews"),
         *("read roles", "read clusterroles", "read rolebindings"),

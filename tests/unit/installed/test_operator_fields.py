@@ -72,7 +72,8 @@ def test_a_new_object_is_refused(kubectl, name, how, version):
 def test_a_field_cannot_be_added_later(installation, name):
     kind, spec, advice = LATER[name]
     client = installation.cluster.client
-    client.create(body(kind, f"plain-{name}", PREFETCH if kind == "ModelPrefetch" else BINDING))
+    plain_spec = PREFETCH if kind == "ModelPrefetch" else BINDING
+    client.create(body(kind, f"plain-{name}", plain_spec))
     with pytest.raises(ApiError, match=advice):
         client.patch(API, kind, f"plain-{name}", {"spec": spec}, namespace="team-a")
 

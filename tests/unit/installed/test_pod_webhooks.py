@@ -72,12 +72,15 @@ def test_a_claim_name_becomes_the_volume(installation, prefix, layout):
     name = f"private{len(layout)}.v1"
     source = {"repository": "acme/tiny", "secretRef": {"name": "absent"}}
     artifact(installation, name, {"huggingFace": source})
+    attributes = {"artifactName": name}
+    if layout:
+        attributes["layout"] = layout
     assert stored(installation, pod(claim(prefix + name)))["volumes"][1] == {
         "name": "model",
         "csi": {
             "driver": DRIVER,
             "readOnly": True,
-            "volumeAttributes": {"artifactName": name} | ({"layout": layout} if layout else {}),
+            "volumeAttributes": attributes,
             "nodePublishSecretRef": {"name": "absent"},
         },
     }

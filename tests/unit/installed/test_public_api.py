@@ -54,10 +54,11 @@ class Kubectl:
 
     def run(self, *words: str, sent: Json | None = None) -> subprocess.CompletedProcess[str]:
         """Run a command with `sent` on stdin."""
+        text = json.dumps(sent) if sent else ""
         return subprocess.run(  # noqa: S603 - the test's own command
             [*self._command, *words],
             env=self._environment,
-            input=json.dumps(sent) if sent else "",
+            input=text,
             capture_output=True,
             text=True,
             timeout=60,

@@ -24,13 +24,19 @@ def test_an_artifact_carries_on_if_its_branch_has_the_same_files(*, same_files: 
 
         before = status()["resolved"]["revision"]
         hub.remove_repository("acme/tiny")
-        files = dict(FILES) | ({} if same_files else {"config.json": b"other"})
+        files = dict(FILES)
+        if not same_files:
+            files["config.json"] = b"other"
         head = hub.add_repository("acme/tiny", files).resolve("main")
         assert head is not None
         installation.clock.advance(300)
         cluster.settle()
         reasons = {one["type"]: one["reason"] for one in status()["conditions"]}
-        assert reasons["Resolved"] == ("Resolved" if same_files else "RevisionNotFound")
-        assert status()["resolved"]["revision"] == (head.id if same_files else before)
+        if same_files:
+            assert reasons["Resolved"] == "Resolved"
+            assert status()["resolved"]["revision"] == head.id
+        else:
+            assert reasons["Resolved"] == "RevisionNotFound"
+            assert status()["resolved"]["revision"] == before
         assert status()["resolved"]["manifestDigest"] == digest
         assert head.id != before

@@ -76,8 +76,13 @@ def test_doctor_offers_to_end_a_mistyped_endpoint(capsys, public_api):
     patches = [json.loads(shlex.split(one)[-1]) for one in commands if " patch " in one]
     stored = {name: text for one in patches for name, text in one.get("stringData", {}).items()}
     defaults = {ENDPOINT: "https://huggingface.co", BANDWIDTH: "0", "model-artifact-ca-bundle": ""}
-    assert stored == {"model-store-peer-sync": "false"} | ({} if public_api else defaults)
-    assert patches.count({"spec": {"value": None}}) == (3 if public_api else 0)
+    resets = patches.count({"spec": {"value": None}})
+    if public_api:
+        assert stored == {"model-store-peer-sync": "false"}
+        assert resets == 3
+    else:
+        assert stored == {"model-store-peer-sync": "false"} | defaults
+        assert resets == 0
 
 
 def test_doctor_does_not_store_an_address_whose_key_was_removed(capsys):

@@ -173,7 +173,9 @@ class NodeHarness:
         digest = manifest_of(files).digest
         resolved: Json = {"manifestDigest": digest, "resolvedTime": "2026-01-01T00:00:00Z"}
         resolved |= {"revision": revision} if revision else {"digestSource": "Expected"}
-        source = {"repository": repository, **({"secretRef": {"name": secret}} if secret else {})}
+        source: dict[str, object] = {"repository": repository}
+        if secret:
+            source["secretRef"] = {"name": secret}
         self.kube.put(
             MODEL_ARTIFACTS,
             {
@@ -215,6 +217,8 @@ class NodeHarness:
         """
         uid = f"uid-{namespace}-{name}"
         attributes: Any = changes.pop("attributes", None)
+        secrets = {"token": token} if token else {}
+        optional = {"layout": layout} if layout else {}
         fields: dict[str, object] = {
             "volume_id": f"csi-{pod}",
             "target_path": str(self.target(pod)),
@@ -222,14 +226,14 @@ class NodeHarness:
                 mount=csi_pb2.VolumeCapability.MountVolume()
             ),
             "readonly": True,
-            "secrets": {"token": token} if token else {},
+            "secrets": secrets,
             "volume_context": {
                 **(attributes or {"artifact": name, "artifactUID": uid, "manifestDigest": digest}),
                 "csi.storage.k8s.io/pod.namespace": namespace,
                 "csi.storage.k8s.io/pod.name": pod,
                 "csi.storage.k8s.io/pod.uid": pod,
                 "csi.storage.k8s.io/ephemeral": "true",
-                **({"layout": layout} if layout else {}),
+                **optional,
             },
         }
         return self.call("NodePublishVolume", csi_pb2.NodePublishVolumeRequest(**fields | changes))

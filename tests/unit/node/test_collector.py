@@ -251,11 +251,10 @@ def test_unused_trees_go_when_inodes_are_short(
         return Mock(f_files=1000, f_favail=free)
 
     monkeypatch.setattr(os, "statvfs", statvfs)
-    with (
-        nullcontext()
-        if fits
-        else pytest.raises(AttemptFault, match=r"150 more inodes, but only 140 are free")
-    ):
+    outcome = nullcontext()
+    if not fits:
+        outcome = pytest.raises(AttemptFault, match=r"150 more inodes, but only 140 are free")
+    with outcome:
         node.plugin._collector.reserve("new", FixedNeed(0, files))
     assert [node.tree(digest).exists() for digest in old] == [False, fits]
 

@@ -140,7 +140,9 @@ def test_a_download_removes_an_interrupted_import(node):
 def test_a_waiting_mount_call_goes_on(node, monkeypatch):
     """The clock stands still, so only the publication can wake it."""
     node.start_blocked_download()
-    node.call_seconds, waits, wait = 120, threading.Event(), attempts.Attempts.wait
+    node.call_seconds = 120
+    waits = threading.Event()
+    wait = attempts.Attempts.wait
     monkeypatch.setattr(attempts.Attempts, "wait", lambda *args: (waits.set(), wait(*args)))
     with ThreadPoolExecutor() as pool:
         call = pool.submit(node.publish, DIGEST)

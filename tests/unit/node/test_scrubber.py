@@ -57,7 +57,12 @@ def within_an_hour(node: NodeHarness, happened: Callable[[], bool]) -> None:
 
 def until_its_last_file_is_being_read(node: NodeHarness, digest: str) -> None:
     due = node.plugin._scrubber._due
-    within_an_hour(node, lambda: bool((check := due.get(node.tree(digest))) and not check.left))
+
+    def is_at_last_file() -> bool:
+        check = due.get(node.tree(digest))
+        return check is not None and not check.left
+
+    within_an_hour(node, is_at_last_file)
 
 
 def by_scrub(node: NodeHarness, digest: str) -> None:
@@ -125,7 +130,8 @@ def test_the_old_files_are_counted_listed_and_collected(node: NodeHarness) -> No
     digest = rot(node)
     by_peer(node, digest)
     node.plugin._reporter.stop()
-    (mount,), (trashed,) = node.mounts.table(), node.cache.glob("trash/*/tree")
+    (mount,) = node.mounts.table()
+    (trashed,) = node.cache.glob("trash/*/tree")
     node.mounts.mounts = [replace(mount, root=str(trashed))]  # as the kernel follows a rename
     cache = node.plugin._cache
     seen = []
@@ -204,7 +210,8 @@ def test_a_removal_in_the_pause_of_a_check_is_no_damage(node):
     node.wait_for_attempts()
     node.unpublish()
     cache = node.plugin._cache
-    marker, (entry,) = cache.trees.marker(digest), cache.trees.manifest(digest).entries
+    marker = cache.trees.marker(digest)
+    (entry,) = cache.trees.manifest(digest).entries
 
     def remove(_):
         assert cache.trees.remove(digest, in_use=lambda _: False)
@@ -231,7 +238,12 @@ def test_only_small_reads_pause_for_longer_than_the_rate_asks(node, monkeypatch)
     digest = node.add_artifact(files={"small": b"s", "w": noise(2 << 20)})
     pauses = []
     pause = scrubber.Scrubber._pause
-    monkeypatch.setattr(scrubber.Scrubber, "_pause", lambda *a: pauses.append(a[1]) or pause(*a))
+
+    def recorded_pause(self, seconds):
+        pauses.append(seconds)
+        return pause(self, seconds)
+
+    monkeypatch.setattr(scrubber.Scrubber, "_pause", recorded_pause)
     node.start(scrub_bytes_per_second=500 << 20)
     node.mount(digest)
     within_an_hour(node, (node.tree(digest).parent / "scrubbed").exists)

@@ -108,7 +108,13 @@ def test_a_running_attempt_goes_on_to_a_good_source(node: NodeHarness) -> None:
     digest = node.add_artifact()
     node.add_artifact("copy", "team-b", repository="other/copy")
     both_joined = threading.Event()
-    node.hub.fault_of_token = lambda token: DOWN if not token and both_joined.wait(20) else None
+
+    def down_without_token(token):
+        if not token and both_joined.wait(20):
+            return DOWN
+        return None
+
+    node.hub.fault_of_token = down_without_token
     node.start()
     assert node.publish(digest)[0] == "ABORTED"
     assert node.publish(digest, "u2", **TEAM_B, token="good")[0] == "ABORTED"

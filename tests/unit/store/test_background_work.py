@@ -33,7 +33,12 @@ def test_a_start_reads_no_more_listings_than_the_budget_allows(node, digests, mo
     node.stop()
     read = []
     read_listing = listings.read_listing
-    monkeypatch.setattr(listings, "read_listing", lambda *a: read.append(a[1]) or read_listing(*a))
+
+    def recorded_read(folder, digest):
+        read.append(digest)
+        return read_listing(folder, digest)
+
+    monkeypatch.setattr(listings, "read_listing", recorded_read)
     monkeypatch.delattr(sharing, "used_space")
     node.configure(generation=2)
     node.start()

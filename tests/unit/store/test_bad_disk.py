@@ -134,7 +134,8 @@ def test_an_unreadable_folder_is_reported_with_its_error(
     with monkeypatch.context() as broken:
         broken.setattr(os, "scandir", failing)
         skipped = node.collect().skipped
-        assert skipped == ("the filesystem failed" if place == "partial" else "")
+        expected = "the filesystem failed" if place == "partial" else ""
+        assert skipped == expected
         node.stop()
         node.start(wait=False)
         expected = "cannot be read: Input/output error" if place == "partial" else "(EIO)"

@@ -110,7 +110,8 @@ def test_the_next_pod_gets_an_intact_tree(
     change(node.tree(digest) / name)
     node.mount(digest, "u2")
     assert_intact(node.tree(digest))
-    assert node.hub.fetched == [name] * fetched
+    expected = [name] if fetched else []
+    assert node.hub.fetched == expected
     assert node.metric(DAMAGED) == discarded
 
 

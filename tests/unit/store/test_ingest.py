@@ -58,7 +58,8 @@ def test_a_sealed_tree_looks_like_a_hub_clients_folder(folder: Folder) -> None:
     tree = folder.path / "tree"
     digest = folder.manifest.digest
     for path in (tree, *tree.rglob("*")):
-        assert stat.S_IMODE(path.stat().st_mode) == (0o755 if path.is_dir() else 0o644)
+        mode = 0o755 if path.is_dir() else 0o644
+        assert stat.S_IMODE(path.stat().st_mode) == mode
     synced = {path.name.partition(".")[0] for path in folder.disk.synced}
     assert {folder.verified("small").stem, folder.verified("w/large").stem, "empty"} <= synced
     assert read_listing(folder.path, digest) == folder.manifest
@@ -130,7 +131,8 @@ def test_a_file_with_another_length_than_was_appended_begins_again(
     """Its earlier checkpoint goes too, whether the next append notices or the last checkpoint."""
     with folder.open() as ingest:
         folder.send(ingest, "w/large", 0, 100)
-    with folder.open() as ingest, pytest.raises(DiskFault) if rest else nullcontext():
+    outcome = pytest.raises(DiskFault) if rest else nullcontext()
+    with folder.open() as ingest, outcome:
         folder.send(ingest, "w/large", 100, PIECE)
         os.truncate(folder.part("w/large"), length)
         folder.send(ingest, "w/large", PIECE, PIECE + rest)
@@ -163,7 +165,8 @@ def test_an_interrupted_piece_keeps_what_it_got(folder: Folder) -> None:
 
     def interrupted(ingest: Ingest) -> None:
         with ingest.range(entry, 0, PIECE) as piece:
-            piece.view[:100], piece.filled = LARGE[:100], 100
+            piece.view[:100] = LARGE[:100]
+            piece.filled = 100
             raise ConnectionResetError
 
     with folder.open() as ingest:
@@ -492,10 +495,12 @@ def test_an_interrupted_start_does_not_wait_for_local_hashes(
 
     with monkeypatch.context() as patched, pytest.raises(KeyboardInterrupt):  # noqa: PT012
         patched.setattr(ingest, "_wait_for_tasks", interrupt)
-        patched.setattr(
-            "gpustack_delivery.store.ingest.compare",
-            lambda _path, _entry, _hashing, cancelled, *_, **__: eventually(cancelled) and INTACT,
-        )
+
+        def hash_until_cancelled(_path, _entry, _hashing, cancelled, *_, **__):
+            eventually(cancelled)
+            return INTACT
+
+        patched.setattr("gpustack_delivery.store.ingest.compare", hash_until_cancelled)
         with ingest:
             pass
     assert "w/large" not in folder.offsets()

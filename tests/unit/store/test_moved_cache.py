@@ -139,7 +139,8 @@ def test_the_plugin_restarts_when_its_required_mount_is_gone(node):
 def test_a_mount_from_an_earlier_disk_is_not_called_damaged(node):
     """Its files are not in this cache, so nothing is known about them."""
     digest = node.start_with_mount()
-    cache, (mount,) = node.plugin._cache, node.mounts.table()
+    cache = node.plugin._cache
+    (mount,) = node.mounts.table()
     node.wait_for_attempts()
     assert cache.trees.remove(digest, in_use=lambda _: False)
     assert cache.shows_damage(mount, ())

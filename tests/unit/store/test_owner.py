@@ -75,7 +75,8 @@ def test_a_command_reaches_the_plugin(node, monkeypatch, case):
         disk = node.root / "disk"
         shutil.copytree(node.cache, disk, ignore=shutil.ignore_patterns("ledger"))
         node.stop()
-        (link := node.root / "link").symlink_to(node.cache)
+        link = node.root / "link"
+        link.symlink_to(node.cache)
         node.cache = link
         node.start()
         (node.root / "next").symlink_to(disk)
@@ -210,7 +211,11 @@ def test_a_command_says_that_it_waits_for_a_slow_plugin(node, monkeypatch):
     warned = threading.Event()
     monkeypatch.setattr(client, "LOCK_WAIT_SECONDS", 0.01)
     monkeypatch.setattr(client._log, "warning", lambda _: warned.set())
-    monkeypatch.setattr(node.plugin._requests, "_problem", lambda: "" if warned.wait(60) else "no")
+
+    def wait_for_warning():
+        return "" if warned.wait(60) else "no"
+
+    monkeypatch.setattr(node.plugin._requests, "_problem", wait_for_warning)
     assert OwnerClient(node.cache).ask(Confirm(digest)).mountable
 
 

@@ -81,7 +81,8 @@ class History:
         ]
         with ExitStack() as stack, suppress(AttemptFault, HostFault):
             for name, fault in patches:
-                stack.enter_context(fault if name in self.faults else nullcontext())
+                if name in self.faults:
+                    stack.enter_context(fault)
             self._attempt(digest)
 
     def _attempt(self, digest: str) -> None:
@@ -95,7 +96,10 @@ class History:
                 self.damage(self.random.choice(list(TREES)))
             end = self.random.choice([0, PIECE, CHECKPOINT + 1]) if "cut" in self.faults else None
             for entry, offset in opened.missing().items():
-                content = FILES[entry.path][:: -1 if "wrong bytes" in self.faults else 1][:end]
+                content = FILES[entry.path]
+                if "wrong bytes" in self.faults:
+                    content = content[::-1]
+                content = content[:end]
                 for at in range(offset, len(content), PIECE):
                     put(opened, entry, at, content[at : at + PIECE])
             self.cache.trees.publish(opened.seal(published_at=0))

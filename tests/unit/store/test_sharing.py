@@ -109,7 +109,8 @@ def test_a_view_that_fails_leaves_nothing(started: NodeHarness, lack: str) -> No
     for _ in range(2):
         code, message = started.publish(digest, "u2", layout="HuggingFaceCache")
         assert code != "OK"
-    assert ("do not fit" if lack == "room" else "disk failed: EIO") in message
+    expected = "do not fit" if lack == "room" else "disk failed: EIO"
+    assert expected in message
     assert not list(tree.parent.glob("views/*"))
     started.disk.used_bytes = 0
     started.disk.fail_sync = lambda _: False
@@ -124,7 +125,8 @@ def test_a_write_protected_tree_mounts_and_passes_its_mode_only_to_weights(
     files = PLAIN | {"code/model.py": noise(5000, 1)}
     old = add(started, "old", files)
     for path in (old, *old.rglob("*")):
-        path.chmod(0o555 if path.is_dir() else 0o444)
+        mode = 0o555 if path.is_dir() else 0o444
+        path.chmod(mode)
     assert started.publish(f"sha256:{old.parent.name}", "u2", name="old") == ("OK", "")
     new = add(started, "new", files | {"name": b"2"})
     assert looks(old / "code") == {(1, 0o444)}
@@ -224,7 +226,11 @@ def test_damage_in_a_replaced_tree_does_not_discard_its_replacement(started, mon
     started.wait_for_attempts()
     started.plugin._reporter.stop()
     (marker,) = trees.markers()
-    owner, name = (trees, "discard_damaged") if finder == "a check" else (ingest, "compare")
+    owner = ingest
+    name = "compare"
+    if finder == "a check":
+        owner = trees
+        name = "discard_damaged"
     if finder == "a copy":
         monkeypatch.setattr(ingest, "share", lambda *_, **__: False)
         owner = ingest.Ingest

@@ -122,7 +122,8 @@ def test_a_view_whose_ref_has_changed_is_rebuilt(node: NodeHarness, change: str)
     if change == "symlink":
         ref.symlink_to(moved)
     else:
-        ref.write_text("d" * 40 if change == "another commit" else "..")
+        text = "d" * 40 if change == "another commit" else ".."
+        ref.write_text(text)
     if change == "no commit":
         assert compare_view(cache, manifest_of(FILES)).reason == "its ref names no commit"
     ref = mount_view(node, digest, "u2") / "models--org--name/refs/main"
@@ -170,5 +171,6 @@ def test_only_safe_revisions_become_refs(node: NodeHarness, revision: str) -> No
     cache = mount_view(node, digest)
     references = set(read_files(cache / "models--org--name/refs"))
     plain = revision in {"v1.0", "refs/pr/1", "main"}
-    assert references == ({"main", revision} if plain else {"main"})
+    expected = {"main", revision} if plain else {"main"}
+    assert references == expected
     assert not node.cache_holds("out")

@@ -50,7 +50,8 @@ def test_buffers_of_all_sizes_together_stay_below_the_most_that_was_lent(workers
     """The stated memory holds when large and small files take turns."""
     with workers.used():
         lent = [one for n in (1, 2, 32, 4, 1) for one in lend(workers, 8 * n, PIECE_BYTES // n)]
-        kept = {id(view): len(view) for buffer in lent if (view := buffer())}
+        views = (buffer() for buffer in lent)
+        kept = {id(view): len(view) for view in views if view}
         assert sum(kept.values()) == 8 * PIECE_BYTES
 
 
@@ -81,7 +82,8 @@ def test_readers_hold_two_buffers_each_while_the_hash_stands_still(readers):
             held.append(buffers.take(1))
             together.wait()
             with suppress(BlockingIOError):
-                for _ in range(0 if number else 10 * readers):
+                pieces = 0 if number else 10 * readers
+                for _ in range(pieces):
                     buffers.note_queued()
                     held.append(buffers.take(1))
             together.wait()
@@ -123,10 +125,13 @@ def test_hashing_whole_files_again_holds_up_no_other_download(tmp_path, monkeypa
     begun = []
     other.workers = slow.workers
     slow.complete()
-    monkeypatch.setattr(
-        "gpustack_delivery.store.ingest.compare",
-        lambda *_, **__: begun.append(1) or not go_on.wait(20) or INTACT,
-    )
+
+    def slow_compare(*_, **__):
+        begun.append(1)
+        assert go_on.wait(20)
+        return INTACT
+
+    monkeypatch.setattr("gpustack_delivery.store.ingest.compare", slow_compare)
     with ThreadPoolExecutor(1) as attempt:
         offsets = attempt.submit(slow.offsets)
         eventually(lambda: len(begun) == HASHERS)

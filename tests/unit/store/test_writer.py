@@ -74,17 +74,20 @@ def test_a_failed_write_keeps_the_bytes_before_it(folder: Folder, number: int, c
 @pytest.mark.parametrize("what", ["content", "checkpoint", "whole file"])
 def test_nothing_behind_a_failed_sync_is_trusted(folder: Folder, what: str) -> None:
     """The kernel reports a lost page once: a later sync that succeeds proves nothing."""
-    failures = [".tmp" if what == "checkpoint" else ".part"]
+    suffix = ".tmp" if what == "checkpoint" else ".part"
+    failures = [suffix]
     with folder.open() as ingest:
         folder.send(ingest, "f", 0, CHECKPOINT)
     with folder.open() as ingest:
         folder.disk.fail_sync = lambda path: path.suffix in failures and failures.pop() is not None
         if what == "whole file":
             folder.workers.checkpoint_bytes = len(CONTENT)
-        folder.send(ingest, "f", CHECKPOINT, None if what == "whole file" else 2 * CHECKPOINT)
+        end = None if what == "whole file" else 2 * CHECKPOINT
+        folder.send(ingest, "f", CHECKPOINT, end)
         with pytest.raises(DiskFault, match="EIO"):
             ingest.seal(published_at=0)
-    assert folder.offsets() == {"f": 2 * CHECKPOINT if what == "checkpoint" else CHECKPOINT}
+    kept = 2 * CHECKPOINT if what == "checkpoint" else CHECKPOINT
+    assert folder.offsets() == {"f": kept}
     assert folder.complete() == {"f": CONTENT}
 
 
@@ -142,7 +145,8 @@ def direct(monkeypatch: pytest.MonkeyPatch) -> list[tuple[int, int]]:
     write = os.write
 
     def written(descriptor: int, data: memoryview) -> int:
-        writes.extend([(os.fstat(descriptor).st_size, len(data))] * is_direct(descriptor))
+        if is_direct(descriptor):
+            writes.append((os.fstat(descriptor).st_size, len(data)))
         return write(descriptor, data)
 
     monkeypatch.setattr(os, "write", written)

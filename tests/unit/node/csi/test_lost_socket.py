@@ -117,7 +117,7 @@ def test_the_registrar_leaves_the_socket_of_another_process_alone(node: NodeHarn
     with ThreadPoolExecutor() as pool:
         running = pool.submit(registrar.run, stopping)
         try:
-            eventually(lambda: (server := registrar._server) and server._keeper, "the start")
+            eventually(lambda: getattr(registrar._server, "_keeper", None), "the start")
             with socket.socket(socket.AF_UNIX) as other:
                 other.bind(str(registry / "other"))
                 other.listen()

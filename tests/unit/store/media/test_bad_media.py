@@ -88,8 +88,10 @@ def test_damage_between_two_trees_fails_the_import(
         if damage == "cut":
             file.truncate()
         else:
-            file.write(bytes(512) if damage == "zeros" else b"x" * 512)
-    assert run("import", cache, path) == (2 if damage == "cut" else 1)
+            filler = b"\0" if damage == "zeros" else b"x"
+            file.write(filler * 512)
+    status = 2 if damage == "cut" else 1
+    assert run("import", cache, path) == status
     assert (cache / "published" / hex_of(digests[0]) / "marker").exists()
 
 
@@ -256,7 +258,8 @@ def test_a_tree_that_is_collected_during_an_export(
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(Hashing, "start", collect)
-        assert run("export", node.cache, tmp_path / "m.tar", *(digests if named else ())) == status
+        selected = digests if named else ()
+        assert run("export", node.cache, tmp_path / "m.tar", *selected) == status
     assert f"{digests[index]} was removed from the cache" in capsys.readouterr().err
 
 
@@ -272,7 +275,8 @@ def test_an_import_that_cannot_succeed_says_why(
         monkeypatch.setattr(KernelDisk, "usage", lambda *_: FilesystemUsage(100, 99))
     elif why == "as soon as it was written":
         monkeypatch.setattr(Handler, "_confirm", lambda *_: False)
-    with try_lock(part if why == "another import" else tmp_path):
+    locked = part if why == "another import" else tmp_path
+    with try_lock(locked):
         assert run("import", cache, write_export(tmp_path / "m", files)) == 1
     assert why in capsys.readouterr().out
     assert part.exists() == (why == "another import")

@@ -78,7 +78,9 @@ def test_shared_files_are_imported_once(
         exported.unlink()
         exported.write_bytes(content)
         assert run("import", offline, tmp_path) == status
-        stored = sum(map(len, OTHER.values())) + (0 if status else 10_000)
+        stored = sum(map(len, OTHER.values()))
+        if status == 0:
+            stored += 10_000
         assert trees.stored_bytes() == stored
     assert read_files(offline.tree(third)) == files
 

@@ -99,12 +99,15 @@ def test_a_model_that_fills_the_disk_is_repaired(node, tmp_path, monkeypatch, ca
         sizes = {path.stat().st_ino: path.stat().st_size for path in node.cache.rglob("*")}
         return FilesystemUsage(720_000, sum(sizes.values()))
 
-    files = FILES | ({"m.onnx": b"1"} if case == "no hard links" else {})
+    files = dict(FILES)
+    if case == "no hard links":
+        files["m.onnx"] = b"1"
     digest = imported(node, tmp_path, files)
     if case == "mounted":
         node.mount(digest)
         node.stop()  # the command sees no mounts, so the plugin's records must protect the Pod
-    DAMAGES["silent rot"](node.tree(digest) / ("other" if case == "a large file" else "d/small"))
+    damaged = "other" if case == "a large file" else "d/small"
+    DAMAGES["silent rot"](node.tree(digest) / damaged)
     if first:
         assert run(node, *first) == ("--repair" not in first)
     monkeypatch.setattr(KernelDisk, "usage", usage)
