@@ -59,7 +59,7 @@ class _MountAttributes(ctypes.Structure):
 
 
 def attach_read_only(source: Path, target: Path) -> None:
-    """Bind a directory atomically as read-only, nosuid and nodev.
+    """Bind a folder atomically as read-only, nosuid and nodev.
 
     Raises:
         OSError: the mount failed; ENOSYS on a kernel before 5.12.

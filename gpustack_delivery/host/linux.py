@@ -85,7 +85,7 @@ class KernelDisk:
         _sync(path, os.O_RDONLY | os.O_NOFOLLOW)
 
     def sync_directory(self, path: Path) -> None:
-        """Make a directory's entries durable."""
+        """Make a folder's entries durable."""
         _sync(path, os.O_RDONLY | os.O_DIRECTORY)
 
 
@@ -128,7 +128,7 @@ class KernelMounts:
         return any(field.startswith(b"shared:") for field in fields[6:-4])
 
     def bind_read_only(self, source: Path, target: Path) -> None:
-        """Bind-mount a directory read-only, nosuid and nodev. On failure nothing stays mounted.
+        """Bind-mount a folder read-only, nosuid and nodev. On failure nothing stays mounted.
 
         This makes a mounted tree read-only. The store sets the modes that let any user read it.
 
@@ -232,7 +232,7 @@ def _sync(path: Path, flags: int) -> None:
         try:
             flush_to_disk(descriptor)
         except OSError as error:
-            # Some network and FUSE filesystems do not support fsync on a directory.
+            # Some network and FUSE filesystems do not support fsync on a folder.
             unsupported = error.errno in {*UNSUPPORTED, errno.EINVAL}
             if not (unsupported and flags & os.O_DIRECTORY):
                 raise

@@ -34,7 +34,7 @@ def lexists(path: Path, *, if_unknown: bool | None = None) -> bool:
 
 
 def is_dir(path: Path, *, if_unknown: bool | None = None) -> bool:
-    """Return whether a path is a directory, or a symlink to one."""
+    """Return whether a path is a folder, or a symlink to one."""
     return _has_mode(path.stat, stat.S_ISDIR, if_unknown=if_unknown)
 
 

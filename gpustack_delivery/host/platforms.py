@@ -44,7 +44,7 @@ def prefer_huge_pages(memory: mmap.mmap) -> None:
 
 
 def flush_to_disk(descriptor: int) -> None:
-    """Make a file or a directory durable.
+    """Make a file or a folder durable.
 
     On macOS, `fsync` leaves the data in the drive's cache, and only `F_FULLFSYNC` flushes that.
     Network filesystems reject it with various errors, and then `fsync` is all that they offer.

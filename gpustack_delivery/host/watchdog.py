@@ -19,8 +19,8 @@ from gpustack_delivery.host.threads import start
 from gpustack_delivery.ports import Clock
 from gpustack_delivery.waiting import BackgroundThread, wait_until
 
-_LOOK_SECONDS: Final = 15.0
-_SILENT_LOOKS: Final = 4
+_PROBE_SECONDS: Final = 15.0
+_SILENT_INTERVALS: Final = 4
 _log = logging.getLogger(__name__)
 
 
@@ -74,13 +74,13 @@ class Watchdog(BackgroundThread):
                 silent += 1
             else:
                 silent = 0
-            if silent == _SILENT_LOOKS:
+            if silent == _SILENT_INTERVALS:
                 _log.error("the cache's filesystem hangs")
             try:
                 if not silent:
                     prober = threading.Thread(target=self._ask, name="watchdog:probe", daemon=True)
                     start(prober)
-                elif silent >= _SILENT_LOOKS:
+                elif silent >= _SILENT_INTERVALS:
                     self._hangs()
             except (ApiFault, HostFault) as fault:
                 _log.warning("the watchdog will try again: %s detail=%s", fault, fault.detail)
@@ -92,7 +92,7 @@ class Watchdog(BackgroundThread):
             return self._stopping or self._work is not work
 
         with self._changed:
-            until = self._clock.monotonic() + _LOOK_SECONDS
+            until = self._clock.monotonic() + _PROBE_SECONDS
             return not wait_until(self._clock, self._changed, ended, until)
 
     def _ask(self) -> None:

@@ -42,7 +42,7 @@ class BackingOff(NotReady):
         self.for_owner = for_owner
 
 
-def words_for_owner(fault: AttemptFault) -> str:
+def details_for_owner(fault: AttemptFault) -> str:
     """Return the details that a failure's public message omits, such as the file; "" if none."""
     if not fault.path:
         return fault.for_owner

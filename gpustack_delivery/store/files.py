@@ -34,7 +34,7 @@ from gpustack_delivery.vocabulary.manifest import Manifest
 from gpustack_delivery.vocabulary.resources import Json
 
 FILE_MODE: Final = 0o644
-DIRECTORY_MODE: Final = 0o755
+FOLDER_MODE: Final = 0o755
 """A hub's own client creates files and folders with these modes, and some programs copy the modes
 along with the files. The write bits do no harm, because the mount is read-only.
 """
@@ -51,11 +51,11 @@ _CHUNK_BYTES: Final = 64 << 10
 _log = logging.getLogger(__name__)
 
 
-def subdirectories(parent: Path) -> list[Path]:
-    """Return the subdirectories of `parent`, sorted by name; none if `parent` is missing.
+def subfolders(parent: Path) -> list[Path]:
+    """Return the subfolders of `parent`, sorted by name; none if `parent` is missing.
 
     Raises:
-        HostFault: the directory cannot be read.
+        HostFault: the folder cannot be read.
     """
     return _children(parent, lambda entry: entry.is_dir(follow_symlinks=False))
 
@@ -64,7 +64,7 @@ def record_paths(parent: Path) -> list[Path]:
     """Return the records in `parent`, sorted by name; none if `parent` is missing.
 
     Raises:
-        HostFault: the directory cannot be read.
+        HostFault: the folder cannot be read.
     """
     return _children(parent, lambda entry: entry.name.endswith(".json"))
 
@@ -79,15 +79,15 @@ def _children(parent: Path, wanted: Callable[[os.DirEntry[str]], bool]) -> list[
 
 
 def walk(top: Path, *, missing_ok: bool = False) -> Iterator[os.DirEntry[str]]:
-    """Yield every entry below a directory, parents first.
+    """Yield every entry below a folder, parents first.
 
-    The caller may delete a yielded file or chmod a yielded directory.
+    The caller may delete a yielded file or chmod a yielded folder.
 
     Args:
-        missing_ok: whether a directory that has disappeared counts as empty.
+        missing_ok: whether a folder that has disappeared counts as empty.
 
     Raises:
-        OSError: a directory cannot be read.
+        OSError: a folder cannot be read.
     """
     pending = [str(top)]
     while pending:
@@ -105,10 +105,10 @@ def walk(top: Path, *, missing_ok: bool = False) -> Iterator[os.DirEntry[str]]:
 
 
 def delete_tree(path: Path) -> None:
-    """Delete a directory and everything below it, write-protected directories included.
+    """Delete a folder and everything below it, write-protected folders included.
 
     An entry that is already gone counts as deleted, because a collection and a request may delete
-    the same directory in the trash at the same time.
+    the same folder in the trash at the same time.
 
     Raises:
         OSError: an entry could not be deleted. The remaining entries are left in place.
@@ -132,7 +132,7 @@ def delete_tree(path: Path) -> None:
 
 
 def try_delete_tree(path: Path) -> None:
-    """Delete a directory if it exists; a failure is logged and left for later."""
+    """Delete a folder if it exists; a failure is logged and left for later."""
     try:
         if exists(path):
             delete_tree(path)
@@ -164,7 +164,7 @@ def make_folders(path: Path) -> None:
     """
     for folder in missing_folders(path):
         with suppress(FileExistsError):  # made by another thread
-            folder.mkdir(DIRECTORY_MODE)
+            folder.mkdir(FOLDER_MODE)
         _set_folder_mode(folder)
 
 
@@ -190,10 +190,10 @@ def ensure_folder(path: Path) -> None:
 
 
 def _set_folder_mode(folder: Path) -> None:
-    """Set `DIRECTORY_MODE`, but keep a setgid bit, by which a shared folder passes on its group."""
+    """Set `FOLDER_MODE`, but keep a setgid bit, by which a shared folder passes on its group."""
     found = stat.S_IMODE(folder.stat().st_mode)
-    if found & ~stat.S_ISGID != DIRECTORY_MODE:
-        set_mode(folder, DIRECTORY_MODE | found & stat.S_ISGID)
+    if found & ~stat.S_ISGID != FOLDER_MODE:
+        set_mode(folder, FOLDER_MODE | found & stat.S_ISGID)
 
 
 def in_folders(path: Path, create: Callable[[], _T]) -> _T:
@@ -314,7 +314,7 @@ def open_nofollow(path: Path) -> int:
 
 @contextmanager
 def try_lock(path: Path, *, wait: bool = False) -> Iterator[None]:
-    """Hold an exclusive `flock` on a directory. If it is locked, wait or raise BlockingIOError."""
+    """Hold an exclusive `flock` on a folder. If it is locked, wait or raise BlockingIOError."""
     operation = fcntl.LOCK_EX
     if not wait:
         operation |= fcntl.LOCK_NB
@@ -328,7 +328,7 @@ def try_lock(path: Path, *, wait: bool = False) -> Iterator[None]:
 
 @contextmanager
 def shared_lock(path: Path) -> Iterator[None]:
-    """Hold a shared `flock` on a directory, which makes `try_lock` fail in any process.
+    """Hold a shared `flock` on a folder, which makes `try_lock` fail in any process.
 
     Errors are ignored. On a filesystem without locks that is safe, because `try_lock` fails too.
     """

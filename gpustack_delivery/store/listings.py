@@ -21,7 +21,7 @@ _IDLE_SECONDS: Final = 60.0
 
 
 class Listings:
-    """The listings below one `published` directory. Thread-safe.
+    """The listings below one `published` folder. Thread-safe.
 
     `_lock` guards changes to `_kept`. `_reading` has one lock per digest, held while the listing is
     read, so that concurrent callers share one copy. It is taken before `_lock`.

@@ -110,13 +110,13 @@ def published_copies(
     hashes = {entry.hex.encode() for entry in wanted}
     for marker in sorted(markers, key=lambda one: one.published_at):
         digest = marker.digest
-        directory = published / hex_of(digest)
+        folder = published / hex_of(digest)
         with log_host_fault(f"no file is taken from {digest}"):
-            if not may_list(directory, hashes):
+            if not may_list(folder, hashes):
                 continue
-            manifest = read_listing(directory, digest)
+            manifest = read_listing(folder, digest)
             if manifest is not None:
-                copies.add(manifest, directory / "tree")
+                copies.add(manifest, folder / "tree")
     return copies
 
 
@@ -163,15 +163,15 @@ class UsedSpace:
     small_bytes: int = 0
 
 
-def used_space(directory: Path, most_entries: int | None = None) -> UsedSpace:
-    """Measure a published directory: its tree, and the files that its views have copied.
+def used_space(folder: Path, most_entries: int | None = None) -> UsedSpace:
+    """Measure a published folder: its tree, and the files that its views have copied.
 
     Raises:
-        OSError: the directory cannot be read.
+        OSError: the folder cannot be read.
     """
     blocks = set()
     small_bytes = 0
-    for top in filter(is_dir, (directory / "tree", directory / "views")):
+    for top in filter(is_dir, (folder / "tree", folder / "views")):
         for found in islice(walk(top), most_entries):
             if not found.is_file(follow_symlinks=False):
                 continue
@@ -195,9 +195,9 @@ def _first_block(file: os.DirEntry[str]) -> int:
 def trashed_blocks(directories: Iterable[Path]) -> set[Blocks]:
     """Return the large files among the first `MEASURED_FILES` entries of each trashed tree."""
     found: set[Blocks] = set()
-    for directory in directories:
+    for folder in directories:
         with suppress(OSError):  # deleted meanwhile
-            found |= used_space(directory, MEASURED_FILES).blocks
+            found |= used_space(folder, MEASURED_FILES).blocks
     return found
 
 

@@ -30,8 +30,8 @@ that an earlier release has verified must be hashed again.
 AT_RISK_BYTES: Final = 2 << 20
 """In a file up to this size, writer version 1 could replace bytes with zeros after hashing them."""
 READ_ONLY_FILE: Final = stat.S_IFREG | 0o444
-READ_ONLY_DIRECTORY: Final = stat.S_IFDIR | 0o555
-"""Earlier releases published files and directories with these read-only modes."""
+READ_ONLY_FOLDER: Final = stat.S_IFDIR | 0o555
+"""Earlier releases published files and folders with these read-only modes."""
 WEIGHTS_BYTES: Final = 16 << 20
 NAMED_BY_PATH: Final = re.compile(r"/\d+/(tree|state/[^/]+)/")
 """Matches the folders of a partial download in which files are stored under their own paths."""

@@ -7,7 +7,7 @@ A view is built next to its tree when a Pod first asks for it, and is removed wi
 files are reflinks or hard links where `sharing` allows that, and verified copies otherwise. A view
 is checked before each mount, and is rebuilt if it differs from the tree's listing.
 
-The mounted directory is `views/<key>/published/<hex>/tree`. That path ends like the path of the
+The mounted folder is `views/<key>/published/<hex>/tree`. That path ends like the path of the
 tree itself, because the plugin, including earlier releases, reads the mounted digest from this
 suffix in the mount table.
 
@@ -37,12 +37,12 @@ from gpustack_delivery.host.paths import exists, glob
 from gpustack_delivery.store.checks.comparing import compare_folder, restore_permissions
 from gpustack_delivery.store.checks.judging import Judgement, State, judge
 from gpustack_delivery.store.files import (
-    DIRECTORY_MODE,
     FILE_MODE,
+    FOLDER_MODE,
     delete_tree,
     make_folders,
     set_mode,
-    subdirectories,
+    subfolders,
     try_delete_tree,
     write_new_file,
 )
@@ -94,7 +94,7 @@ class HubCacheView:
 
     @property
     def path(self) -> Path:
-        """Return the directory to mount."""
+        """Return the folder to mount."""
         return self._repository(self._top).parent
 
     def is_intact(self) -> bool:
@@ -120,10 +120,10 @@ class HubCacheView:
             info = path.lstat()
             plain = stat.S_ISDIR(info.st_mode) or stat.S_ISREG(info.st_mode)
             if not (plain and restore_permissions(path, info)):
-                return Judgement.damaged("a directory or a ref has another type or mode")
+                return Judgement.of_damage("a directory or a ref has another type or mode")
         for name, commit in self.references.items():
             if (refs / name).read_bytes() != commit.encode():
-                return Judgement.damaged("a ref has changed")
+                return Judgement.of_damage("a ref has changed")
         built_ns = (refs / "main").lstat().st_mtime_ns  # the refs are written last
         newer = []
 
@@ -136,7 +136,7 @@ class HubCacheView:
         # the tree has covered it.
         shared = all((snapshot / name).samefile(self.tree / name) for name in newer)
         if judgement.intact and not shared:
-            return Judgement.damaged("a file has been modified")
+            return Judgement.of_damage("a file has been modified")
         return judgement
 
     def build(self, workers: Workers, room_for: RoomFor) -> None:
@@ -164,7 +164,7 @@ class HubCacheView:
         link = allows_links(self.manifest)
         unshared = []
         make_folders(snapshot)
-        set_mode(snapshot, DIRECTORY_MODE)  # without an inherited setgid bit, like the tree
+        set_mode(snapshot, FOLDER_MODE)  # without an inherited setgid bit, like the tree
         for entry in self.manifest.entries:
             make_folders((snapshot / entry.path).parent)
             if not share(self.tree / entry.path, snapshot / entry.path, link=link):
@@ -187,10 +187,10 @@ class HubCacheView:
             make_folders(reference.parent)
             write_new_file(reference, commit.encode(), FILE_MODE)
 
-    def _copy(self, entries: list[ManifestEntry], directory: Path, workers: Workers) -> Path:
-        """Copy files through an ingest, which verifies them, and return its sealed directory."""
+    def _copy(self, entries: list[ManifestEntry], folder: Path, workers: Workers) -> Path:
+        """Copy files through an ingest, which verifies them, and return its sealed folder."""
         try:
-            with Ingest(directory, Manifest.of(entries), workers) as ingest:
+            with Ingest(folder, Manifest.of(entries), workers) as ingest:
                 for entry in entries:
                     with (self.tree / entry.path).open("rb", buffering=0) as file:
                         if not ingest.copy(entry, file.readinto):
@@ -212,10 +212,10 @@ class HubCacheView:
         return self._repository(top) / "snapshots" / self.references["main"]
 
 
-def view_snapshots(directory: Path) -> dict[Path, Path]:
-    """Map the top directory of each of a tree's views to the folder that holds its files."""
+def view_snapshots(folder: Path) -> dict[Path, Path]:
+    """Map the top folder of each of a tree's views to the folder that holds its files."""
     # A view with a longer name is being built, or was set aside as damaged.
-    tops = glob(directory, f"views/{'?' * 16}")
+    tops = glob(folder, f"views/{'?' * 16}")
     return {top: found for top in tops for found in glob(top, "*/*/tree/*/snapshots/*")}
 
 
@@ -225,11 +225,11 @@ def compare_view(view: Path, manifest: Manifest) -> Judgement:
     Raises:
         OSError, HostFault: the view cannot be read.
     """
-    repositories = [one for one in subdirectories(view) if one.match("models--*")]
+    repositories = [one for one in subfolders(view) if one.match("models--*")]
     repository = repositories[0] if repositories else view
     commit = (repository / "refs" / "main").read_text(errors="replace")
     if not _COMMIT.fullmatch(commit):
-        return Judgement.damaged("its ref names no commit")
+        return Judgement.of_damage("its ref names no commit")
     return compare_folder(repository / "snapshots" / commit, manifest)
 
 

@@ -55,7 +55,7 @@ _INTERRUPTED: Final = threading.Event()
 
 @dataclass(frozen=True, slots=True)
 class Budget:
-    """The time of one mode. If `full`, lists run to their ends however long that takes."""
+    """How long one mode may run. If `full`, all cases run, however long that takes."""
 
     seconds: float
     full: bool
@@ -66,7 +66,7 @@ class Budget:
         return lambda: time.monotonic() > end
 
     def for_a_list(self, share: float = 1) -> Deadline:
-        """Return a deadline that begins now, or none for a full run."""
+        """Return the deadline of a mode with a fixed list of cases. A full run has none."""
         if self.full:
             return lambda: False
         return self.for_random_runs(share)

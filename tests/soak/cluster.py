@@ -47,7 +47,7 @@ class SoakModel:
 
 
 def contents(seed: int) -> dict[str, bytes]:
-    """Return the files of one model: many pieces by LFS and by git, small, empty and nested."""
+    """Return a model's files: a large one in LFS, one in git, and small, empty and nested ones."""
     return {
         "big.safetensors": noise(900 * _KIB + 77, seed),
         "deep/er/middle.bin": noise(200 * _KIB, seed + 1000),

@@ -1,4 +1,4 @@
-"""Seeded histories of `import`, `verify` and `gc` beside a plugin, behind an air gap.
+"""Random sequences of `import`, `verify` and `gc` beside a plugin that must not use the hub.
 
 A history mixes the commands with mounts, damage and collections of revisions that share a file.
 The plugin and the commands are real processes, and either may be killed at a step of its work.
@@ -53,7 +53,7 @@ def _revision(number: int) -> dict[str, bytes]:
 
 
 class History:
-    """The steps of one history. `intact` has the digests that must stay intact."""
+    """One random sequence of commands. `intact` has the digests that must stay intact."""
 
     def __init__(self, cluster: SoakCluster, node: SoakNode, rng: random.Random) -> None:
         self.cluster = cluster
@@ -232,7 +232,7 @@ class History:
 
 
 def histories(time_is_up: Callable[[], bool], rng: random.Random) -> str:
-    """Run histories until the time is up, and at least one."""
+    """Run random sequences of commands until the time is up, and at least one."""
     counts: Counter[str] = Counter()
     with SoakCluster(models=3, files=_revision) as cluster, SoakNode(cluster) as node:
         while not (counts and time_is_up()):

@@ -40,7 +40,7 @@ _ATTEMPTS = 4
 
 
 def _send(ingest, *, most=PIECE, end=None):
-    """Ask for each piece whole, and get at most some bytes of it."""
+    """Send the missing files up to offset `end`, with at most `most` bytes in each piece."""
     for entry, offset in ingest.missing().items():
         content = FILES[entry.path][:end]
         start = offset
@@ -105,12 +105,12 @@ def from_a_medium(cache):
 
 
 def from_a_medium_over_damage(cache):
-    """`run` has published a copy that lacks a file."""
+    """Import the model over a published copy from which `run` has deleted a file."""
     from_a_medium(cache)
 
 
 def into_a_layout(cache):
-    """Its files are copied; returns the folder that a Pod would read."""
+    """Copy the files into the Hugging Face cache layout; return the folder that a Pod reads."""
     from_a_hub(cache)
     with cache.trees.hold(MANIFEST.digest) as tree, pytest.MonkeyPatch.context() as patch:
         if tree is None:
@@ -128,7 +128,7 @@ CASES = (
 
 
 def run(case, injection: Injection) -> Counter[str]:
-    """Go on until a mount gets the files, and compare them; return the first attempt's calls."""
+    """Retry a delivery until it mounts, check its files, and count the first attempt's calls."""
     disk = FailingDisk(injection)
     with empty_cache() as cache:
         if case is from_another_tree:

@@ -1,4 +1,4 @@
-"""Fails each system call of the work that looks after published trees, and counts the trees.
+"""Fails each system call of the checks and of garbage collection. No tree may be lost.
 
 The cache has a mounted tree with a view, a pinned tree, and an unused tree of an earlier release.
 One piece of work meets the failure. Afterwards every tree must still be published, unchanged and
@@ -134,7 +134,7 @@ def _node():
 
 
 def run(check, injection: Injection) -> Counter[str]:
-    """Let some work meet a failure, assert that no tree has suffered, and return the calls."""
+    """Fail one system call of a check, assert that no tree is lost, and count the calls."""
     disk = FailingDisk(injection)
     with _node() as node:
         if check is not start_up:

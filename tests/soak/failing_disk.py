@@ -66,7 +66,7 @@ _MODULES = {"os": os, "fcntl": fcntl, "kernel": kernel, "comparing": comparing}
 
 @dataclass(frozen=True)
 class Injection:
-    """A failure of the n-th call of a name; if `lasting`, of all later ones in the attempt too."""
+    """Fails the n-th use of a system call and, if `lasting`, all later uses too."""
 
     call: str = ""
     position: int = 0

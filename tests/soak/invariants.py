@@ -3,7 +3,7 @@
 Always:
 - A target has one read-only mount, with exactly its digest's files.
 - A mount has a reference to its digest: written before the bind, removed after the unmount.
-- A directory under `published` with a marker is complete.
+- A folder under `published` with a marker is complete.
 - A `.verified` file of a partial has its whole, right content.
 
 After a restart:
@@ -34,7 +34,7 @@ class NodeState:
     """Reads and checks the mounts and the cache of one node.
 
     Args:
-        root: the root directory of the mount namespace that the plugin runs in.
+        root: the root folder of the mount namespace that the plugin runs in.
         table: that namespace's mount table.
         models: the expected content, by the hex of its digest.
     """
@@ -52,9 +52,9 @@ class NodeState:
             assert self._recorded().get(str(mount.target)) == _mounted_hex(mount), (
                 f"a mount without its record: {mount.target}"
             )
-        for directory in self._children("published"):
-            if _has_marker(directory):
-                self._check_content(directory / "tree", self.models[directory.name])
+        for folder in self._children("published"):
+            if _has_marker(folder):
+                self._check_content(folder / "tree", self.models[folder.name])
         for state in self.inside(self.cache).glob("partial/*/*/state"):
             model = self.models[state.parents[1].name]
             for path, content in model.files.items():
@@ -86,15 +86,15 @@ class NodeState:
             if (path / "damaged").exists() and f"sha256:{path.name[:64]}" not in self.published()
         }
         assert trash == awaited, f"something is left in the trash: {trash - awaited}"
-        for directory in self._children("published"):
+        for folder in self._children("published"):
             try:
-                names = {path.name for path in directory.iterdir()}
+                names = {path.name for path in folder.iterdir()}
             except FileNotFoundError:
                 continue
-            assert "marker" in names, f"published without a marker: {directory}"
+            assert "marker" in names, f"published without a marker: {folder}"
             assert names - {"damaged"} == _PUBLISHED
-        for directory in self._children("partial"):
-            assert len(list(directory.iterdir())) == 1, f"orphans in {directory}"
+        for folder in self._children("partial"):
+            assert len(list(folder.iterdir())) == 1, f"orphans in {folder}"
         for where in ("ledger/refs", "ledger/digests"):
             torn = [p for p in self._children(where) if p.suffix != ".json"]
             assert torn == [], f"half written records: {torn}"
@@ -120,19 +120,19 @@ class NodeState:
         """
         missing = 0
         for name, model in self.models.items():
-            directory = self.inside(self.cache / "published" / name)
+            folder = self.inside(self.cache / "published" / name)
             if model.digest in unwanted:
                 continue
-            if not _has_marker(directory) or self._damaged(directory):
+            if not _has_marker(folder) or self._damaged(folder):
                 missing += model.size_bytes - self._checkpointed_bytes(name)
         return missing
 
     def damage(self, name: str) -> None:
-        """Add a directory to a published tree, which leaves all its files intact."""
+        """Add a folder to a published tree, which leaves all its files intact."""
         (self.inside(self.cache / "published" / name) / _UNLISTED).mkdir()
 
-    def _damaged(self, directory: Path) -> bool:
-        return (directory / _UNLISTED).exists()
+    def _damaged(self, folder: Path) -> bool:
+        return (folder / _UNLISTED).exists()
 
     def inside(self, path: Path) -> Path:
         """Return a path of the namespace as this process can open it."""
@@ -170,10 +170,10 @@ class NodeState:
         return [m for m in self.table.table() if m.target.is_relative_to(self.kubelet)]
 
     def _children(self, where: str) -> list[Path]:
-        directory = self.inside(self.cache / where)
-        if not directory.is_dir():
+        folder = self.inside(self.cache / where)
+        if not folder.is_dir():
             return []
-        return sorted(directory.iterdir())
+        return sorted(folder.iterdir())
 
     def _check_content(self, tree: Path, model: SoakModel) -> None:
         found = {str(p.relative_to(tree)): _content(p) for p in tree.rglob("*") if p.is_file()}
@@ -191,13 +191,13 @@ def _content(path: Path) -> bytes | None:
         return None
 
 
-def _has_marker(directory: Path) -> bool:
-    """Return whether a directory has the marker of its own digest."""
+def _has_marker(folder: Path) -> bool:
+    """Return whether a folder has the marker of its own digest."""
     try:
-        marker = json.loads((directory / "marker").read_bytes())
+        marker = json.loads((folder / "marker").read_bytes())
     except (OSError, ValueError):
         return False
-    return bool(marker["digest"] == f"sha256:{directory.name}")
+    return bool(marker["digest"] == f"sha256:{folder.name}")
 
 
 def _mounted_hex(mount: Mount) -> str:

@@ -49,7 +49,7 @@ def _noop(*_: Any, **__: Any) -> None:
 
 
 def _verified_before_synced(patch: Patch) -> None:
-    """Move a whole file to the verified ones, and leave its content to the page cache."""
+    """Mark a complete file as verified without syncing it."""
     patch.setattr(
         IncomingFile,
         "_sync",
@@ -60,7 +60,7 @@ def _verified_before_synced(patch: Patch) -> None:
 
 
 def _marker_not_synced(patch: Patch) -> None:
-    """Write the marker, and leave it to the page cache."""
+    """Write the marker without syncing it."""
     sync_file = KernelDisk.sync_file
 
     def synced(self: Any, path: Path) -> None:
@@ -71,7 +71,7 @@ def _marker_not_synced(patch: Patch) -> None:
 
 
 def _publication_not_synced(patch: Patch) -> None:
-    """Rename the tree to its place, and leave that name to the page cache."""
+    """Publish a tree without syncing the rename."""
     sync_directory = KernelDisk.sync_directory
 
     def synced(self: Any, path: Path) -> None:

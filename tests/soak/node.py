@@ -147,7 +147,7 @@ class SoakNode:
             self._allowed_bytes += model.size_bytes
 
     def mount_damaged(self, model: SoakModel, pod: str) -> None:
-        """Damage a tree and mount it. What its repair does not request may hide no other bytes."""
+        """Damage a tree and mount it. Allow only the extra bytes that its repair requests."""
         self._restart_if_killed()
         starts = self._starts
         allowed = self._allowed_bytes

@@ -1,7 +1,7 @@
 """Simulates a power cut: synced data survives, and the rest is kept, lost or torn at random.
 
 For each inode the journal holds what its last fsync made durable: a file's bytes and mode, or a
-directory's entries and mode. Later changes are decided for each inode independently:
+folder's entries and mode. Later changes are decided for each inode independently:
 
     name      the durable or the current one; a new name may be missing, a removed one may be back
     content   durable or current bytes, page by page, with zeros where neither reached the disk
@@ -31,9 +31,9 @@ Dentry = tuple[int, str]
 
 @dataclass(slots=True)
 class Inode:
-    """The current and the durable state of a file or directory; None where it has none.
+    """The current and the durable state of a file or folder; None where it has none.
 
-    A dentry is the inode of a directory and a name in it.
+    A dentry is the inode of a folder and a name in it.
     """
 
     directory: bool = False
@@ -191,7 +191,7 @@ def _empty(folder: Path) -> None:
 
 
 def _record_all(folder: Path, journal: Path) -> None:
-    """Record everything in a directory as durable."""
+    """Record everything in a folder as durable."""
     entries = {}
     for path in folder.iterdir():
         info = path.lstat()

@@ -1,7 +1,7 @@
 """Names the steps of a plugin process, and kills it at one of them.
 
 The calls that change the disk and the mounts are wrapped in this process. Each call below a watched
-directory is two steps, before and after it. A step is named by the call and a path pattern, such as
+folder is two steps, before and after it. A step is named by the call and a path pattern, such as
 `after rename published/H`, which is the same in every run. At the planned step the process sends
 itself SIGKILL.
 
@@ -65,9 +65,9 @@ class StepCounter:
     """Counts and traces the steps of this process, and kills it as planned.
 
     Args:
-        watched: the directories whose changes are steps.
+        watched: the folders whose changes are steps.
         trace: a file that gets a line for each step, written before the process ends there.
-        journal: a directory for what became durable, or None.
+        journal: a folder for what became durable, or None.
     """
 
     def __init__(
@@ -127,9 +127,9 @@ class StepCounter:
 
     def _kind(self, path: Path) -> str:
         """Return the pattern of a watched path, "" for any other."""
-        for directory in self._watched:
-            if path.is_relative_to(directory):
-                kind = str(path.relative_to(directory))
+        for folder in self._watched:
+            if path.is_relative_to(folder):
+                kind = str(path.relative_to(folder))
                 for pattern, word in _KINDS:
                     kind = pattern.sub(word, kind)
                 return kind
@@ -165,7 +165,7 @@ def record_durable(
     serial: int,
     replace: Callable[[Path, Path], None] = os.replace,
 ) -> None:
-    """Atomically record the durable state of a file or directory."""
+    """Atomically record the durable state of a file or folder."""
     mode, content = durable
     temporary = journal / "fresh"
     if isinstance(content, bytes):
@@ -176,11 +176,11 @@ def record_durable(
         replace(temporary, journal / f"d{inode}")
 
 
-def _path_of(first: Any, directory: int | None) -> Path:
-    """Return the path that a call is about: a name, a descriptor, or a name in a directory."""
+def _path_of(first: Any, folder: int | None) -> Path:
+    """Return the path that a call is about: a name, a descriptor, or a name in a folder."""
     if isinstance(first, int):
         return Path(f"/proc/self/fd/{first}").readlink()
     path = Path(os.fsdecode(first))
-    if directory is not None and not path.is_absolute():
-        path = Path(f"/proc/self/fd/{directory}").readlink() / path
+    if folder is not None and not path.is_absolute():
+        path = Path(f"/proc/self/fd/{folder}").readlink() / path
     return path

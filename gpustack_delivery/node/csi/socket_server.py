@@ -39,7 +39,7 @@ class SocketServer:
     more. So a thread checks the file, and binds a new socket when necessary.
 
     Args:
-        path: the socket; its directory is made with mode 0750, and a dead socket in its place is
+        path: the socket; its folder is made with mode 0750, and a dead socket in its place is
             removed.
         services: the implementation of each service.
     """
@@ -197,7 +197,7 @@ def _is_listening(path: Path) -> bool:
 
 
 def _prepare_path(path: Path) -> None:
-    """Make the socket's directory, and remove a stale socket."""
+    """Make the socket's folder, and remove a stale socket."""
     try:
         path.parent.mkdir(mode=0o750, parents=True, exist_ok=True)
         if not lexists(path):

@@ -153,7 +153,7 @@ class Checker:
         if judgement.file is not None:
             path, entry = judgement.file
             damage = f"{entry.path!r}: {damage}"
-            if path.is_relative_to(self._directory(marker) / "tree"):
+            if path.is_relative_to(self._folder(marker) / "tree"):
                 entry_in_tree = entry
         self._trees.discard_damaged(marker, damage, entry_in_tree)
         return False
@@ -163,7 +163,7 @@ class Checker:
 
     def _new_check(self, marker: Marker, *, keep: bool = False) -> TreeCheck:
         listing = partial(self.listings.get, marker.digest, keep=keep)
-        return TreeCheck(self._directory(marker), marker, listing, self._hashing)
+        return TreeCheck(self._folder(marker), marker, listing, self._hashing)
 
-    def _directory(self, marker: Marker) -> Path:
-        return self._root.directory_of(marker.digest)
+    def _folder(self, marker: Marker) -> Path:
+        return self._root.folder_of(marker.digest)

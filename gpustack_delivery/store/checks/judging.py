@@ -45,7 +45,7 @@ class Judgement:
     file: tuple[Path, ManifestEntry] | None = None
 
     @classmethod
-    def damaged(cls, reason: str) -> Judgement:
+    def of_damage(cls, reason: str) -> Judgement:
         """Return the result of a check that has found damage."""
         return cls(State.DAMAGED, reason)
 
@@ -70,5 +70,5 @@ def judge(check: Callable[[], Judgement]) -> Judgement:
         return Judgement(State.UNKNOWN, str(fault), errno_of(fault))
     except OSError as error:
         if is_absent(error):
-            return Judgement.damaged("a file or directory is missing")
+            return Judgement.of_damage("a file or directory is missing")
         return Judgement(State.UNKNOWN, str(error.strerror), errno_of(error))

@@ -37,7 +37,7 @@ class DiskMissing(HostFault):
 class RequiredMount:
     """The mount point on the node that the cache must be below.
 
-    A container keeps seeing the directory that it was started with, even if the node later mounts a
+    A container keeps seeing the folder that it was started with, even if the node later mounts a
     disk there. The node's current mounts are visible below `host_root`.
     """
 
@@ -49,7 +49,7 @@ class RequiredMount:
 
         Raises:
             DiskMissing: no filesystem is mounted there.
-            RestartNeeded: this process sees a different directory than the node does.
+            RestartNeeded: this process sees a different folder than the node does.
         """
         point = self.host_root / self.path.relative_to("/")
         try:
@@ -77,7 +77,7 @@ def _is_same(one: Path, other: Path) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """A directory's path within its filesystem, and that filesystem's ID and size."""
+    """A folder's path within its filesystem, and that filesystem's ID and size."""
 
     path: str
     filesystem: str

@@ -62,13 +62,13 @@ def lock_folder(folder: Path, clock: Clock, waiting: Callable[[], None] | None) 
         yield mode
 
 
-def _create(directory: int, clock: Clock, waiting: Callable[[], None] | None) -> int:
+def _create(folder: int, clock: Clock, waiting: Callable[[], None] | None) -> int:
     """Create the lock file once no live process holds it, and return its descriptor."""
-    holder = _Holder(directory, clock)
+    holder = _Holder(folder, clock)
     pause = threading.Condition()
     while True:
         with suppress(FileExistsError):
-            return os.open(LOCK, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o666, dir_fd=directory)
+            return os.open(LOCK, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o666, dir_fd=folder)
         if holder.remove_if_dead():
             continue
         if waiting is None:
@@ -81,8 +81,8 @@ def _create(directory: int, clock: Clock, waiting: Callable[[], None] | None) ->
 class _Holder:
     """A waiting process's observations of the lock file, from which it tells if the holder died."""
 
-    def __init__(self, directory: int, clock: Clock) -> None:
-        self._directory = directory
+    def __init__(self, folder: int, clock: Clock) -> None:
+        self._folder = folder
         self._clock = clock
         self._content = b""
         self._changed_at = clock.monotonic()
@@ -97,7 +97,7 @@ class _Holder:
         try:
             if not self._is_dead(descriptor) or not _is_first(descriptor):
                 return False
-            return _unlink(self._directory, descriptor)
+            return _unlink(self._folder, descriptor)
         except FileNotFoundError:
             return False
         finally:
@@ -105,8 +105,8 @@ class _Holder:
 
     def _open(self) -> int:
         with suppress(PermissionError):
-            return os.open(LOCK, os.O_RDWR | _FLAGS, dir_fd=self._directory)
-        return os.open(LOCK, os.O_RDONLY | _FLAGS, dir_fd=self._directory)
+            return os.open(LOCK, os.O_RDWR | _FLAGS, dir_fd=self._folder)
+        return os.open(LOCK, os.O_RDONLY | _FLAGS, dir_fd=self._folder)
 
     def _is_dead(self, descriptor: int) -> bool:
         content = b""
@@ -182,20 +182,20 @@ def _mount_of(descriptor: int) -> bytes:
     return secrets.token_hex().encode()
 
 
-def _release(directory: int, descriptor: int) -> None:
+def _release(folder: int, descriptor: int) -> None:
     with suppress(OSError):  # if this fails, the next `pull` removes the stale file
-        _unlink(directory, descriptor)
+        _unlink(folder, descriptor)
     with suppress(OSError):
         os.close(descriptor)
 
 
-def _unlink(directory: int, descriptor: int) -> bool:
+def _unlink(folder: int, descriptor: int) -> bool:
     """Remove the lock file and return True, unless its name now belongs to another file."""
     try:
         opened = os.fstat(descriptor)
     except OSError:  # on NFS, the handle of a deleted file is stale
         return False
-    if not os.path.samestat(opened, os.stat(LOCK, dir_fd=directory)):
+    if not os.path.samestat(opened, os.stat(LOCK, dir_fd=folder)):
         return False
-    os.unlink(LOCK, dir_fd=directory)
+    os.unlink(LOCK, dir_fd=folder)
     return True

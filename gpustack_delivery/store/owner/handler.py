@@ -9,7 +9,7 @@ from gpustack_delivery.errors import HostFault, NotReady, as_host_fault
 from gpustack_delivery.host.paths import exists
 from gpustack_delivery.ports import Mounts
 from gpustack_delivery.store.checks.comparing import compare_folder
-from gpustack_delivery.store.files import log_host_fault, shared_lock, subdirectories
+from gpustack_delivery.store.files import log_host_fault, shared_lock, subfolders
 from gpustack_delivery.store.layout import hex_of
 from gpustack_delivery.store.markers import SCRUB_RECORD, CopyId, read_listing, read_marker
 from gpustack_delivery.store.node_cache import NodeCache
@@ -54,7 +54,7 @@ class Handler:
         """Return a value that differs once anything has been published or removed."""
         root = self.cache.root
         folders = (root.published, root.partial, root.trash)
-        return self.cache.trees.markers(), [subdirectories(folder) for folder in folders]
+        return self.cache.trees.markers(), [subfolders(folder) for folder in folders]
 
     def _dispatch(self, request: Request) -> Reply:
         cache = self.cache
@@ -73,7 +73,7 @@ class Handler:
             case requests.ReportDamage(digest, copy, damage, wrong_files, discard):
                 cache.trees.report_damage(digest, copy, damage, wrong_files, discard=discard)
             case requests.ReportUnreadable(digest):
-                (cache.root.directory_of(digest) / SCRUB_RECORD).unlink(missing_ok=True)
+                (cache.root.folder_of(digest) / SCRUB_RECORD).unlink(missing_ok=True)
             case requests.RemoveTree(digest):
                 return Reply(verdicts=(self._remove_tree(digest),))
             case requests.RemovePartial(digest):
@@ -82,14 +82,14 @@ class Handler:
 
     def _publish(self, digest: str, replaces: CopyId | None) -> None:
         cache = self.cache
-        directory = self.cache.root.import_of(digest)
-        # If the command is killed now, this lock keeps the next import out of its directory.
+        folder = self.cache.root.import_of(digest)
+        # If the command is killed now, this lock keeps the next import out of its folder.
         with shared_lock(cache.root.imported):
-            marker = read_marker(directory, digest)
+            marker = read_marker(folder, digest)
             if marker:  # else this is a repeated request
                 if replaces:
                     cache.trees.report_damage(digest, replaces, "it cannot be read", discard=True)
-                cache.publish_import(directory, marker)
+                cache.publish_import(folder, marker)
         with log_host_fault("the trash was not emptied"):
             self._empty_trash()
 
@@ -104,10 +104,10 @@ class Handler:
         return mountable
 
     def _restore_permissions(self, digest: str) -> None:
-        directory = self.cache.root.directory_of(digest)
-        manifest = read_listing(directory, digest)
+        folder = self.cache.root.folder_of(digest)
+        manifest = read_listing(folder, digest)
         if manifest:
-            compare_folder(directory / "tree", manifest)
+            compare_folder(folder / "tree", manifest)
 
     def _remove_tree(self, digest: str) -> Verdict:
         pins = self.pins()
@@ -128,10 +128,10 @@ class Handler:
         if digest in mounted or digest in self._possibly_mounted():
             return kept("a Pod mounts it; `gpustack-delivery models -A --by node` names it")
         gone = cache.trees.remove(digest, in_use=cache.references.is_referenced)
-        if not gone and exists(cache.root.directory_of(digest)):
+        if not gone and exists(cache.root.folder_of(digest)):
             return kept("a Pod is about to mount it")
         self._empty_trash(unwanted=digest)
-        if any(path.name.startswith(hex_of(digest)) for path in subdirectories(cache.root.trash)):
+        if any(path.name.startswith(hex_of(digest)) for path in subfolders(cache.root.trash)):
             raise HostFault(
                 f"files of {digest} are still in {cache.root.trash}, because they are in use or "
                 "cannot be deleted: see the plugin's log"

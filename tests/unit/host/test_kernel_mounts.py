@@ -240,6 +240,5 @@ for way, shared in {"private": False, "shared": True, "slave": False}.items():
 
 @pytest.mark.needs("kernel-mounts")
 def test_shared_propagation_is_detected(tmp_path: Path) -> None:
-    """It works for a folder below the mount, and with a space in the path."""
     (tmp_path / "ku belet" / "pods").mkdir(parents=True)
     run_in_namespace(_SHARED, str(tmp_path))

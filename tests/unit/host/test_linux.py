@@ -27,7 +27,6 @@ def test_usage_counts_roots_reserve_as_used(tmp_path: Path) -> None:
 
 
 def test_device_matches_the_mount_table(tmp_path: Path) -> None:
-    """`device` uses the numbers and format of mountinfo."""
     assert ":" in KernelDisk().device(tmp_path)
     root = next(
         mount for mount in reversed(KernelMounts().table()) if mount.target == Path("/proc")
@@ -35,8 +34,8 @@ def test_device_matches_the_mount_table(tmp_path: Path) -> None:
     assert KernelDisk().device(Path("/proc")) == root.device
 
 
-def test_sync_takes_files_and_directories(tmp_path: Path) -> None:
-    """Files and directories are synced; a link in a file's place is refused, not followed."""
+def test_sync_takes_files_and_folders(tmp_path: Path) -> None:
+    """Files and folders are synced; a link in a file's place is refused, not followed."""
     file = tmp_path / "weights"
     file.write_bytes(b"1")
     link = tmp_path / "link"
@@ -69,7 +68,6 @@ def test_table_undoes_octal_escapes(tmp_path: Path) -> None:
 
 
 def test_table_that_cannot_be_read_is_a_host_fault(tmp_path: Path) -> None:
-    """A missing table is a fault of the host, not an empty table."""
     with pytest.raises(HostFault, match="mount table"):
         KernelMounts(tmp_path / "missing").table()
 

@@ -23,10 +23,9 @@ V1 = "memory.limit_in_bytes"
         (None, {"memory.max": "512"}, None),
     ],
 )
-def test_the_lowest_limit_counts(
+def test_the_memory_limit_is_the_lowest_of_the_cgroup_and_its_parents(
     tmp_path: Path, groups: str | None, files: dict[str, str], limit: int | None
 ) -> None:
-    """A parent's limit binds too, and a missing file is no limit."""
     written = {f"sys/fs/cgroup/{name}": text for name, text in files.items()}
     if groups:
         written["proc/self/cgroup"] = groups

@@ -1,4 +1,4 @@
-"""Questions about paths tell a missing file from an error, on every Python."""
+"""The helpers in `host.paths` tell a missing file from an I/O error, on every Python."""
 
 from __future__ import annotations
 
@@ -50,14 +50,12 @@ def fail(monkeypatch, call, path, code):
     ],
 )
 def test_each_kind_of_file_is_recognized(folder, name, true):
-    """A missing path gives False, whatever the caller would do after an error."""
     assert {ask for ask in QUESTIONS if ask(folder / name)} == true
     assert {ask for ask in QUESTIONS if ask(folder / name, if_unknown=True)} == true
 
 
 @pytest.mark.parametrize("ask", QUESTIONS)
-def test_an_error_is_raised_unless_the_caller_names_an_answer(tmp_path, ask):
-    """The name is too long for any filesystem."""
+def test_an_io_error_is_raised_unless_if_unknown_is_given(tmp_path, ask):
     path = tmp_path / ("x" * 5000)
     with pytest.raises(OSError, match="too long"):
         ask(path)
@@ -69,13 +67,11 @@ def test_an_error_is_raised_unless_the_caller_names_an_answer(tmp_path, ask):
     "pattern", ["*", "*.json", "[!.]*", "*/*.json", "*/deep/?.json", "sub/**/*.json", "no/*"]
 )
 def test_glob_finds_what_pathlib_finds(folder, pattern):
-    """That includes hidden files, and files behind a symlink."""
     assert glob(folder, pattern) == sorted(folder.glob(pattern))
 
 
 @pytest.mark.parametrize("pattern", ["sub/*.json", "**/c.json"])
 def test_glob_does_not_take_an_unreadable_folder_for_an_empty_one(folder, monkeypatch, pattern):
-    """Only a lack of permission can be skipped."""
     fail(monkeypatch, "scandir", folder / "sub", errno.EACCES)
     with pytest.raises(PermissionError):
         glob(folder, pattern)
@@ -86,7 +82,7 @@ def test_glob_does_not_take_an_unreadable_folder_for_an_empty_one(folder, monkey
 
 
 def test_a_parent_that_cannot_be_examined_is_left_alone(tmp_path, monkeypatch):
-    """If it counted as missing, it would get the mode of a new folder."""
+    """A parent folder that counted as missing would get the mode of a new folder."""
     private = tmp_path / "private"
     private.mkdir(0o700)
     with monkeypatch.context() as patch:

@@ -34,7 +34,6 @@ def test_repeated_signals_shut_down_once(number: signal.Signals) -> None:
 
 
 def test_on_timeout_runs_after_the_grace_period(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It does not run without a signal."""
     monkeypatch.setattr(adapter, "GRACE_SECONDS", 0.0)
     timed_out = threading.Event()
     with shutdown_signals() as shutdown:
@@ -47,7 +46,6 @@ def test_on_timeout_runs_after_the_grace_period(monkeypatch: pytest.MonkeyPatch)
 
 
 def test_new_threads_block_the_signals() -> None:
-    """They inherit the signal mask."""
     held: list[set[int]] = []
     with shutdown_signals():
         thread = threading.Thread(

@@ -1,4 +1,4 @@
-"""What our worker does where the contract leaves a choice, on the specification's worlds."""
+"""What our worker does where the contract leaves a choice."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ CONCURRENCY = "model-store-download-concurrency"
 
 @pytest.fixture
 def warming(implementation: Implementation) -> Iterator[PrefetchWorld]:
-    """Give a worker with a seeded concurrency, a node without a plugin, and a grant."""
+    """Yield a worker with a default concurrency of 5, a node without a plugin, and a binding."""
     seeds = {"GPUSTACK_MODEL_STORE_DOWNLOAD_CONCURRENCY": "5"}
     options = WorldOptions(worker=True, plugins=False, seeds=seeds)
     with InProcess(implementation).world(options) as world:
@@ -35,8 +35,7 @@ def spec(world: World, section: str, key: str) -> object:
     return world.node.store()["spec"][section].get(key)
 
 
-def test_other_settings_arrive_beside_an_invalid_one(warming):
-    """One bad value holds up no other, and without a stored value the seed applies again."""
+def test_an_invalid_setting_does_not_block_other_settings(warming):
     world = warming.world
     world.set_setting(CONCURRENCY, "6")
     world.set_setting(CONCURRENCY, "65")
@@ -47,8 +46,8 @@ def test_other_settings_arrive_beside_an_invalid_one(warming):
     world.expect("concurrency", partial(spec, world, "download", "concurrency"), 5)
 
 
-def test_a_bad_seed_is_named_by_its_variable_and_not_quoted(implementation):
-    """Its value may hold a password."""
+def test_an_invalid_environment_variable_is_logged_without_its_value(implementation):
+    """The value may hold a password."""
     seeds = {"GPUSTACK_MODEL_ARTIFACT_HTTPS_PROXY": "http://user:word@proxy.example"}
     options = WorldOptions(nodes=(), worker=True, seeds=seeds)
     with pytest.raises(ProgramExited) as end, InProcess(implementation).world(options):
@@ -57,8 +56,7 @@ def test_a_bad_seed_is_named_by_its_variable_and_not_quoted(implementation):
     assert "user:word" not in end.value.log
 
 
-def test_refusals_come_at_once_and_name_their_field(warming):
-    """So do those that the contract does not ask for: of a store's watermarks, of a blank image."""
+def test_invalid_objects_are_refused_with_the_name_of_the_field(warming):
     world = warming.world
     hub = {"huggingFace": {"repository": "acme/tiny"}}
     claim = {"persistentVolumeClaim": {"claimName": "weights"}}
@@ -85,8 +83,7 @@ def test_refusals_come_at_once_and_name_their_field(warming):
     assert code == 422
 
 
-def test_waiting_pods_follow_the_image_and_go_with_the_artifact(warming):
-    """A corrected image reaches Pods that exist; a deleted artifact shows in three conditions."""
+def test_warm_up_pods_get_a_changed_image_and_are_deleted_with_the_artifact(warming):
     world = warming.world
     wanted = "registry.example/busybox:1.36"
     artifact = world.artifact()
@@ -104,8 +101,7 @@ def test_waiting_pods_follow_the_image_and_go_with_the_artifact(warming):
     world.expect("images", images, [])
 
 
-def test_a_changed_prefetch_warms_a_lapsed_copy_again(warming):
-    """Its owner has asked anew."""
+def test_changing_a_prefetch_downloads_an_expired_copy_again(warming):
     artifact = warming.world.artifact()
     warming.prefetch(artifact, retention={"ttlAfterLastUse": "48h"})
     warming.report("node-a", warming.entry(artifact, unused_hours=90))

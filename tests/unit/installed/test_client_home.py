@@ -1,4 +1,4 @@
-"""A model at the Hugging Face client's home, from the chart's defaults to the Pod's Event."""
+"""Warnings for a Pod that mounts a model over the Hugging Face client's home folder."""
 
 from __future__ import annotations
 
@@ -64,10 +64,10 @@ def advice(installation: Installation, pod: Json) -> list[str]:
         (CLAIM, {"labels": {"worker.gpustack.ai/prefer-warm-nodes": "false"}}),
     ],
 )
-def test_only_the_pod_that_fails_is_told(
+def test_only_a_pod_that_fails_gets_the_warning_event(
     installation: Installation, source: Json, metadata: Json
 ) -> None:
-    """The other has the same spec, but its image may set HF_HUB_CACHE."""
+    """A Pod with the same spec can work, because its image may set HF_HUB_CACHE."""
     works, fails = (create(installation, source, metadata) for _ in range(2))
     assert fails["metadata"]["labels"] == metadata.get("labels", {}) | {LABEL: "true"}
     report(installation, works, {"running": {}})
@@ -79,8 +79,7 @@ def test_only_the_pod_that_fails_is_told(
     assert advice(installation, works) == []
 
 
-def test_the_author_is_warned_once() -> None:
-    """The second webhook sees the first one's label."""
+def test_only_the_first_of_two_webhooks_warns() -> None:
     webhooks = WebhookClient(EmulatedKube(), SteppedClock())
     for labels, count in (({}, 1), ({LABEL: "true"}, 0)):
         pod = body(INLINE, {"labels": labels})
@@ -89,8 +88,8 @@ def test_the_author_is_warned_once() -> None:
         assert len(response.get("warnings", ())) == count
 
 
-def test_a_real_claim_is_left_alone(installation: Installation) -> None:
-    """It is writable, even if its name could mean an artifact."""
+def test_a_pod_with_an_existing_claim_gets_no_label(installation: Installation) -> None:
+    """A real claim is writable, even if its name could mean an artifact."""
     metadata = {"name": "model-artifact.real", "namespace": "team-a"}
     spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
     claim = {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata}

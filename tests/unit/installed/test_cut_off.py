@@ -261,7 +261,9 @@ def test_an_upgrade_changes_no_status(warm: WarmNode, capsys: Capture) -> None:
     assert not client.get(API, "NodeModelStore", "node-a")["metadata"].get("annotations")
 
 
-def test_a_plugin_is_gone_for_good(warm: WarmNode, capsys: Capture) -> None:
+def test_a_node_without_a_ready_plugin_stops_counting_as_ready(
+    warm: WarmNode, capsys: Capture
+) -> None:
     """Neither a new leader nor a new Pod that never gets ready renews the grace period."""
     env = warm.env
     warm.delete_plugin()
@@ -275,8 +277,9 @@ def test_a_plugin_is_gone_for_good(warm: WarmNode, capsys: Capture) -> None:
     assert warm.counted_by(capsys) == set()
 
 
-def test_a_node_is_down(warm: WarmNode, capsys: Capture) -> None:
-    """Nothing counts it until it is back, not even a new leader."""
+def test_a_node_that_is_down_does_not_count_as_ready_until_it_is_back(
+    warm: WarmNode, capsys: Capture
+) -> None:
     env = warm.env
     warm.node.stop_kubelet()
     env.clock.advance(240)
@@ -292,7 +295,7 @@ def test_a_node_is_down(warm: WarmNode, capsys: Capture) -> None:
 
 
 def test_a_restarting_plugin_changes_no_status(warm: WarmNode) -> None:
-    """Otherwise a rollout would rewrite each artifact, which every plugin watches, per node."""
+    """Every plugin watches the artifacts, so a rollout must not rewrite them for each node."""
     client = warm.env.cluster.client
     before = client.list(API, "ModelArtifact"), client.list(API, "ModelPrefetch")
     for ready in (False, True, False, True):
@@ -301,8 +304,7 @@ def test_a_restarting_plugin_changes_no_status(warm: WarmNode) -> None:
     assert (client.list(API, "ModelArtifact"), client.list(API, "ModelPrefetch")) == before
 
 
-def test_a_quiet_node_stays_ready_for_a_request_a_minute(warm: WarmNode) -> None:
-    """Its watches get no events, and not even bookmarks. No request reads its list of models."""
+def test_an_idle_plugin_stays_ready_with_about_one_api_request_a_minute(warm: WarmNode) -> None:
     faults = warm.env.cluster.faults
     faults.silence_watches("modelartifacts")
     reads = faults.add(Delay(0), user=ACCOUNT, verb="get", name="node-a")
@@ -323,10 +325,9 @@ def test_a_quiet_node_stays_ready_for_a_request_a_minute(warm: WarmNode) -> None
     ],
     ids=["no watch opens", "throttled", "status writes are lost", "the status webhook fails"],
 )
-def test_only_one_kind_of_request_fails(
+def test_a_working_heartbeat_does_not_hide_failing_watches_or_status_writes(
     warm: WarmNode, effect: Effect, selection: dict[str, str], *, ready: bool
 ) -> None:
-    """The heartbeat's success does not hide that."""
     env = warm.env
     env.cluster.faults.add(effect, user=ACCOUNT, **selection)
     env.cluster.faults.drop_watches("modelartifacts")
@@ -346,8 +347,9 @@ def doctor_on(env: Installation, node: Node, capsys: Capture) -> dict[str, str]:
         return run_doctor(env.cluster, capsys, *flags, *paths)
 
 
-def test_doctor_on_a_node_that_is_cut_off(warm: WarmNode, capsys: Capture) -> None:
-    """It has one finding, with a remedy that works for a Pod."""
+def test_doctor_reports_that_its_node_is_cut_off_and_gives_a_remedy(
+    warm: WarmNode, capsys: Capture
+) -> None:
     for fault, remedy in ("401", "delete the plugin's Pod"), ("503", "NetworkPolicies"):
         warm.live(0, fault)
         (found,) = doctor_on(warm.env, warm.node, capsys).values()
@@ -356,7 +358,6 @@ def test_doctor_on_a_node_that_is_cut_off(warm: WarmNode, capsys: Capture) -> No
 
 
 def test_doctor_names_a_closed_peer_port(capsys: Capture) -> None:
-    """It does so on the node and for the cluster, but only while the peer should be answering."""
     with refusing_address() as reserved, ExitStack() as stack:
         port = int(reserved.rpartition(":")[2])
         env = stack.enter_context(installed({"modelManager": {"port": port}}))

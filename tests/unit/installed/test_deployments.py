@@ -4,8 +4,7 @@ from emulator.contracts import DeleteOptions
 from tests.unit.installed.installation import API, installed
 
 
-def test_pods_follow_their_deployment():
-    """There are none before the artifact resolves, then one per replica; a lost one is replaced."""
+def test_a_deployment_keeps_one_pod_per_replica_once_its_artifact_resolves():
     template = {"spec": {"containers": [{"name": "main", "image": "x"}]}}
     role = {"name": "serve", "replicas": 3, "template": template}
     spec = {"model": {"artifactRef": {"name": "model"}}, "roles": [role]}

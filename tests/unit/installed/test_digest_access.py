@@ -44,7 +44,7 @@ def installation() -> Iterator[Installation]:
 
 
 def expect(installation: Installation, namespace: str, source: Json) -> None:
-    """Have an artifact without a Secret resolve to the digest of team-a's."""
+    """Create an artifact without a Secret that expects the digest of team-a's private model."""
     spec = {"source": source, "expectedDigest": installation.resolved("own", "team-a")}
     create(installation, "ModelArtifact", "named", namespace, spec=spec)
 
@@ -56,7 +56,7 @@ def expect(installation: Installation, namespace: str, source: Json) -> None:
 
 
 def refused_pod(installation: Installation, node: str) -> Json:
-    """Return a Pod of team-b once it has been told why it gets nothing."""
+    """Create a Pod of team-b, and return it once an Event says that its mount is refused."""
     client = installation.cluster.client
     found = client.get(API, "ModelArtifact", "named", namespace="team-b")
     mount = {"name": "model", "mountPath": "/model"}
@@ -83,8 +83,7 @@ def refused_pod(installation: Installation, node: str) -> Json:
     return pod
 
 
-def test_an_outage_opens_no_private_model(installation: Installation) -> None:
-    """The node with the tree refuses, and so does a cold one, until the Setting trusts digests."""
+def test_a_hub_outage_gives_no_other_namespace_a_private_model(installation: Installation) -> None:
     installation.hub.stop()
     expect(installation, "team-b", HUGGING_FACE)
     pods = [refused_pod(installation, node) for node in ("node-a", "node-b")]
@@ -92,8 +91,9 @@ def test_an_outage_opens_no_private_model(installation: Installation) -> None:
     assert [installation.files(pod) for pod in pods] == [FILES, FILES]
 
 
-def test_an_unreachable_hub_opens_no_private_model(installation: Installation) -> None:
-    """Its own namespace takes it from a peer by digest alone, and that copy is as private."""
+def test_a_private_model_stays_private_when_a_peer_copies_it_by_digest(
+    installation: Installation,
+) -> None:
     for namespace in ("team-a", "team-b"):
         expect(installation, namespace, MODEL_SCOPE)
     refused_pod(installation, "node-a")

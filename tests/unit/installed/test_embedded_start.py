@@ -14,9 +14,7 @@ from gpustack_delivery.peers.options import OFF
 from tests.unit.origin import Origin
 
 
-def test_a_long_poll_outlasts_a_manual_clock_that_stands_still():
-    """The peer answers later than a plugin on the machine's clock would wait."""
-
+def test_a_long_poll_to_a_peer_does_not_time_out_under_a_manual_clock():
     def answer_late(_, wire):
         threading.Event().wait(OFF.progress_seconds + 0.5)
         wire.respond(200, b'{"readable_bytes": 7}')

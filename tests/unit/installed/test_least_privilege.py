@@ -1,4 +1,4 @@
-"""chart/values-least-privilege.yaml delivers models, with the rights that the manual lists."""
+"""chart/values-least-privilege.yaml delivers models with the permissions in the manual."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from tests.unit.installed.installation import API, FILES, NAMESPACE, installed
 RBAC = "rbac.authorization.k8s.io"
 
 
-def test_the_rights_beyond_our_own_kinds_and_namespace():
-    """A new one must be added to the security page."""
+def test_the_cluster_wide_permissions_are_exactly_the_expected_ones():
+    """A new permission must also be added to the security page."""
     roles = [one for one in ours(LEAST_PRIVILEGE).values() if one["kind"] == "ClusterRole"]
     reading = {"get": "read", "list": "read", "watch": "read"}
     granted = {
@@ -33,7 +33,6 @@ def test_the_rights_beyond_our_own_kinds_and_namespace():
 
 
 def test_a_public_model_mounts_and_a_private_one_once_its_secret_is_granted(capsys):
-    """The worker cannot watch that Secret, and still notices its Role and its creation."""
     with installed(LEAST_PRIVILEGE) as one:
         client = one.cluster.client
 

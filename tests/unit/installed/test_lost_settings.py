@@ -1,4 +1,4 @@
-"""A protection does not end because its Secret or key has vanished."""
+"""A security Setting stays in force when its Secret or its key is deleted."""
 
 from tests.signing import policy
 from tests.unit.installed.installation import API, NAMESPACE, installed
@@ -8,7 +8,7 @@ RELEASE = "gpustack-delivery"
 SECRET = ("v1", "Secret", "gpustack-settings")
 
 
-def test_a_policy_outlives_its_secret_and_the_worker_until_it_is_taken_back():
+def test_a_signature_policy_survives_the_loss_of_its_secret_and_a_restart():
     """The unsigned model stays refused and the loss is reported; a blank policy admits it."""
     with installed(settings={POLICY: policy()}) as run:
         client = run.cluster.client
@@ -39,8 +39,8 @@ def test_a_policy_outlives_its_secret_and_the_worker_until_it_is_taken_back():
         assert POLICY in reported()["SettingEnded"]
 
 
-def test_the_copy_is_written_again_at_once_when_its_object_is_replaced():
-    """`helm upgrade --force` does that, and then stops the leader. The clock stands still."""
+def test_the_backup_of_the_settings_is_rewritten_when_its_object_is_replaced():
+    """`helm upgrade --force` replaces the object, and then stops the leader."""
     with installed(settings={POLICY: policy()}) as run:
         client = run.cluster.client
         holder = ("admissionregistration.k8s.io/v1", "ValidatingWebhookConfiguration", RELEASE)

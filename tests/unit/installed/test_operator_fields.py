@@ -61,7 +61,7 @@ def kubectl(installation, tmp_path_factory):
     ids=" ".join,
 )
 @pytest.mark.parametrize("name", LATER)
-def test_a_new_object_is_refused(kubectl, name, how, version):
+def test_a_new_object_with_an_unsupported_field_is_refused(kubectl, name, how, version):
     kind, spec, advice = LATER[name]
     done = kubectl.run(*how, "-f", "-", sent=body(kind, name, spec, version))
     assert done.returncode == 1
@@ -69,7 +69,7 @@ def test_a_new_object_is_refused(kubectl, name, how, version):
 
 
 @pytest.mark.parametrize("name", LATER)
-def test_a_field_cannot_be_added_later(installation, name):
+def test_an_unsupported_field_cannot_be_added_later(installation, name):
     kind, spec, advice = LATER[name]
     client = installation.cluster.client
     plain_spec = PREFETCH if kind == "ModelPrefetch" else BINDING

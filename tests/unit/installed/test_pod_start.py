@@ -9,7 +9,7 @@ from tests.unit.installed.installation import FILES, Installation, installed
 
 
 def start(installation: Installation, node: str) -> None:
-    """Create a Pod, named after its node, that asks for the artifact `tiny` and a pull Pod."""
+    """Create a Pod that mounts the artifact `tiny`, and has its image pulled while it waits."""
     csi = {"driver": DRIVER_NAME, "readOnly": True, "volumeAttributes": {"artifactName": "tiny"}}
     mount = {"name": "model", "mountPath": "/model"}
     spec = {
@@ -34,8 +34,7 @@ def told(installation: Installation, pod: str, reason: str) -> str:
     return message()
 
 
-def test_the_events_name_the_hub_and_then_the_peer() -> None:
-    """The first Pod comes before its artifact, and has its image pulled meanwhile."""
+def test_events_say_whether_a_model_came_from_the_hub_or_from_a_peer() -> None:
     with installed({"modelManager": {"port": free_port()}}) as installation:
         cluster = installation.cluster
         for name in ("node-a", "node-b"):

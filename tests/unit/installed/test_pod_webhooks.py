@@ -67,8 +67,7 @@ def installation():
 
 
 @pytest.mark.parametrize(("prefix", "layout"), PREFIXES.items())
-def test_a_claim_name_becomes_the_volume(installation, prefix, layout):
-    """It is read-only and has the Secret, even while the artifact is unresolved."""
+def test_a_claim_that_names_an_artifact_is_replaced_by_a_csi_volume(installation, prefix, layout):
     name = f"private{len(layout)}.v1"
     source = {"repository": "acme/tiny", "secretRef": {"name": "absent"}}
     artifact(installation, name, {"huggingFace": source})
@@ -86,15 +85,15 @@ def test_a_claim_name_becomes_the_volume(installation, prefix, layout):
     }
 
 
-def test_a_claim_name_that_no_container_mounts(installation):
-    """KServe's scheduler has one. It must be schedulable, and gains nothing from a warm node."""
+def test_a_pod_whose_containers_do_not_mount_the_claim_gets_no_node_preference(installation):
+    """KServe's scheduler is such a Pod. It must be schedulable, and needs no cached model."""
     body = pod(claim("model-artifact.tiny"), containers=[{"name": "main", "image": "x"}])
     spec = stored(installation, body)
     assert "csi" in spec["volumes"][1]
     assert "affinity" not in spec
 
 
-def test_a_real_claim_wins_until_it_is_deleted(installation):
+def test_an_existing_claim_is_not_replaced_unless_it_is_terminating(installation):
     """A terminating claim would keep a new Pod pending forever."""
     client = installation.cluster.client
     name = "model-artifact-hf.tiny"
@@ -122,8 +121,7 @@ def test_a_pod_that_could_never_start_is_refused(installation):
 
 
 @pytest.mark.parametrize("source", [INLINE, claim("model-artifact.tiny")])
-def test_the_preference_keeps_what_the_pod_asks_for(installation, source):
-    """Our term follows the Pod's own."""
+def test_the_node_preference_is_appended_to_the_pods_own_affinity(installation, source):
     own = term(["elsewhere"]) | {"weight": 100}
     required = {"nodeSelectorTerms": [own["preference"]]}
     kept = {"requiredDuringSchedulingIgnoredDuringExecution": required}
@@ -133,8 +131,8 @@ def test_the_preference_keeps_what_the_pod_asks_for(installation, source):
     }
 
 
-def test_pods_without_a_preference(installation):
-    """Those that decline, are placed otherwise, or know only another namespace's digest."""
+def test_some_pods_get_no_node_preference(installation):
+    """A Pod gets none if it declines, is placed otherwise, or names another namespace's digest."""
     attributes = {"artifactName": "tiny", "manifestDigest": installation.resolved("tiny", "team-a")}
     for body in (
         pod(INLINE, metadata={"labels": {PREFER_LABEL: "false"}}),
@@ -166,8 +164,6 @@ def test_beside_karpenter_only_pods_that_ask_get_the_preference(installation):
 
 
 def test_a_bare_pod_can_be_applied_twice(installation):
-    """It gets the preference unless its manifest sets the list that would hold our term."""
-
     def bare(name, metadata=(), **spec):
         body = pod(INLINE, metadata=metadata, schedulerName="none", **spec)
         body["metadata"]["name"] = body["metadata"].pop("generateName") + name
@@ -184,16 +180,13 @@ def test_a_bare_pod_can_be_applied_twice(installation):
 
 @pytest.mark.parametrize("namespace", ["kube-system", "kube-node-lease"])
 def test_system_namespaces_are_skipped(installation, namespace):
-    """Elsewhere, this Pod would be refused for naming no artifact."""
     client = installation.cluster.client
     client.apply({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": namespace}})
     source = claim("model-artifact.absent")
     assert stored(installation, pod(source, namespace))["volumes"][1] == {"name": "model", **source}
 
 
-def test_a_failed_lookup_refuses_only_claim_names(installation, monkeypatch):
-    """A preference never costs a Pod its creation, and a claim's name never stays."""
-
+def test_a_failed_lookup_refuses_only_pods_whose_claim_names_an_artifact(installation, monkeypatch):
     def fail(*_, **__):
         raise Unreachable("down")
 
@@ -202,8 +195,9 @@ def test_a_failed_lookup_refuses_only_claim_names(installation, monkeypatch):
     assert "down" in installation.refused(pod(claim("model-artifact.tiny"))).message
 
 
-def test_without_a_worker_only_claim_names_are_refused(installation, monkeypatch):
-    """No other Pod depends on the webhooks."""
+def test_without_a_worker_only_pods_whose_claim_names_an_artifact_are_refused(
+    installation, monkeypatch
+):
     routes = installation.cluster.webhooks.routes
     monkeypatch.delitem(routes, (NAMESPACE, "gpustack-delivery-worker"))
     for source in (

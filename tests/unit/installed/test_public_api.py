@@ -113,7 +113,6 @@ def test_kubectl_explains_the_public_kinds(kubectl: Kubectl) -> None:
 
 @pytest.mark.needs("kubectl")
 def test_kubectl_applies_and_patches_without_a_warning(kubectl: Kubectl) -> None:
-    """Both kinds of apply create and change; patches change; a dry run changes nothing."""
     for flags in ([], ["--server-side"]):
         name = "applied" + "-".join(flags)
         apply = ["apply", *flags, "-f", "-"]
@@ -129,7 +128,6 @@ def test_kubectl_applies_and_patches_without_a_warning(kubectl: Kubectl) -> None
 
 @pytest.mark.needs("kubectl")
 def test_kubectl_delete_names_the_pods_that_mount(kubectl: Kubectl) -> None:
-    """The deletion succeeds with a warning."""
     kubectl("apply", "-f", "-", sent=artifact("used"))
     csi = {
         "driver": "model.csi.gpustack.ai",
@@ -166,8 +164,10 @@ def test_kubectl_validates_what_it_applies(kubectl: Kubectl) -> None:
 
 
 @pytest.mark.needs("kubectl")
-def test_a_missing_ca_bundle_is_taken_with_a_warning(kubectl: Kubectl) -> None:
-    """It is no error, since the same sync may bring the ConfigMap next."""
+def test_a_setting_that_names_a_missing_ca_bundle_is_accepted_with_a_warning(
+    kubectl: Kubectl,
+) -> None:
+    """A deployment tool may create the ConfigMap right after the Setting."""
     metadata = SETTING["metadata"] | {"name": "model-artifact-ca-bundle"}
     setting = {**SETTING, "metadata": metadata, "spec": {"value": "nosuch"}}
     done = kubectl.run("apply", "--server-side", "--dry-run=server", "-f", "-", sent=setting)
@@ -177,7 +177,6 @@ def test_a_missing_ca_bundle_is_taken_with_a_warning(kubectl: Kubectl) -> None:
 
 @pytest.mark.needs("kubectl")
 def test_kubectl_applies_and_patches_a_setting(kubectl: Kubectl) -> None:
-    """Server-side apply and a merge patch set the value without a warning."""
     kubectl("apply", "--server-side", "-f", "-", sent={**SETTING, "spec": {"value": "86"}})
     named = ["setting", SETTING["metadata"]["name"], "-n", NAMESPACE]
     shown = ["get", *named, "-o", "jsonpath={.spec.value}/{.status.value}"]
@@ -244,7 +243,7 @@ def test_headers_without_the_front_proxys_certificate_are_refused(
 
 
 def test_a_user_may_be_in_thousands_of_groups(installation: Installation) -> None:
-    """The aggregator sends a field for each; without its certificate heads stay small."""
+    """The aggregator sends one header per group. Other clients keep the small limit on headers."""
     groups = [("X-Remote-Group", f"CN=team-{n},OU=groups,DC=example,DC=com") for n in range(3000)]
     fields = [*groups, *ADMIN.items()]
     assert (
@@ -254,7 +253,7 @@ def test_a_user_may_be_in_thousands_of_groups(installation: Installation) -> Non
 
 
 def test_webhook_callers_are_not_asked_for_a_certificate(installation: Installation) -> None:
-    """An API server may show webhooks one of another CA, on the port that the API shares."""
+    """The API server may present a certificate of another CA to webhooks on the shared port."""
     routes = installation.cluster.webhooks.routes
     assert routes[NAMESPACE, WORKER] == routes[NAMESPACE, "gpustack-delivery-public-api"]
     name = f"{WORKER}.{NAMESPACE}.svc"
@@ -346,7 +345,6 @@ def test_settings_follow_the_api_conventions(installation: Installation) -> None
 
 
 def test_a_watch_of_settings_ends_after_timeout_seconds(installation: Installation) -> None:
-    """Clients that pass it wait for the server to close the response."""
     admin = UserClient(installation.cluster.kubeconfig(), "", {})
     path = f"/apis/gpustack.ai/v1/namespaces/{NAMESPACE}/settings?watch=1&timeoutSeconds=1"
     selector = "&fieldSelector=metadata.name%3Dmodel-store-peer-sync"
@@ -358,7 +356,6 @@ def test_a_watch_of_settings_ends_after_timeout_seconds(installation: Installati
 
 @pytest.mark.needs("kubectl")
 def test_a_setting_can_be_applied_twice(kubectl: Kubectl) -> None:
-    """The second patch has only kubectl's own annotation. Others are refused, not dropped."""
     for _ in range(2):
         done = kubectl.run("apply", "-f", "-", sent={**SETTING, "spec": {"value": "83"}})
         assert done.returncode == 0, done.stderr

@@ -9,8 +9,9 @@ from tests.unit.installed.installation import API, FILES, installed
 
 
 @pytest.mark.parametrize("same_files", [True, False])
-def test_an_artifact_carries_on_if_its_branch_has_the_same_files(*, same_files: bool) -> None:
-    """It moves to the new commit. Other files revoke it, and it keeps its commit and digest."""
+def test_an_artifact_moves_to_the_new_commit_only_if_the_files_are_the_same(
+    *, same_files: bool
+) -> None:
     with installed(settings={REVALIDATE_INTERVAL.name: "2m"}) as installation:
         hub = installation.hub
         cluster = installation.cluster

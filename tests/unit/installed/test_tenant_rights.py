@@ -1,4 +1,4 @@
-"""Each row of the security page's table of rights, tried by a user who holds that right alone."""
+"""Tests each row of the security page's table, as a user who has only that permission."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ ROWS = []
 
 
 def row(right):
-    """Mark a test as that of a row."""
+    """Register a test as covering one row of the security page's table."""
     ROWS.append(right)
     return lambda test: test
 
@@ -82,7 +82,7 @@ class Team:
         self.installation.until(lambda: self.key("lake-dev") and self.key("lake-prod"), "keys")
 
     def answer(self, seen, wire):
-        """Play a bucket that is down, and token services whose keys are named after the account."""
+        """Answer as an unavailable bucket, or as a token service that names keys after accounts."""
         if seen.method != "POST":
             self.logins.append(seen.headers.get("authorization"))
             return wire.respond(503)
@@ -114,7 +114,7 @@ class Team:
 
 @pytest.fixture(scope="module")
 def team():
-    """Give one installation for all rows."""
+    """Yield the installation that all tests of this module share."""
     with installed() as installation:
         made = Team(installation)
         with Origin(made.answer) as server:
@@ -124,7 +124,6 @@ def team():
 
 @row("create ModelArtifacts")
 def test_an_artifact_sends_only_a_secret_that_names_its_server(team):
-    """Its creator cannot read either Secret."""
     user = team.user("ann", rule("worker.gpustack.ai", "modelartifacts", "create"))
     for name, notes in (("webhook", {}), ("meant", {SEND_TO: "lake"})):
         create(team.admin, "v1", "Secret", name, notes, data=secret_data({"token": name}))
@@ -136,8 +135,7 @@ def test_an_artifact_sends_only_a_secret_that_names_its_server(team):
 
 
 @row("create Secrets")
-def test_a_new_secret_causes_no_token(team):
-    """Not even one that would only go to a token service."""
+def test_creating_a_secret_does_not_get_a_service_account_token_issued(team):
     user = team.user("bob", rule("", "secrets", "create"))
     create(user, "v1", "Secret", "mine", request("prod", "other"))
     team.wait_for_event("mine", "no Role in this namespace pairs it")
@@ -146,8 +144,7 @@ def test_a_new_secret_causes_no_token(team):
 
 
 @row("read one Secret")
-def test_a_secret_has_the_keys_of_its_own_account(team):
-    """The other account's are in another Secret."""
+def test_a_secret_gets_the_keys_of_only_its_own_service_account(team):
     user = team.user("cy", rule("", "secrets", "get", "lake-dev"))
     assert team.key("lake-dev", user) == "dev"
     with pytest.raises(ApiError, match="forbidden"):
@@ -156,7 +153,6 @@ def test_a_secret_has_the_keys_of_its_own_account(team):
 
 @row("write one Secret")
 def test_a_secrets_writer_gets_no_other_accounts_keys(team):
-    """Another endpoint gets a token that only it accepts."""
     user = team.user("dee", rule("", "secrets", "get patch", "lake-dev"))
 
     def ask_for(notes):
@@ -172,8 +168,7 @@ def test_a_secrets_writer_gets_no_other_accounts_keys(team):
 
 
 @row("create Pods, ModelDeployments or Instances")
-def test_a_pod_mounts_the_artifacts_of_its_own_namespace(team):
-    """Another namespace's is refused although the node has that very model."""
+def test_a_pod_mounts_only_the_artifacts_of_its_own_namespace(team):
     one = team.installation
     user = team.user("eve", rule("", "pods", "create"))
     one.embedded.start_plugin(one.cluster.add_node("node-a"))
@@ -199,7 +194,6 @@ def test_a_pod_mounts_the_artifacts_of_its_own_namespace(team):
 
 @row("create ModelPrefetches")
 def test_a_prefetch_needs_a_binding(team):
-    """Only an administrator creates one."""
     user = team.user("fay", rule("worker.gpustack.ai", "modelprefetches", "create"))
     team.installation.artifact("wanted", "team-a")
     spec = {"artifactRef": {"name": "wanted"}, "bindingRef": {"name": "absent"}}
@@ -209,7 +203,7 @@ def test_a_prefetch_needs_a_binding(team):
 
 @row("write Roles and RoleBindings")
 def test_a_role_pairs_an_account_of_its_own_namespace(team):
-    """The emulator does not check that its writer holds the rights in it; Kubernetes does."""
+    """Unlike Kubernetes, the emulator does not check that a Role's author has its permissions."""
     user = team.user("gus", rule(RBAC, "roles rolebindings", "create"))
     create(team.admin, "v1", "ServiceAccount", "builder", namespace="team-b")
     for account in ("dev", "builder"):
@@ -221,7 +215,6 @@ def test_a_role_pairs_an_account_of_its_own_namespace(team):
 
 
 @pytest.mark.manual
-def test_every_row_has_a_test():
-    """A new row needs one."""
+def test_every_row_of_the_permissions_table_has_a_test():
     table = (ROOT / "docs/security.md").read_text().partition("### What each permission allows")[2]
     assert re.findall(r"^\| (.+?) \|", table.partition("\n#")[0], re.MULTILINE)[2:] == ROWS

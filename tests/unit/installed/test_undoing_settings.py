@@ -1,4 +1,4 @@
-"""A bad Setting can be undone, and every change of a kept one has an Event."""
+"""A wrong Setting can be undone, and Events report the loss and the return of a Setting."""
 
 import json
 import shlex
@@ -49,7 +49,6 @@ def findings(run, capsys):
 
 
 def test_reverting_an_invalid_policy_restores_service(capsys):
-    """Nothing of it is kept, and its end is reported."""
     with installed() as run:
         run.artifact("m", "team-a")
         run.resolved("m", "team-a")
@@ -62,8 +61,7 @@ def test_reverting_an_invalid_policy_restores_service(capsys):
 
 
 @pytest.mark.parametrize("public_api", [True, False])
-def test_doctor_offers_to_end_a_mistyped_endpoint(capsys, public_api):
-    """No command stores it again, nor another bad value that went with the Secret."""
+def test_doctor_offers_to_reset_a_mistyped_endpoint(capsys, public_api):
     with installed({"publicApi": {"enabled": public_api}}) as run, refusing_address() as typo:
         bad = {BANDWIDTH: "100", "model-artifact-ca-bundle": "nosuch"}
         store(run, {ENDPOINT: f"http://{typo}"})
@@ -86,7 +84,7 @@ def test_doctor_offers_to_end_a_mistyped_endpoint(capsys, public_api):
 
 
 def test_doctor_does_not_store_an_address_whose_key_was_removed(capsys):
-    """Nothing shows yet whether it is a typo, so both ways are described and neither is chosen."""
+    """Doctor cannot tell whether the address was a typo, so it describes both remedies."""
     with installed() as run:
         remove(run, ENDPOINT)
         (finding,) = findings(run, capsys)
@@ -96,8 +94,8 @@ def test_doctor_does_not_store_an_address_whose_key_was_removed(capsys):
         assert "`kubectl --kubeconfig=" in finding["remedy"]  # not the reader's current cluster
 
 
-def test_doctor_ends_both_watermarks_at_once(capsys):
-    """Ending only the high one would cross them. Its seed comes from a ConfigMap."""
+def test_doctor_resets_both_watermarks_at_once(capsys):
+    """Resetting only the high watermark would put it below the low one."""
     high = "model-store-high-watermark"
     low = "model-store-low-watermark"
     with installed(settings={high: "95", low: "90"}) as run:
@@ -125,7 +123,7 @@ def test_doctor_ends_both_watermarks_at_once(capsys):
 
 @pytest.mark.parametrize("undone_by", ["removing the key", "deleting the Secret"])
 def test_doctor_does_not_store_a_mistyped_policy(capsys, undone_by):
-    """Nor does it offer to end the policy, which may protect other namespaces."""
+    """Doctor must not offer to reset the policy either, as it may protect other namespaces."""
     with installed(settings={POLICY: policy(Key("a").signer, namespaces=["prodution"])}) as run:
         if undone_by == "removing the key":
             remove(run, POLICY)
@@ -137,8 +135,7 @@ def test_doctor_does_not_store_a_mistyped_policy(capsys, undone_by):
     assert any(POLICY in one["remedy"] for one in found)
 
 
-def test_the_end_and_the_return_of_a_lost_setting_are_reported():
-    """That holds for a Setting that is no protection too."""
+def test_resetting_or_restoring_a_lost_setting_is_reported():
     with installed(settings={BANDWIDTH: "100Mi"}) as run:
         client = run.cluster.client
         data = client.get(*SECRET, namespace=NAMESPACE)["data"]
@@ -152,8 +149,7 @@ def test_the_end_and_the_return_of_a_lost_setting_are_reported():
         assert BANDWIDTH in events(run, "SettingEnded")
 
 
-def test_a_value_that_is_too_large_to_keep(capsys):
-    """It is reported, and the other values are kept all the same."""
+def test_a_value_too_large_for_the_backup_is_reported_and_the_others_are_kept(capsys):
     large = policy(Key("a").signer) + ("\n# " + "x" * 997) * 300
     with installed(settings={POLICY: large}) as run:
         run.until(lambda: POLICY in events(run, "SettingNotKept"), "the Event")
@@ -162,8 +158,7 @@ def test_a_value_that_is_too_large_to_keep(capsys):
         assert any(f"copy lacks {POLICY}" in one["message"] for one in findings(run, capsys))
 
 
-def test_a_copy_that_vanishes_between_two_leaders_is_reported():
-    """A first start, and a restart that finds the copy, report nothing."""
+def test_a_backup_that_vanishes_between_two_leaders_is_reported():
     with installed() as run:
         client = run.cluster.client
         run.embedded.start_plugin(run.cluster.add_node("node-a"))
@@ -179,8 +174,7 @@ def test_a_copy_that_vanishes_between_two_leaders_is_reported():
         run.until(lambda: "is missing" in events(run, "SettingNotKept"), "the Event")
 
 
-def test_a_policy_that_names_a_missing_namespace(capsys):
-    """A signer's namespaces count too, and the warning ends when they exist."""
+def test_a_policy_that_names_a_missing_namespace_gets_a_warning(capsys):
     signer = Key("a").signer | {"namespaces": ["stagin"]}
     text = json.dumps({"namespaces": ["team-a", "prodution"], "signers": [signer]})
     with installed(settings={POLICY: text}) as run:

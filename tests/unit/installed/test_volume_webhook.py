@@ -78,8 +78,7 @@ def test_a_pod_that_names_only_its_artifact_is_mounted(installation: Installatio
     assert installation.files(stored) == FILES
 
 
-def test_a_complete_pod_is_never_sent(installation: Installation) -> None:
-    """A Pod with complete volumes is stored unchanged, without a review."""
+def test_a_pod_with_complete_volumes_is_not_sent_to_the_webhook(installation: Installation) -> None:
     before = reviews(installation)
     client = installation.cluster.client
     complete = pod("complete", "tiny", artifactUID="another", manifestDigest="another")
@@ -122,7 +121,6 @@ def test_an_artifact_that_is_not_resolved_yet_is_refused(installation: Installat
 
 
 def test_the_operators_own_namespace_is_left_alone(installation: Installation) -> None:
-    """Pods in that namespace are not mutated."""
     stored = installation.cluster.client.create(pod("own", "tiny", namespace=NAMESPACE))
     attributes = stored["spec"]["volumes"][0]["csi"]["volumeAttributes"]
     assert attributes == {"artifact": "tiny"}

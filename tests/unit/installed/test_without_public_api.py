@@ -12,7 +12,7 @@ FRONT_PROXY = "extension-apiserver-authentication"
 
 
 def assert_delivery_works(installation: Installation) -> None:
-    """Check a controller, a webhook and a mount; the stored version serves them all."""
+    """Check that a controller, a webhook and a mount work without the public API."""
     installation.embedded.start_plugin(installation.cluster.add_node("node-a"))
     installation.artifact("tiny", "team-a")
     assert installation.resolved("tiny", "team-a").startswith("sha256:")

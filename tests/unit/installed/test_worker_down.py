@@ -6,7 +6,7 @@ from emulator.contracts import Json
 from tests.unit.installed.installation import API, installed
 
 
-def test_only_a_new_spec_waits_for_the_worker() -> None:
+def test_only_a_change_of_spec_needs_the_worker() -> None:
     """Labels and finalizers stay writable, so foreground deletion can finish."""
     with installed() as installation:
         client = installation.cluster.client

@@ -39,10 +39,10 @@ COMMIT = "c" * 40
 FILES = {"config.json": b'{"a": 1}\n', "weights/model.bin": bytes(range(256)) * 16, "empty": b""}
 
 
-def read_files(directory: Path) -> dict[str, bytes]:
-    """Return the content of every file below a directory, by relative path."""
-    files = (path for path in directory.rglob("*") if path.is_file())
-    return {str(path.relative_to(directory)): path.read_bytes() for path in files}
+def read_files(folder: Path) -> dict[str, bytes]:
+    """Return the content of every file below a folder, by relative path."""
+    files = (path for path in folder.rglob("*") if path.is_file())
+    return {str(path.relative_to(folder)): path.read_bytes() for path in files}
 
 
 class NodeHarness:

@@ -24,7 +24,6 @@ TEAM_B = {"namespace": "team-b", "name": "copy"}
 def test_concurrent_mounts_join_one_attempt_and_bring_their_own_credentials(
     node: NodeHarness,
 ) -> None:
-    """One listing and one download, with the newest token of the artifact that asked first."""
     digest = node.add_artifact()
     node.add_artifact("copy", "team-b", repository="other/copy")
     node.hub.gate.clear()
@@ -61,8 +60,7 @@ def test_a_refused_artifact_falls_back_to_the_next(node: NodeHarness) -> None:
     assert [repository for repository, _, _ in node.hub.listed] == ["org/name", "other/copy"]
 
 
-def test_a_slow_source_gives_way_to_another_namespaces(node: NodeHarness) -> None:
-    """Both want one digest, and the first has chosen a repository that sends nothing."""
+def test_a_slow_source_is_replaced_by_that_of_another_namespace(node: NodeHarness) -> None:
     node.add_artifact("copy", "team-b", repository="other/copy")
     digest = node.start_blocked_download()
     assert node.publish(digest, "u2", **TEAM_B)[0] == "ABORTED"
@@ -166,7 +164,6 @@ def test_a_denial_says_when_no_token_was_sent(node: NodeHarness, token: str) -> 
 
 
 def test_only_downloads_get_the_lower_priority(node: NodeHarness) -> None:
-    """The thread that starts one goes on serving calls at its own."""
     digest = node.add_artifact()
     node.hub.gate.clear()
     node.start(download_niceness=1)
@@ -184,7 +181,6 @@ def test_only_downloads_get_the_lower_priority(node: NodeHarness) -> None:
 def test_a_download_in_the_queue_has_no_thread(
     node: NodeHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It says why it waits, leaves the queue with its Pod, and otherwise gets the next thread."""
     monkeypatch.setattr(attempts, "MOST_RUNNING", 1)
     later = {
         name: node.add_artifact(name, repository=f"org/{name}", files={name: b"weights"})
@@ -205,10 +201,9 @@ def test_a_download_in_the_queue_has_no_thread(
 
 
 @pytest.mark.parametrize("joins", [False, True])
-def test_one_namespace_cannot_take_all_places(
+def test_one_namespace_cannot_take_all_download_slots(
     node: NodeHarness, monkeypatch: pytest.MonkeyPatch, *, joins: bool
 ) -> None:
-    """Another's download begins at once, also one that the first has put in the queue."""
     monkeypatch.setattr(attempts, "MOST_RUNNING", 1)
     files = {"other": b"weights"}
     digest = node.add_artifact("queued", repository="org/other", files=files)

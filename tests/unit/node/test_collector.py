@@ -1,4 +1,4 @@
-"""Collection and reservations on a real cache directory."""
+"""Collection and reservations on a real cache folder."""
 
 from __future__ import annotations
 
@@ -60,7 +60,6 @@ def mount_and_unmount(node: NodeHarness, digest: str, name: str) -> None:
 
 @pytest.mark.parametrize("how", ["unpublish", "reboot"])
 def test_the_grace_period_survives_a_restart(node: NodeHarness, how: str) -> None:
-    """The grace period continues after a restart, also for trees that a reboot unmounted."""
     node.start()
     digest = add_model(node, "a")
     mount_and_unmount(node, digest, "a")
@@ -83,8 +82,7 @@ def test_the_grace_period_survives_a_restart(node: NodeHarness, how: str) -> Non
     assert not node.tree(digest).exists()
 
 
-def test_a_held_tree_is_not_removed(node: NodeHarness) -> None:
-    """It is protected between the lookup and the bind mount."""
+def test_a_tree_is_not_removed_between_its_lookup_and_its_mount(node: NodeHarness) -> None:
     digest = add_model(node, "a")
     node.start()
     mount_and_unmount(node, digest, "a")
@@ -101,7 +99,6 @@ def test_a_held_tree_is_not_removed(node: NodeHarness) -> None:
 def test_a_replaced_tree_gets_a_new_grace_period(
     node: NodeHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The plugin is killed after the publication; the use on record is the damaged tree's."""
     digest = add_model(node, "a")
     node.start()
     mount_and_unmount(node, digest, "a")
@@ -213,7 +210,7 @@ def test_a_model_larger_than_the_disk_removes_nothing(node: NodeHarness) -> None
 
 
 def unused_models(node: NodeHarness, *names: str, reporting: bool = False) -> list[str]:
-    """Start with removable models, the oldest first; unless `reporting`, only the test collects."""
+    """Start a plugin with unused models. Unless `reporting`, it never collects by itself."""
     digests = [add_model(node, name) for name in names]
     node.start()
     for digest, name in zip(digests, names, strict=True):
@@ -239,10 +236,9 @@ def test_bytes_written_during_a_collection_count_once(node: NodeHarness) -> None
 
 
 @pytest.mark.parametrize(("files", "fits"), [(50, True), (150, False)])
-def test_unused_trees_go_when_inodes_are_short(
+def test_unused_trees_are_removed_when_inodes_are_short(
     node: NodeHarness, monkeypatch: pytest.MonkeyPatch, files: int, *, fits: bool
 ) -> None:
-    """Only as many as it takes; a download that still does not fit is refused with the numbers."""
     old = unused_models(node, "a", "b")
     node.disk.total_bytes *= 1000
 
@@ -340,7 +336,7 @@ def test_a_collection_does_not_delay_a_finished_download(node: NodeHarness) -> N
         assert call.result(timeout=20) == ("OK", "")
 
 
-def test_a_pin_holds_before_its_spec_is_applied(node: NodeHarness) -> None:
+def test_a_pin_protects_its_tree_before_its_spec_is_applied(node: NodeHarness) -> None:
     """The thread that applies a spec may be collecting, or waiting for another collection."""
     first, second = unused_models(node, "a", "b", reporting=True)
     with slow_collection(node, first):

@@ -1,4 +1,4 @@
-"""A full disk says how much of it is not the cache's."""
+"""Messages about a full disk say how much of it is used by data outside the cache."""
 
 from __future__ import annotations
 
@@ -13,8 +13,7 @@ from tests.unit.node.mount_namespace import run_in_mount_namespace
 GIB = 1 << 30
 
 
-def test_the_condition_and_the_refusal_name_other_data(node: NodeHarness) -> None:
-    """Neither blames models that are not there."""
+def test_the_condition_and_the_refusal_mention_data_outside_the_cache(node: NodeHarness) -> None:
     node.disk.total_bytes = 100 * GIB
     node.disk.used_bytes = 90 * GIB
     digest = node.add_artifact()
@@ -70,12 +69,12 @@ def test_reserved_blocks_alone_get_no_advice(node: NodeHarness, other_gib: int, 
 
 
 @pytest.mark.parametrize("stored_gib", [90, 89.5, 91])
-def test_a_disk_full_of_models_has_no_such_note(stored_gib: float) -> None:
+def test_a_disk_full_of_models_gets_no_note_about_other_data(stored_gib: float) -> None:
     """A compressing filesystem can even use less than the cache holds."""
     assert other_data_note(FilesystemUsage(100 * GIB, 90 * GIB), int(stored_gib * GIB)) == ""
 
 
-def test_a_growing_log_does_not_change_the_note() -> None:
+def test_a_growing_log_does_not_change_the_note_about_other_data() -> None:
     """Each change would be a write of the node's status."""
     notes = {other_data_note(FilesystemUsage(100 * GIB, 90 * GIB + n), 0) for n in (0, GIB // 2)}
     assert len(notes) == 1

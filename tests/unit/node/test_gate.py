@@ -18,7 +18,7 @@ REFUSED = ("PERMISSION_DENIED", REFUSAL)
 
 @pytest.fixture
 def digest(node: NodeHarness) -> str:
-    """Start a plugin; team-a has proved a digest with a Secret, and team-b only expects it."""
+    """Start a plugin. team-a has resolved a digest with a Secret, and team-b only expects it."""
     node.add_artifact(namespace="team-b", revision="")
     digest = node.add_artifact(secret="hub")
     node.start()
@@ -30,13 +30,14 @@ def ask(node: NodeHarness, digest: str) -> tuple[str, str]:
     return node.publish(digest, "b", namespace="team-b")
 
 
-def disown(node: NodeHarness) -> None:
-    """Leave no artifact that has proved the digest."""
+def withdraw_proof(node: NodeHarness) -> None:
+    """Replace the artifact that resolved the digest at the hub by one that only expects it."""
     node.add_artifact(revision="")
 
 
-def test_joining_a_download_gives_nothing(node: NodeHarness, digest: str) -> None:
-    """The tree is refused when it is published, and after a restart without its artifact."""
+def test_joining_another_namespaces_download_gives_no_access_to_its_tree(
+    node: NodeHarness, digest: str
+) -> None:
     node.hub.gate.clear()
     node.publish(digest, token="a")
     eventually(lambda: node.hub.fetching == 1, "the download")
@@ -44,16 +45,15 @@ def test_joining_a_download_gives_nothing(node: NodeHarness, digest: str) -> Non
     node.hub.gate.set()
     node.mount(digest, token="a")
     assert ask(node, digest) == REFUSED
-    disown(node)
+    withdraw_proof(node)
     node.restart()
     assert ask(node, digest) == REFUSED
     assert node.publish(digest, "same-namespace") == ("OK", "")
 
 
-def test_an_import_opens_a_tree_only_with_its_content(
+def test_an_import_opens_a_tree_to_all_namespaces_only_if_it_has_the_files(
     node: NodeHarness, digest: str, tmp_path: Path
 ) -> None:
-    """An administrator's import of a tree that the node has gives it to everyone, for good."""
     node.mount(digest, token="a")
     cache = ["--cache-root", str(node.cache), str(tmp_path / "medium")]
     assert main(["export", *cache]) == 0
@@ -78,10 +78,9 @@ def test_an_import_opens_a_tree_only_with_its_content(
     ],
     ids=["imported", "from-a-peer", "from-the-hub"],
 )
-def test_trees_of_earlier_releases(
+def test_access_to_a_tree_of_an_earlier_release_is_inferred_from_its_marker(
     node: NodeHarness, digest: str, fields: Json, *, while_named: bool, afterwards: bool
 ) -> None:
-    """Imports stay open, and so do their copies unless a private artifact names the digest."""
     node.mount(digest, token="a")
     node.stop()
     path = node.tree(digest).with_name("marker")
@@ -90,6 +89,6 @@ def test_trees_of_earlier_releases(
     path.write_text(json.dumps(marker | fields))
     node.start()
     assert (ask(node, digest)[0] == "OK") is while_named
-    disown(node)
+    withdraw_proof(node)
     node.restart()
     assert (ask(node, digest)[0] == "OK") is afterwards

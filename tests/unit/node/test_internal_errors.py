@@ -18,7 +18,6 @@ CANARY = "hf_0123456789"
 
 
 def test_the_info_rpcs_describe_the_driver(node: NodeHarness) -> None:
-    """They return the driver's and the node's name and no capabilities."""
     node.start()
     assert driver_name(node.socket, timeout_seconds=10) == "model.csi.gpustack.ai"
     identity = "/csi.v1.Identity"
@@ -53,7 +52,6 @@ def test_an_exception_in_a_call_is_internal_and_its_text_is_withheld(
 def test_an_exception_in_an_attempt_is_recorded_as_a_failure(
     node: NodeHarness, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """It backs off like any failure, and the running set is empty again."""
     digest = node.add_artifact()
     node.start()
     with patch.object(node.hub, "file_url", side_effect=ZeroDivisionError(CANARY)):
@@ -67,7 +65,6 @@ def test_an_exception_in_an_attempt_is_recorded_as_a_failure(
 def test_an_exception_does_not_stop_the_reporter(
     node: NodeHarness, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """The reporter logs it and tries again."""
     digest = node.add_artifact()
     node.start()
     eventually(lambda: node.condition("Ready").get("reason") == "Serving")

@@ -70,7 +70,6 @@ def limit(monkeypatch: pytest.MonkeyPatch) -> ThreadLimit:
 def test_a_download_uses_fewer_threads_or_fails_with_the_reason(
     tmp_path: Path, limit: ThreadLimit, files: dict[str, bytes], left: int
 ) -> None:
-    """It never hangs, and a later download completes the files."""
     with Origin(files_of(files)) as origin:
         engine = EngineHarness(tmp_path, origin.url)
         targets = [entry(name, content) for name, content in files.items()]
@@ -92,7 +91,6 @@ def test_a_download_uses_fewer_threads_or_fails_with_the_reason(
 
 
 def test_a_mount_reports_that_no_download_can_start(node: NodeHarness, limit: ThreadLimit) -> None:
-    """No attempt without a thread remains: the next call starts one, and `stop` returns."""
     digest = node.add_artifact()
     node.start()
     limit.allow(0, "download:")
@@ -139,10 +137,9 @@ def test_a_start_without_enough_threads_fails(
     eventually(lambda: not any("s.sock" in thread.name for thread in threading.enumerate()))
 
 
-def test_a_call_does_not_wait_without_an_extra_thread(
+def test_a_call_returns_the_progress_at_once_if_it_gets_no_extra_thread(
     node: NodeHarness, limit: ThreadLimit
 ) -> None:
-    """It returns the progress at once, like a volume's first call."""
     digest = node.start_blocked_download()
     limit.allow(0, node.socket.name)
     node.call_seconds = 120

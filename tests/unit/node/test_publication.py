@@ -1,4 +1,4 @@
-"""A digest that is published, in any way, ends all that the node holds for it."""
+"""However a digest gets published, its download stops and its leftovers are removed."""
 
 from __future__ import annotations
 
@@ -137,8 +137,7 @@ def test_a_download_removes_an_interrupted_import(node):
     assert_holds_nothing(node)
 
 
-def test_a_waiting_mount_call_goes_on(node, monkeypatch):
-    """The clock stands still, so only the publication can wake it."""
+def test_a_publication_wakes_a_waiting_mount_call(node, monkeypatch):
     node.start_blocked_download()
     node.call_seconds = 120
     waits = threading.Event()

@@ -23,7 +23,6 @@ def start_serving(node: NodeHarness) -> None:
 
 @pytest.mark.parametrize("status", ["text", {"models": [{"state": "?"}]}, {"capacity": 3}])
 def test_a_status_that_cannot_be_read_is_replaced(node: NodeHarness, status: object) -> None:
-    """A malformed stored status does not stop the report."""
     body = node.kube.get(NODE_MODEL_STORES, NODE)
     node.kube.put(NODE_MODEL_STORES, body | {"status": status})
     node.start()
@@ -32,7 +31,6 @@ def test_a_status_that_cannot_be_read_is_replaced(node: NodeHarness, status: obj
 
 
 def test_a_missing_ca_bundle_is_an_invalid_configuration_until_it_comes(node: NodeHarness) -> None:
-    """Missing, empty, and then there: each change is noticed by itself."""
     hub = {"huggingFaceEndpoint": "https://hub.example", "caBundleConfigMap": "ca"}
     node.configure(hub=hub)
     node.start()
@@ -156,8 +154,7 @@ def test_status_writes_are_rate_limited(node: NodeHarness, monkeypatch: pytest.M
     eventually(lambda: node.model(digest).get("referenced"), "the reference of the last")
 
 
-def test_a_hit_waits_for_no_fsync(node: NodeHarness) -> None:
-    """Not even for that of its last use, which is written in the background."""
+def test_a_cache_hit_waits_for_no_fsync(node: NodeHarness) -> None:
     digest = node.start_with_mount()
     node.wait_for_attempts()
     record = node.cache / "ledger" / "digests" / f"{digest.removeprefix('sha256:')}.json"

@@ -48,8 +48,9 @@ def test_a_download_resumes_before_the_cache_is_inspected(
         resumed.set()
 
 
-def test_a_pod_has_waited_since_its_first_call(node: NodeHarness, digest: str) -> None:
-    """The waiting time spans a restart of the plugin."""
+def test_the_measured_wait_of_a_pod_spans_a_restart_of_the_plugin(
+    node: NodeHarness, digest: str
+) -> None:
     node.clock.advance(60)
     node.start()
     assert node.metric("gpustack_model_manager_waiting_pods") == 1
@@ -61,7 +62,7 @@ def test_a_pod_has_waited_since_its_first_call(node: NodeHarness, digest: str) -
 
 
 def test_nothing_is_downloaded_for_a_pod_that_is_gone(node: NodeHarness, digest: str) -> None:
-    """The record of a waiting volume is dropped if kubelet has removed its directory."""
+    """The record of a waiting volume is dropped if kubelet has removed its folder."""
     shutil.rmtree(node.pods / "u1")
     listed = len(node.hub.listed)
     node.start()
@@ -113,8 +114,9 @@ def test_a_correction_while_the_plugin_is_down_ends_the_backoff(node: NodeHarnes
     eventually(lambda: node.model(digest).get("state") == "Ready", "a published tree")
 
 
-def test_a_raised_watermark_is_tried_at_once(node: NodeHarness) -> None:
-    """It ends the backoff of a model that did not fit; a lowered one does not."""
+def test_raising_the_watermark_ends_the_backoff_of_a_model_that_did_not_fit(
+    node: NodeHarness,
+) -> None:
     digest = node.add_artifact()
     node.disk.used_bytes = node.disk.total_bytes * 76 // 100
     node.start()
@@ -127,8 +129,9 @@ def test_a_raised_watermark_is_tried_at_once(node: NodeHarness) -> None:
     eventually(lambda: node.model(digest).get("state") == "Ready", "a published tree")
 
 
-def test_turning_peer_sync_on_is_tried_at_once(node: NodeHarness) -> None:
-    """It ends the backoff of a model that had no source; turning it off does not."""
+def test_turning_peer_sync_on_ends_the_backoff_of_a_model_without_a_source(
+    node: NodeHarness,
+) -> None:
     digest = node.add_artifact()
     node.hub.listing_fault = HubFault(ResolutionReason.SOURCE_UNAVAILABLE, "HTTP 503")
     node.start()
@@ -148,7 +151,6 @@ def change_hub(node: NodeHarness) -> None:
 
 
 def test_a_stalled_download_moves_to_the_corrected_hub(node: NodeHarness) -> None:
-    """It does not wait for the timeouts and retries of the previous configuration."""
     digest = node.start_blocked_download()
     change_hub(node)
     node.advance_until(lambda: len(node.hub.listed) == 2, "a second listing")
@@ -157,7 +159,6 @@ def test_a_stalled_download_moves_to_the_corrected_hub(node: NodeHarness) -> Non
 
 
 def test_a_failure_of_the_previous_hub_starts_no_backoff(node: NodeHarness) -> None:
-    """The new configuration is tried once before the digest counts as failed."""
     digest = node.start_blocked_download()
     change_hub(node)
     node.hub.fetch_fault = AttemptFault(FailureReason.SOURCE_UNAVAILABLE, "HTTP 503")

@@ -51,7 +51,7 @@ def rot(node: NodeHarness, files: dict[str, bytes] = FILES) -> str:
 
 def within_an_hour(node: NodeHarness, happened: Callable[[], bool]) -> None:
     end = node.clock.now() + 3600
-    node.clock.advance(2 * scrubber.LOOK_SECONDS)
+    node.clock.advance(2 * scrubber.SEARCH_SECONDS)
     eventually(lambda: node.clock.advance(min(5, end - node.clock.now())) or happened())
 
 
@@ -88,10 +88,9 @@ def by_repair(node: NodeHarness, digest: str) -> None:
     ("find", "more"),
     [(by_scrub, {}), (by_peer, {"m.onnx": b"copied"}), (by_verify, {}), (by_repair, {})],
 )
-def test_damage_heals(
+def test_damage_is_repaired_by_downloading_only_the_bad_file(
     node: NodeHarness, find: Callable[[NodeHarness, str], None], more: dict[str, bytes]
 ) -> None:
-    """The next Pod gets the right bytes for the price of the bad file, and it is counted."""
     digest = rot(node, FILES | more)
     find(node, digest)
     node.mount(digest, "u2")
@@ -100,9 +99,7 @@ def test_damage_heals(
     assert node.metric(DAMAGED) == 1
 
 
-def test_damage_heals_while_memory_has_the_right_bytes(node, monkeypatch):
-    """As it has soon after a download; the bad file must not be taken over on that word."""
-
+def test_damage_is_repaired_although_the_page_cache_has_the_right_bytes(node, monkeypatch):
     def compare(*arguments, uncached=False):
         return comparing.compare(*arguments) if uncached else INTACT
 
@@ -113,8 +110,7 @@ def test_damage_heals_while_memory_has_the_right_bytes(node, monkeypatch):
     assert read_files(node.tree(digest)) == FILES
 
 
-def test_a_tree_that_links_the_bad_file_goes_too(node: NodeHarness) -> None:
-    """It has the same bytes, though nobody has read them under its name."""
+def test_a_tree_with_a_hard_link_to_the_bad_file_is_discarded_too(node: NodeHarness) -> None:
     digest = node.start_with_mount(FILES)
     other = node.add_artifact("other", repository="org/other", files={"copy": FILES["bad"]})
     node.mount(other, "u2", name="other")
@@ -125,8 +121,9 @@ def test_a_tree_that_links_the_bad_file_goes_too(node: NodeHarness) -> None:
     eventually(lambda: not node.tree(other).exists())
 
 
-def test_the_old_files_are_counted_listed_and_collected(node: NodeHarness) -> None:
-    """They stay while a Pod reads them, and then until their space is needed."""
+def test_a_damaged_tree_is_kept_until_it_is_unmounted_and_its_space_is_needed(
+    node: NodeHarness,
+) -> None:
     digest = rot(node)
     by_peer(node, digest)
     node.plugin._reporter.stop()
@@ -147,10 +144,9 @@ def test_the_old_files_are_counted_listed_and_collected(node: NodeHarness) -> No
     assert seen == [(False, 20_000), (False, 20_000), (True, 0)]
 
 
-def test_an_intact_tree_is_read_at_the_rate_and_once(
+def test_an_intact_tree_is_hashed_once_and_at_the_configured_rate(
     node: NodeHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Neither a restart nor a peer that keeps complaining has it read again and again."""
     times: list[float] = []
 
     def compare(*arguments: Any, **more: Any) -> Judgement:
@@ -177,7 +173,6 @@ def test_an_intact_tree_is_read_at_the_rate_and_once(
 
 
 def test_a_small_file_does_not_wait_for_a_large_one_of_another_tree(node: NodeHarness) -> None:
-    """The large one takes three hours at this rate."""
     large = node.add_artifact("large", repository="org/large", files={"w": noise(10 << 20)})
     digest = node.add_artifact(files=FILES | {"large": noise(5 << 20)})
     node.start(scrub_bytes_per_second=1000)
@@ -190,7 +185,7 @@ def test_a_small_file_does_not_wait_for_a_large_one_of_another_tree(node: NodeHa
 
 
 def test_a_paused_check_keeps_no_file_open(node, monkeypatch):
-    """Removing that tree would free no space, so a collection would remove further trees."""
+    """Deleting an open file frees no space, so a collection would remove further trees."""
     digest = node.add_artifact(files={"w": noise((2 << 20) + 5)})
     open_in_pause = []
 
@@ -205,7 +200,6 @@ def test_a_paused_check_keeps_no_file_open(node, monkeypatch):
 
 
 def test_a_removal_in_the_pause_of_a_check_is_no_damage(node):
-    """The check just finds that its file is gone."""
     digest = node.start_with_mount({"w": noise(2 << 20)})
     node.wait_for_attempts()
     node.unpublish()
@@ -221,7 +215,7 @@ def test_a_removal_in_the_pause_of_a_check_is_no_damage(node):
     assert node.metric(DAMAGED) == 0
 
 
-def test_a_layouts_file_that_goes_in_a_pause_does_not_cost_the_tree(node):
+def test_a_view_that_loses_a_file_during_a_check_does_not_discard_the_tree(node):
     """The next mount rebuilds the layout from the tree, with no download."""
     digest = node.start_with_mount({"m.onnx": noise(2 << 20)})
     node.mount(digest, "u2", layout="HuggingFaceCache")
@@ -234,7 +228,7 @@ def test_a_layouts_file_that_goes_in_a_pause_does_not_cost_the_tree(node):
 
 
 def test_only_small_reads_pause_for_longer_than_the_rate_asks(node, monkeypatch):
-    """Otherwise no setting could make the check of large files faster than 100 MiB/s."""
+    """A minimum pause after every read would limit the check of large files to 100 MiB/s."""
     digest = node.add_artifact(files={"small": b"s", "w": noise(2 << 20)})
     pauses = []
     pause = scrubber.Scrubber._pause
@@ -250,8 +244,7 @@ def test_only_small_reads_pause_for_longer_than_the_rate_asks(node, monkeypatch)
     assert [seconds for seconds in pauses if 0 < seconds < 1] == [0.01, 1 / 500, 1 / 500]
 
 
-def test_a_replacement_does_not_wait_in_the_place_of_the_tree_before(node):
-    """That one's weekly check stands behind the large file, which takes three hours."""
+def test_a_replaced_tree_is_checked_with_the_priority_of_a_new_one(node):
     large = node.add_artifact("large", repository="org/large", files={"w": noise(10 << 20)})
     digest = node.add_artifact(files=FILES)
     node.start(scrub_bytes_per_second=1000)
@@ -267,8 +260,7 @@ def test_a_replacement_does_not_wait_in_the_place_of_the_tree_before(node):
 
 
 @pytest.mark.parametrize("when", ["before the copy", "after it"])
-def test_a_layouts_copy_is_hashed(node: NodeHarness, when: str) -> None:
-    """As it is made, and again in the background."""
+def test_a_file_that_was_copied_into_a_view_is_hashed(node: NodeHarness, when: str) -> None:
     files = FILES | {"m.onnx": b"so no links"}
     digest = node.add_artifact(files=files)
     node.start(scrub_bytes_per_second=1000)
@@ -289,7 +281,6 @@ def test_a_layouts_copy_is_hashed(node: NodeHarness, when: str) -> None:
 
 @pytest.mark.needs("direct-writes")
 def test_a_check_reads_past_the_page_cache(node: NodeHarness) -> None:
-    """The file's end need not be a whole block."""
     digest = node.start_with_mount(FILES)
     flags = list[int]()
     manifest = node.plugin._cache.trees.manifest(digest)

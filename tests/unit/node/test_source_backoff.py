@@ -1,4 +1,4 @@
-"""The backoff belongs to a source, and counts attempts that gained nothing."""
+"""Each source has its own backoff, which grows with each attempt that makes no progress."""
 
 from __future__ import annotations
 
@@ -35,7 +35,9 @@ def only_good(token: Token | None) -> HubFault | None:
     return HubFault(ResolutionReason.ACCESS_DENIED, "HTTP 403")
 
 
-def test_a_commit_ends_the_wait_also_after_a_restart(node: NodeHarness) -> None:
+def test_an_artifact_that_gains_a_commit_skips_its_backoff_even_after_a_restart(
+    node: NodeHarness,
+) -> None:
     """The artifact had only its expected digest, until the hub came back."""
     digest = node.add_artifact(revision="")
     node.start()
@@ -47,8 +49,9 @@ def test_a_commit_ends_the_wait_also_after_a_restart(node: NodeHarness) -> None:
 
 
 @pytest.mark.parametrize(("commit", "code"), [("", "ABORTED"), (COMMIT, "UNAVAILABLE")])
-def test_a_backoff_of_an_earlier_release(node: NodeHarness, commit: str, code: str) -> None:
-    """It names no source and holds up all, unless the failure was that of an expected digest."""
+def test_an_earlier_releases_backoff_applies_to_all_sources_unless_only_peers_failed(
+    node: NodeHarness, commit: str, code: str
+) -> None:
     digest = node.add_artifact(revision=commit)
     node.hub.listing_fault = DOWN
     node.start()
@@ -63,8 +66,9 @@ def test_a_backoff_of_an_earlier_release(node: NodeHarness, commit: str, code: s
     assert node.publish(digest, "u2", **TEAM_B)[0] == code
 
 
-def test_another_artifacts_token_does_not_wait(node: NodeHarness) -> None:
-    """Both name the same repository and commit."""
+def test_the_backoff_of_one_artifact_does_not_delay_another_with_its_own_token(
+    node: NodeHarness,
+) -> None:
     digest = node.add_artifact()
     node.add_artifact("copy", "team-b")
     node.hub.fault_of_token = only_good
@@ -88,7 +92,6 @@ def test_a_corrected_token_waits_only_the_first_minute(node: NodeHarness) -> Non
 
 
 def test_two_dead_sources_each_back_off(node: NodeHarness) -> None:
-    """Alternating gains them nothing, and neither does a restart."""
     digest = node.add_artifact()
     node.add_artifact("copy", "team-b", repository="other/copy")
     node.hub.listing_fault = DOWN
@@ -104,7 +107,6 @@ def test_two_dead_sources_each_back_off(node: NodeHarness) -> None:
 
 
 def test_a_running_attempt_goes_on_to_a_good_source(node: NodeHarness) -> None:
-    """No further mount call is needed."""
     digest = node.add_artifact()
     node.add_artifact("copy", "team-b", repository="other/copy")
     both_joined = threading.Event()
@@ -122,10 +124,9 @@ def test_a_running_attempt_goes_on_to_a_good_source(node: NodeHarness) -> None:
     eventually(lambda: node.model(digest).get("state") == "Ready", "a published tree")
 
 
-def test_only_bytes_beyond_the_most_ever_kept_restart_the_count(
+def test_only_an_attempt_that_gets_further_than_all_before_resets_the_backoff(
     node: NodeHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Getting back to where a wrong hash threw a file away is no gain."""
     kept = iter([0, 0, 100, 200, 0, 200, 300])
 
     def run(delivery: Delivery) -> None:

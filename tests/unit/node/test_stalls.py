@@ -1,4 +1,4 @@
-"""A download that Pods wait for in vain shows in a metric and in the node's status."""
+"""A stalled download shows in a metric and in the node's status."""
 
 from __future__ import annotations
 
@@ -14,7 +14,6 @@ BLOCKED = "gpustack_model_manager_blocked_pods"
 
 
 def test_neither_another_download_nor_a_retry_hides_a_stall() -> None:
-    """One model flows. The other fails, and gets as far as before in each new attempt."""
     waiting = [
         MountRequest("v", "/t", "/t", AccessType.MOUNT, True, "n", "a", "u", digest, pod_uid=pod)  # noqa: FBT003
         for digest, pod in (("flows", "1"), ("stuck", "2"), ("stuck", "3"))
@@ -35,7 +34,6 @@ def test_neither_another_download_nor_a_retry_hides_a_stall() -> None:
 
 
 def test_a_plugin_reports_a_stall_until_it_ends(node: NodeHarness) -> None:
-    """The node stays Ready."""
     digest = node.start_blocked_download()
 
     def is_reported() -> bool:
@@ -56,7 +54,7 @@ def test_a_plugin_reports_a_stall_until_it_ends(node: NodeHarness) -> None:
     node.advance_until(lambda: not is_reported())
 
 
-def test_a_refused_pod_counts_until_it_mounts_or_stops_asking(node: NodeHarness) -> None:
+def test_a_refused_pod_counts_as_blocked_until_it_mounts_or_stops_asking(node: NodeHarness) -> None:
     """kubelet does not tell the plugin that a Pod which never mounted is gone."""
     digest = node.start_with_mount()
     for pod in ("mended", "deleted", "deleted"):

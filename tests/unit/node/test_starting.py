@@ -18,7 +18,7 @@ from tests.unit.node.harness import FILES, NODE, NodeHarness
 
 
 def all_paths(root: Path) -> list[str]:
-    """Return every path under a directory."""
+    """Return every path under a folder."""
     return sorted(str(path.relative_to(root)) for path in root.rglob("*"))
 
 
@@ -42,7 +42,6 @@ def test_a_new_root_gets_the_layout(node: NodeHarness) -> None:
 def test_a_root_that_holds_something_else_is_refused_untouched(
     node: NodeHarness, content: str
 ) -> None:
-    """Another layout, an unknown file, or no directory at all."""
     if content == "file":
         node.cache.write_text("mine")
     else:
@@ -88,7 +87,6 @@ def test_a_socket_path_that_is_too_long_is_refused(node: NodeHarness) -> None:
 
 
 def test_a_regular_file_at_the_socket_path_is_not_removed(node: NodeHarness) -> None:
-    """The start fails instead."""
     node.socket.parent.mkdir(parents=True)
     node.socket.write_text("mine")
     assert_start_fails(node, "is not a socket")
@@ -108,7 +106,6 @@ def test_only_a_stale_socket_is_replaced(node: NodeHarness) -> None:
 
 
 def test_a_port_in_use_is_one_clear_error(node: NodeHarness) -> None:
-    """Everything started before it is stopped again."""
     with socket.create_server(("127.0.0.1", 0)) as taken:
         assert_start_fails(node, "cannot listen", secure_port=taken.getsockname()[1])
     assert not node.socket.exists()
@@ -116,7 +113,6 @@ def test_a_port_in_use_is_one_clear_error(node: NodeHarness) -> None:
 
 
 def test_leftovers_of_a_kill_are_deleted(node: NodeHarness) -> None:
-    """Trash, half-sealed state, older attempts, unrecorded and foreign partials."""
     digest = node.add_artifact()
     other = node.add_artifact("other", repository="org/o", files={"a": b"other"})
     node.hub.gate.clear()
@@ -149,7 +145,6 @@ def test_leftovers_of_a_kill_are_deleted(node: NodeHarness) -> None:
 
 
 def test_a_mount_wins_over_a_record_that_disagrees(node: NodeHarness) -> None:
-    """The record is corrected to the mounted digest."""
     digest = node.add_artifact()
     other = node.add_artifact("other", repository="org/o", files={"a": b"other"})
     node.start()
@@ -179,7 +174,6 @@ def test_an_unreadable_mount_table_delays_mounts_until_it_can_be_read(node: Node
 
 
 def test_publication_syncs_before_it_renames(node: NodeHarness) -> None:
-    """Files, directories, listing, marker, and the parent after the rename."""
     digest = node.start_with_mount()
     name = digest.removeprefix("sha256:")
     synced = (path for path in node.disk.synced if path.is_relative_to(node.cache))
@@ -194,8 +188,8 @@ def test_publication_syncs_before_it_renames(node: NodeHarness) -> None:
     assert steps == sorted(steps)
 
 
-def test_a_missing_kubelet_directory_is_not_created(node: NodeHarness) -> None:
-    """A mistyped one would look like kubelet's, and every mount would be refused."""
+def test_a_missing_kubelet_folder_is_not_created(node: NodeHarness) -> None:
+    """A mistyped path would go unnoticed, and every mount would be refused."""
     node.kubelet = node.root / "kubelte"
     before = all_paths(node.root)
     assert_start_fails(node, "--kubelet-dir .*/kubelte is not a folder")
@@ -205,7 +199,6 @@ def test_a_missing_kubelet_directory_is_not_created(node: NodeHarness) -> None:
 def test_a_missing_store_is_logged_once_per_interval(
     node: NodeHarness, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """First as info, which is normal on a new node; after five minutes as a warning."""
     node.kube.remove(NODE_MODEL_STORES, NODE)
     caplog.set_level(logging.INFO)
 

@@ -29,7 +29,7 @@ def noise(size: int, seed: int = 0) -> bytes:
 
 
 class Folder:
-    """The directory that some files are ingested into."""
+    """The folder that some files are ingested into."""
 
     def __init__(self, path: Path, files: Mapping[str, bytes]) -> None:
         self.path = path
@@ -46,12 +46,12 @@ class Folder:
         self.state = StateFolder(path, self.manifest)
 
     def part(self, name: str) -> Path:
-        """Return the one try at a file."""
+        """Return the path of a file's only `.part` file."""
         (found,) = self.state.path.glob(f"{self.verified(name).stem}.*.part")
         return found
 
     def verified(self, name: str) -> Path:
-        """Return where a file is once it counts."""
+        """Return the path that a file has once it is verified."""
         return self.state.verified(self.entries[name])
 
     def open(self) -> Ingest:
@@ -59,7 +59,7 @@ class Folder:
         return Ingest(self.path, self.manifest, self.workers)
 
     def send(self, ingest: Ingest, name: str, start: int = 0, end: int | None = None) -> None:
-        """Hand in a part of a file in order."""
+        """Send a range of a file to an ingest, in order."""
         content = self.files[name][:end]
         for at in range(start, len(content), PIECE):
             put(ingest, self.entries[name], at, content[at : at + PIECE])
@@ -70,7 +70,7 @@ class Folder:
             return {entry.path: offset for entry, offset in ingest.missing().items()}
 
     def finish(self, ingest: Ingest) -> Sealed:
-        """Hand in what is missing, and seal."""
+        """Send the missing bytes to an ingest, and seal it."""
         for entry, offset in ingest.missing().items():
             self.send(ingest, entry.path, offset)
         return ingest.seal(published_at=0)
@@ -84,6 +84,6 @@ class Folder:
 
 
 def put(ingest: Ingest, entry: ManifestEntry, start: int, content: bytes) -> None:
-    """Hand in one piece."""
+    """Send one piece of a file to an ingest."""
     with ingest.range(entry, start, len(content)) as piece:
         piece.fill(io.BytesIO(content).readinto)

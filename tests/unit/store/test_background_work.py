@@ -1,4 +1,4 @@
-"""Checks cost an idle plugin the same however many files it has, and hold up no call."""
+"""Background checks take bounded work however large the cache is, and delay no mount call."""
 
 import os
 import threading
@@ -29,7 +29,6 @@ def digests(node, monkeypatch):
 
 
 def test_a_start_reads_no_more_listings_than_the_budget_allows(node, digests, monkeypatch):
-    """And it keeps none of them."""
     node.stop()
     read = []
     read_listing = listings.read_listing
@@ -48,23 +47,20 @@ def test_a_start_reads_no_more_listings_than_the_budget_allows(node, digests, mo
     assert not node.plugin._cache.trees.checker.listings._kept
 
 
-def test_the_listings_of_mounts_are_dropped_again(node, digests):
-    """They stay in memory only between the mounts of one burst."""
+def test_listings_are_dropped_from_memory_after_a_burst_of_mounts(node, digests):
     kept = node.plugin._cache.trees.checker.listings
     assert kept._kept.keys() == set(digests)
     node.clock.advance(300)
     node.advance_until(lambda: not kept._kept, "an inspection")
 
 
-def test_trees_beyond_the_budget_take_turns(node, digests):
-    """A missing file is found in each of them without a mount."""
+def test_trees_beyond_the_inspections_budget_are_checked_in_rotation(node, digests):
     for digest in digests:
         next(node.tree(digest).iterdir()).unlink()
     eventually(lambda: node.clock.advance(300) or not node.status().get("models"), "all losses")
 
 
 def test_a_long_check_holds_no_thread_of_the_server(node, monkeypatch):
-    """More Pods than threads wait for it, each with a second call, as kubelet repeats them."""
     digest = node.start_with_mount()
     pods = [f"p{number}" for number in range(17)] * 2
     node.wait_for_attempts()

@@ -57,7 +57,6 @@ def test_a_rename_that_fails_publishes_nothing_and_keeps_the_partial(
 
 
 def test_a_publication_that_cannot_be_synced_is_a_partial_again(node: NodeHarness) -> None:
-    """A power cut could lose it, so it is not mounted; its files are kept for the next attempt."""
     digest = node.add_artifact()
     name = digest.removeprefix("sha256:")
     node.start()
@@ -148,7 +147,6 @@ def test_an_unreadable_folder_is_reported_with_its_error(
 def test_an_unwritable_last_use_blocks_no_mount(
     node: NodeHarness, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """The mount succeeds without the record."""
     digest = node.start_with_mount()
     node.wait_for_attempts()
     node.disk.fail_sync = lambda path: "digests" in path.parts
@@ -220,7 +218,6 @@ node.close()
 
 @pytest.mark.needs("kernel-mounts")
 def test_a_cache_that_became_read_only_is_served() -> None:
-    """After a crash too: mounts stay, unmounts work, and new mounts fail with the reason."""
     run_in_mount_namespace(_ON_A_READ_ONLY_CACHE)
 
 
@@ -257,6 +254,5 @@ def test_a_cache_hit_waits_for_no_sync(node: NodeHarness, change: str) -> None:
 
 @pytest.mark.parametrize("stated", [0, -1])
 def test_a_filesystem_that_states_no_longest_name_takes_files(tmp_path, monkeypatch, stated):
-    """Many FUSE mounts leave it at 0."""
     monkeypatch.setattr(os, "pathconf", lambda *_: stated)
     assert Folder(tmp_path / "1", FILES).complete() == FILES

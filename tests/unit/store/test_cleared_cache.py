@@ -45,8 +45,9 @@ def test_a_cache_that_was_emptied_is_laid_out_again(node: NodeHarness) -> None:
 
 
 @pytest.mark.parametrize("pattern", ["published/*/tree/weights/*", "published/*", "*"])
-def test_a_loss_shows_within_five_minutes(node: NodeHarness, pattern: str) -> None:
-    """The status drops the model, and its Pod is told for as long as it keeps the mount."""
+def test_a_deleted_tree_leaves_the_status_within_five_minutes(
+    node: NodeHarness, pattern: str
+) -> None:
     digest = node.start_with_mount()
     eventually(lambda: node.model(digest).get("referenced"), "the report")
     for path in list(node.cache.glob(pattern)):
@@ -63,7 +64,6 @@ def test_a_loss_shows_within_five_minutes(node: NodeHarness, pattern: str) -> No
 
 
 def test_a_new_pin_does_not_count_a_tree_that_is_gone(node: NodeHarness) -> None:
-    """The report on the new spec lacks it, however recent the last one is."""
     digest = node.start_with_mount()
     remove(node.tree(digest))
     node.configure(generation=2, pinned=[digest])
@@ -71,8 +71,7 @@ def test_a_new_pin_does_not_count_a_tree_that_is_gone(node: NodeHarness) -> None
     assert not node.model(digest)
 
 
-def test_a_pod_is_told_of_a_loss_while_no_plugin_ran(node: NodeHarness) -> None:
-    """Its name went with the cache, and the kernel marks its mount's directory as deleted."""
+def test_a_pod_is_warned_if_its_tree_was_deleted_while_no_plugin_ran(node: NodeHarness) -> None:
     digest = node.start_with_mount()
     eventually(lambda: node.model(digest).get("referenced"), "the report")
     eventually(lambda: "u1" in node.socket.with_name("mounts.json").read_text(), "the copy")
@@ -84,8 +83,7 @@ def test_a_pod_is_told_of_a_loss_while_no_plugin_ran(node: NodeHarness) -> None:
     assert event["involvedObject"]["name"] == "u1"
 
 
-def test_a_pod_is_told_of_a_loss_in_its_view(node: NodeHarness) -> None:
-    """The tree stays, and so do the Pods that mount the tree itself."""
+def test_a_pod_is_warned_if_its_view_loses_files(node: NodeHarness) -> None:
     digest = node.start_with_mount()
     node.mount(digest, "u2", layout="HuggingFaceCache")
     remove(next(node.cache.glob("published/*/views/**/config.json")))
@@ -95,7 +93,6 @@ def test_a_pod_is_told_of_a_loss_in_its_view(node: NodeHarness) -> None:
 
 
 def test_a_removed_root_is_recreated_and_locked(node: NodeHarness) -> None:
-    """Another plugin must not use the new one at the same time."""
     digest = node.add_artifact()
     node.start()
     remove(node.cache)
@@ -105,7 +102,7 @@ def test_a_removed_root_is_recreated_and_locked(node: NodeHarness) -> None:
 
 
 def test_a_root_removed_under_a_bind_mount_needs_a_restart(tmp_path: Path) -> None:
-    """The container still sees the deleted directory, in which nothing can be created."""
+    """The container still sees the deleted folder, in which nothing can be created."""
     (tmp_path / "cache").mkdir()
     held = os.open(tmp_path / "cache", os.O_RDONLY)
     root = CacheRoot(Path(f"/proc/self/fd/{held}"), FakeDisk())
@@ -117,8 +114,8 @@ def test_a_root_removed_under_a_bind_mount_needs_a_restart(tmp_path: Path) -> No
     os.close(held)
 
 
-def test_collection_recreates_a_removed_trash_directory(node: NodeHarness) -> None:
-    """Otherwise a tree would count as removed and keep its space."""
+def test_collection_recreates_a_removed_trash_folder(node: NodeHarness) -> None:
+    """Without a trash folder, a tree would count as removed and keep its space."""
     digest = node.start_with_mount()
     assert node.unpublish() == ("OK", "")
     shutil.rmtree(node.cache / "trash")
@@ -130,7 +127,6 @@ def test_collection_recreates_a_removed_trash_directory(node: NodeHarness) -> No
 
 @pytest.mark.parametrize("obstacle", ["another plugin", "no descriptor"])
 def test_a_new_root_is_refused_until_it_is_locked(tmp_path, monkeypatch, obstacle):
-    """A failure to lock it is not forgotten by the next call."""
     with closing(CacheRoot(tmp_path / "cache", FakeDisk())) as root:
         root.open()
         delete_tree(root.path)

@@ -81,7 +81,6 @@ def test_a_damaged_record_blocks_no_mount(node: NodeHarness, record: str, damage
 
 @pytest.mark.parametrize("record", [{}, {"hex": "0", "targetPath": "/a"}])
 def test_a_record_with_wrong_fields_is_ignored(node: NodeHarness, record: dict[str, str]) -> None:
-    """It protects no tree, and no download is resumed for it."""
     digest = node.start_with_mount()
     node.stop()
     root = CacheRoot(node.cache, node.disk)
@@ -93,8 +92,7 @@ def test_a_record_with_wrong_fields_is_ignored(node: NodeHarness, record: dict[s
 
 
 @pytest.mark.parametrize("where", ["refs", "digests"])
-def test_a_directory_with_a_records_name_is_ignored(node: NodeHarness, where: str) -> None:
-    """The plugin starts and mounts."""
+def test_a_folder_with_a_records_name_is_ignored(node: NodeHarness, where: str) -> None:
     digest = node.start_with_mount()
     node.stop()
     (node.cache / "ledger" / where / ("0" * 64 + ".json")).mkdir()
@@ -103,8 +101,8 @@ def test_a_directory_with_a_records_name_is_ignored(node: NodeHarness, where: st
 
 
 @pytest.mark.parametrize("check", ["of the records", "of the files"])
-def test_a_symlink_in_place_of_the_top_directory_is_damage(node: NodeHarness, check: str) -> None:
-    """A mount would follow it, although the files behind it may be right for now."""
+def test_a_symlink_in_place_of_the_top_folder_is_damage(node: NodeHarness, check: str) -> None:
+    """A mount would follow the symlink, although the files behind it may be right for now."""
     digest = node.start_with_mount()
     tree = node.tree(digest)
     trees = node.plugin._cache.trees
@@ -123,7 +121,7 @@ def test_a_symlink_in_place_of_the_top_directory_is_damage(node: NodeHarness, ch
 def test_a_download_whose_modes_are_lost_is_not_published(
     node: NodeHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Every mount would find it damaged, and download it again."""
+    """Every mount would find such a tree damaged, and download it again."""
     node.start()
     cache = node.plugin._cache
     folder = Folder(node.root / "download", FILES)
@@ -138,7 +136,7 @@ def test_a_download_whose_modes_are_lost_is_not_published(
 
 
 def test_a_late_check_does_not_overwrite_a_newer_marker(node: NodeHarness) -> None:
-    """The newer one may be of another copy, or allow other namespaces."""
+    """The newer marker may be of another copy, or allow other namespaces."""
     digest = node.start_with_mount()
     trees = node.plugin._cache.trees
     current = trees.marker(digest)
@@ -149,7 +147,7 @@ def test_a_late_check_does_not_overwrite_a_newer_marker(node: NodeHarness) -> No
 def test_only_the_latest_failed_volumes_are_remembered(
     node: NodeHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """kubelet never unpublishes them, so nothing else would forget them."""
+    """kubelet never unpublishes a failed volume, so only this limit bounds the memory."""
     monkeypatch.setattr(waiting_volumes, "_REMEMBERED_FAILURES", 2)
     volumes = waiting_volumes.WaitingVolumes(CacheRoot(node.cache, node.disk), node.disk)
     for target in "abac":
@@ -158,7 +156,7 @@ def test_only_the_latest_failed_volumes_are_remembered(
 
 
 def test_temporary_records_are_removed_at_the_start(node: NodeHarness) -> None:
-    """They might never be overwritten: their target or digest may not be used again."""
+    """A temporary record may never be overwritten, if its target or digest is not used again."""
     node.start()
     node.stop()
     ledger = node.cache / "ledger"
@@ -244,7 +242,7 @@ def test_only_one_of_two_concurrent_first_starts_gets_the_root(tmp_path: Path) -
 
 
 def test_the_cache_layout_is_synced(node: NodeHarness) -> None:
-    """A tree is as durable as the directory that holds `published`."""
+    """A tree is as durable as the folder that holds `published`."""
     node.start()
     assert {node.cache, node.cache / "ledger"} <= set(node.disk.synced)
 
@@ -287,7 +285,6 @@ def test_a_slow_check_does_not_remove_the_replacement_tree(
 
 
 def test_a_pod_that_mounts_a_damaged_tree_is_told(node: NodeHarness) -> None:
-    """It keeps the files until it is recreated; the Pod that gets the new ones hears nothing."""
     digest = node.start_with_mount()
     (node.tree(digest) / "config.json").write_bytes(b"")
     node.mount(digest, "u2")

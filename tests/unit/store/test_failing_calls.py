@@ -10,7 +10,6 @@ from tests.soak.failing_disk import Injection
 
 
 def test_no_failure_of_a_call_that_changes_content_publishes_wrong_bytes():
-    """Every position, for a small and a large file that arrive in parts."""
     for injection in injections(from_a_hub_in_parts):
         changes = injection.call in {"os.write", "os.pwrite", "os.fsync", "kernel.allocate"}
         alike = injection.failure in {"EDQUOT", "EROFS", "EIO", "EINVAL"}
@@ -20,14 +19,12 @@ def test_no_failure_of_a_call_that_changes_content_publishes_wrong_bytes():
 
 @pytest.mark.parametrize("case", CASES)
 def test_a_sample_of_all_failures_publishes_no_wrong_bytes(case):
-    """From each kind of source."""
     for injection in random.Random(1).sample(injections(case), 8):  # noqa: S311 - repeatable
         run(case, injection)
 
 
 @pytest.mark.parametrize("check", failing_checks.CHECKS)
 def test_no_failure_of_a_read_costs_an_intact_tree(check):
-    """Every position at which a file is opened or read, and a sample of all other failures."""
     found = injections(check, failing_checks.run)
     reads = {"os.open", "os.read", "comparing._read"}
     chosen = [

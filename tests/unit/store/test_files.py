@@ -39,7 +39,6 @@ WRITERS: dict[str, Callable[[Path, dict[str, str]], None]] = {
 def test_a_full_disk_leaves_the_previous_record_and_nothing_else(
     fs: FakeFilesystem, writer: str
 ) -> None:
-    """The fault says that the disk is full."""
     fs.add_mount_point("/cache", total_size=100)
     path = Path("/cache/record.json")
     WRITERS[writer](path, {"a": "old"})
@@ -66,7 +65,7 @@ def protected(fs: FakeFilesystem) -> Path:
 
 
 def test_a_write_protected_tree_is_deleted(protected: Path) -> None:
-    """`pull` and `import` meet one without root's power to ignore modes."""
+    """`pull` and `import` may run without root, and then cannot ignore modes."""
     protected.chmod(0o555)
     delete_tree(protected)
     assert not protected.exists()

@@ -47,7 +47,7 @@ def unused_model(node):
 
 
 def start_on_foreign_tree(node, digest, fields=None):
-    """Restart the plugin on a tree that has become foreign; return the content of its directory."""
+    """Restart the plugin on a tree that has become foreign; return the content of its folder."""
     node.stop()
     directory = node.tree(digest).parent
     rewrite_marker(directory, fields or {"source": "Forge"})
@@ -61,7 +61,7 @@ def run(node, *words):
 
 
 @pytest.mark.parametrize("fields", KINDS)
-def test_it_is_counted_and_survives_a_start_and_a_full_disk(node, fields):
+def test_a_foreign_tree_is_counted_and_survives_a_start_and_a_full_disk(node, fields):
     digest = unused_model(node)
     content = start_on_foreign_tree(node, digest, fields)
     node.disk.used_bytes = node.disk.total_bytes
@@ -78,7 +78,7 @@ def test_it_is_counted_and_survives_a_start_and_a_full_disk(node, fields):
 
 
 @pytest.mark.parametrize("fields", KINDS)
-def test_it_is_not_mounted_downloaded_or_offered_to_peers(node, fields):
+def test_a_foreign_tree_is_not_mounted_downloaded_or_offered_to_peers(node, fields):
     digest = unused_model(node)
     content = start_on_foreign_tree(node, digest, fields)
     code, message = node.publish(digest)
@@ -90,7 +90,7 @@ def test_it_is_not_mounted_downloaded_or_offered_to_peers(node, fields):
     assert read_files(node.tree(digest).parent) == content
 
 
-def test_a_finished_download_does_not_replace_it(node):
+def test_a_finished_download_does_not_replace_a_foreign_tree(node):
     digest = unused_model(node)
     directory = node.tree(digest).parent
     download = shutil.copytree(directory, node.cache / "partial" / "download")
@@ -102,8 +102,7 @@ def test_a_finished_download_does_not_replace_it(node):
     assert read_files(directory) == content
 
 
-def test_a_check_does_not_take_it_for_damage(node):
-    """The plugin had loaded the tree as its own."""
+def test_a_loaded_tree_that_becomes_foreign_is_not_taken_for_damaged(node):
     digest = unused_model(node)
     rewrite_marker(node.tree(digest).parent, {"source": "Forge"}, without=())
     node.advance_until(lambda: node.clock.advance(300) or not node.model(digest))
@@ -111,7 +110,7 @@ def test_a_check_does_not_take_it_for_damage(node):
     assert node.metric("gpustack_model_manager_damaged_trees_total") == 0
 
 
-def test_it_is_kept_while_its_marker_cannot_be_read(node, monkeypatch):
+def test_a_foreign_tree_is_kept_while_its_marker_cannot_be_read(node, monkeypatch):
     digest = unused_model(node)
     content = start_on_foreign_tree(node, digest)
     directory = node.tree(digest).parent
@@ -131,7 +130,7 @@ def test_it_is_kept_while_its_marker_cannot_be_read(node, monkeypatch):
     assert trees.foreign.kinds == {digest: "source: Forge"}
 
 
-def test_a_pod_that_still_mounts_it_is_left_alone(node, capsys):
+def test_a_pod_that_still_mounts_a_foreign_tree_is_left_alone(node, capsys):
     digest = node.start_with_mount(FILES)
     node.wait_for_attempts()
     start_on_foreign_tree(node, digest)
@@ -145,7 +144,7 @@ def test_a_pod_that_still_mounts_it_is_left_alone(node, capsys):
 
 
 @pytest.mark.parametrize("plugin_runs", [True, False])
-def test_commands_leave_it_alone(node, tmp_path, capsys, *, plugin_runs):
+def test_commands_leave_a_foreign_tree_alone(node, tmp_path, capsys, *, plugin_runs):
     digest = unused_model(node)
     export = str(tmp_path / "export")
     assert run(node, "export", export) == 0
@@ -169,7 +168,7 @@ def test_commands_leave_it_alone(node, tmp_path, capsys, *, plugin_runs):
     assert read_files(node.tree(digest).parent) == content
 
 
-def test_the_command_that_doctor_prints_removes_it(node):
+def test_the_command_that_doctor_prints_removes_a_foreign_tree(node):
     digest = unused_model(node)
     start_on_foreign_tree(node, digest)
     finding = check("cache", lambda: _cache(node.cache))
@@ -204,11 +203,11 @@ def test_a_damaged_source_in_our_own_marker_heals(node, source):
         ({"source": "Hue"}, "source: Hue"),
     ],
 )
-def test_what_makes_a_kind_unknown(record, kind):
+def test_an_unknown_kind_in_a_marker_is_told_apart_from_damage(record, kind):
     assert unknown_kind(record) == kind
 
 
-def test_it_is_no_longer_counted_once_it_is_removed(tmp_path):
+def test_a_foreign_tree_is_no_longer_counted_once_it_is_removed(tmp_path):
     trees = ForeignTrees(tmp_path)
     trees.kinds = {f"sha256:{'0' * 64}": "Forge"}
     trees.refresh(())

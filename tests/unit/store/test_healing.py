@@ -102,7 +102,7 @@ def published(node):
 def test_the_next_pod_gets_an_intact_tree(
     node, monkeypatch, change, fetched, discarded, name, *, pod_stays
 ):
-    """Only a file with other bytes is fetched, and changed metadata costs no Pod its tree."""
+    """Only a file whose content has changed is downloaded again."""
     monkeypatch.setattr(upgrades, "WEIGHTS_BYTES", 10_000)
     digest = published(node)
     if not pod_stays:
@@ -117,7 +117,6 @@ def test_the_next_pod_gets_an_intact_tree(
 
 @pytest.mark.parametrize(("change", "fetched", "discarded"), CHANGES)
 def test_the_next_pod_gets_an_intact_view(node, change, fetched, discarded):
-    """The same changes, made to the files of the HuggingFaceCache layout."""
     digest = published(node)
     node.mount(digest, "u2", layout="HuggingFaceCache")
     change(next(node.cache.glob(f"published/*/views/**/{COMMIT}/d/large")))
@@ -128,7 +127,6 @@ def test_the_next_pod_gets_an_intact_view(node, change, fetched, discarded):
 
 
 def test_a_touched_file_is_hashed_once(node, monkeypatch):
-    """Also across a restart."""
     digest = published(node)
     touch(node.tree(digest) / "other", 60)
     node.mount(digest, "u2")
@@ -138,7 +136,6 @@ def test_a_touched_file_is_hashed_once(node, monkeypatch):
 
 
 def test_a_time_in_the_future_hides_no_later_change(node):
-    """The file that has it is intact, and its view is not rebuilt for every Pod."""
     digest = published(node)
     touch(node.tree(digest) / "other", 86_400)
     for pod in ("u2", "u3"):
@@ -150,7 +147,7 @@ def test_a_time_in_the_future_hides_no_later_change(node):
 
 
 def test_a_reused_file_with_a_time_in_the_future_hides_no_later_change(node):
-    """The repaired tree links that file, and so inherits its time."""
+    """The repaired tree links the reused file, and so inherits its modification time."""
     digest = published(node)
     touch(node.tree(digest) / "other", 86_400)
     for pod in ("u2", "u3"):
@@ -170,7 +167,6 @@ def restart_with_marker(node, digest, **fields):
 
 
 def test_a_clock_that_was_set_back_hides_no_change(node):
-    """Every change then appears to be older than the download."""
     digest = published(node)
     restart_with_marker(node, digest, sealedNanoseconds=2**62)
     rewrite(node.tree(digest) / "d/large")
@@ -179,7 +175,6 @@ def test_a_clock_that_was_set_back_hides_no_change(node):
 
 
 def test_content_with_an_earlier_time_is_noticed_in_a_tree_of_an_earlier_release(node, monkeypatch):
-    """Its first check records the times of its files, and hashes none of them."""
     digest = published(node)
     with monkeypatch.context() as patch:
         patch.delattr(comparing, "_read")
@@ -272,8 +267,7 @@ def test_errors_before_and_after_an_outage_are_not_a_lasting_error(node, bad_sec
     assert node.tree(digest).exists()
 
 
-def test_the_trees_of_a_late_disk_are_kept(node):
-    """They appear after the plugin has read an empty cache."""
+def test_the_trees_on_a_disk_that_is_mounted_late_are_kept(node):
     digest = published(node)
     node.unpublish()
     node.stop()
@@ -287,7 +281,7 @@ def test_the_trees_of_a_late_disk_are_kept(node):
 
 
 def test_collection_keeps_a_mounted_tree_that_is_discarded_meanwhile(node, monkeypatch):
-    """The mount table that it read at its start does not show that tree in the trash."""
+    """The collection read the mount table before the tree was moved to the trash."""
     digest = published(node)
     node.plugin._reporter.stop()
 
@@ -305,7 +299,6 @@ def test_collection_keeps_a_mounted_tree_that_is_discarded_meanwhile(node, monke
 
 
 def test_collection_keeps_a_discarded_tree_that_a_mount_is_about_to_bind(node):
-    """No mount table shows it yet."""
     digest = published(node)
     trees = node.plugin._cache.trees
     node.unpublish()

@@ -37,7 +37,7 @@ PRECIOUS = b"precious"
 
 @pytest.fixture
 def folder(tmp_path: Path) -> Folder:
-    """Return an empty directory for FILES."""
+    """Return an empty folder for FILES."""
     return Folder(tmp_path / "1", FILES)
 
 
@@ -47,8 +47,9 @@ def flip(path: Path) -> None:
         os.pwrite(file.fileno(), bytes([file.read(1)[0] ^ 1]), 0)
 
 
-def test_a_sealed_tree_looks_like_a_hub_clients_folder(folder: Folder) -> None:
-    """Whatever the umask; every file was synced before it moved, and nothing else is left."""
+def test_a_sealed_tree_has_the_modes_of_a_hub_clients_folder_whatever_the_umask(
+    folder: Folder,
+) -> None:
     umask = os.umask(0o077)
     try:
         assert folder.complete() == FILES
@@ -79,7 +80,6 @@ def test_files_get_the_group_of_a_setgid_folder(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("seed", range(8))
 def test_pieces_arrive_in_any_order_from_any_thread(tmp_path: Path, seed: int) -> None:
-    """Cut at random, shuffled, and interrupted once; the counted space is the real one."""
     rng = random.Random(seed)  # noqa: S311 - test data
     files = {f"d{n % 2}/f{n}": noise(rng.randrange(1, 3 * CHECKPOINT), n) for n in range(5)}
     folder = Folder(tmp_path, files)
@@ -100,7 +100,6 @@ def test_pieces_arrive_in_any_order_from_any_thread(tmp_path: Path, seed: int) -
 
 @pytest.mark.parametrize("name", ["w/large", "small"])
 def test_a_wrong_file_is_deleted_and_begins_again(folder: Folder, name: str) -> None:
-    """Its end was never readable, and no checkpoint of it is left."""
     entry = folder.entries[name]
     seen = set()
     with folder.open() as ingest, ingest.watch(lambda: seen.add(ingest.offset(entry))):
@@ -114,8 +113,8 @@ def test_a_wrong_file_is_deleted_and_begins_again(folder: Folder, name: str) -> 
     assert (folder.path / "tree" / name).read_bytes() == FILES[name]
 
 
-def test_bytes_cannot_be_handed_in_twice(folder: Folder) -> None:
-    """Or the disk could hold other bytes than the hash has seen."""
+def test_overlapping_pieces_are_refused(folder: Folder) -> None:
+    """With an overlap, the disk could hold other bytes than were hashed."""
     entry = folder.entries["w/large"]
     with folder.open() as ingest:
         put(ingest, entry, PIECE, LARGE[PIECE : 2 * PIECE])
@@ -128,7 +127,6 @@ def test_bytes_cannot_be_handed_in_twice(folder: Folder) -> None:
 def test_a_file_with_another_length_than_was_appended_begins_again(
     folder: Folder, length: int, rest: int
 ) -> None:
-    """Its earlier checkpoint goes too, whether the next append notices or the last checkpoint."""
     with folder.open() as ingest:
         folder.send(ingest, "w/large", 0, 100)
     outcome = pytest.raises(DiskFault) if rest else nullcontext()
@@ -139,15 +137,14 @@ def test_a_file_with_another_length_than_was_appended_begins_again(
     assert not any(folder.state.path.iterdir())
 
 
-def test_only_the_manifests_own_entries_are_taken(folder: Folder) -> None:
-    """A caller cannot bring the digest that its bytes have."""
+def test_only_entries_of_the_manifest_are_accepted(folder: Folder) -> None:
+    """A caller must not be able to supply a hash that fits its own bytes."""
     forged = ManifestEntry("small", 1, "sha256:" + hashlib.sha256(b"x").hexdigest())
     with folder.open() as ingest, pytest.raises(ValueError, match="no piece of a listed file"):
         put(ingest, forged, 0, b"x")
 
 
 def test_a_piece_from_before_a_restart_is_dropped(folder: Folder) -> None:
-    """It reaches neither the hash nor the new file."""
     entry = folder.entries["w/large"]
     with folder.open() as ingest:
         with ingest.range(entry, 0, PIECE) as piece:
@@ -178,7 +175,6 @@ def test_an_interrupted_piece_keeps_what_it_got(folder: Folder) -> None:
 
 
 def test_an_incomplete_tree_is_not_sealed(folder: Folder) -> None:
-    """One byte is missing."""
     with folder.open() as ingest:
         folder.send(ingest, "small")
         folder.send(ingest, "w/large", 0, len(LARGE) - 1)
@@ -187,8 +183,7 @@ def test_an_incomplete_tree_is_not_sealed(folder: Folder) -> None:
     assert not (folder.path / "marker").exists()
 
 
-def test_an_empty_file_must_have_its_digest(folder: Folder) -> None:
-    """No source is asked for it, so it is compared at once."""
+def test_an_empty_file_with_a_wrong_digest_is_refused(folder: Folder) -> None:
     folder.manifest = Manifest.of([ManifestEntry("empty", 0, "sha256:" + "0" * 64)])
     with pytest.raises(AttemptFault) as caught:
         folder.offsets()
@@ -222,10 +217,9 @@ def test_a_verified_file_that_changes_is_fetched_again(
 
 
 @pytest.mark.parametrize(("change", "missing"), [(os.utime, {}), (flip, {"w/large": 0})])
-def test_a_checkpoint_that_a_power_cut_brings_back_says_nothing_of_a_verified_file(
+def test_a_changed_verified_file_is_hashed_despite_a_checkpoint_restored_by_a_power_cut(
     folder: Folder, change: Callable[[Path], object], missing: dict[str, int]
 ) -> None:
-    """A touched file is hashed whole: it is kept if it is right, and begins again if not."""
     with folder.open() as ingest:
         folder.send(ingest, "small")
         folder.send(ingest, "w/large", 0, PIECE)
@@ -240,7 +234,6 @@ def test_a_checkpoint_that_a_power_cut_brings_back_says_nothing_of_a_verified_fi
 
 
 def test_a_resume_reads_no_content(folder: Folder, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Neither of a verified file nor before a checkpoint."""
     with folder.open() as ingest:
         folder.send(ingest, "small")
         folder.send(ingest, "w/large", 0, PIECE)
@@ -267,7 +260,6 @@ UNUSABLE: dict[str, Callable[[Path], object]] = {
 
 @pytest.mark.parametrize("damage", UNUSABLE)
 def test_an_unusable_checkpoint_begins_its_file_again(folder: Folder, damage: str) -> None:
-    """Nothing of the try is left."""
     with folder.open() as ingest:
         folder.send(ingest, "w/large", 0, PIECE)
     (checkpoint,) = folder.path.glob("state/*.json")
@@ -278,7 +270,6 @@ def test_an_unusable_checkpoint_begins_its_file_again(folder: Folder, damage: st
 
 
 def test_a_tree_that_was_sealed_and_not_published_is_kept(folder: Folder) -> None:
-    """It loses its marker until it is sealed again."""
     folder.complete()
     assert folder.offsets() == {}
     assert not (folder.path / "marker").exists()
@@ -300,10 +291,9 @@ PLACES = [
 
 
 @pytest.mark.parametrize("what", PLANTED)
-def test_what_is_planted_between_ingests_is_deleted_and_not_followed(
+def test_unexpected_files_and_links_are_deleted_on_resume_and_not_followed(
     tmp_path: Path, what: str
 ) -> None:
-    """Exactly the listing is sealed, and nothing outside is touched."""
     outside = tmp_path / "outside"
     outside.mkdir()
     (outside / "large").write_bytes(PRECIOUS)
@@ -322,7 +312,6 @@ def test_what_is_planted_between_ingests_is_deleted_and_not_followed(
 
 @pytest.mark.parametrize("path", ["a" * 256, "d/" + "é" * 128, "d" * 200 + "/e" * 1950])
 def test_a_path_that_is_too_long_is_refused_at_once(tmp_path: Path, path: str) -> None:
-    """The message does not blame the disk."""
     with pytest.raises(DiskFault, match="longer than the filesystem allows"):
         Folder(tmp_path, {"good": b"x", path: b"x"}).offsets()
 
@@ -376,9 +365,7 @@ def test_small_files_are_synced_together_and_while_they_are_open(
     assert max(open_counts) <= 16
 
 
-def test_threads_and_descriptors_come_and_go_with_the_work(folder: Folder) -> None:
-    """An ingest that waits has no thread."""
-
+def test_an_ingest_holds_threads_and_descriptors_only_while_it_works(folder: Folder) -> None:
     def resources() -> tuple[set[str], set[str]]:
         names = {thread.name for thread in threading.enumerate()}
         links = set(open_files().values())
@@ -397,8 +384,6 @@ def test_threads_and_descriptors_come_and_go_with_the_work(folder: Folder) -> No
 def test_without_threads_the_sender_does_the_work(
     folder: Folder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A Pod has a limit of processes."""
-
     def refuse(_: threading.Thread) -> None:
         raise RuntimeError("can't start new thread")
 
@@ -406,8 +391,9 @@ def test_without_threads_the_sender_does_the_work(
     assert folder.complete() == FILES
 
 
-def test_a_file_can_be_read_wherever_it_is(folder: Folder) -> None:
-    """While it arrives, once it is verified, and after the seal."""
+def test_a_file_can_be_read_while_it_arrives_once_verified_and_after_the_seal(
+    folder: Folder,
+) -> None:
     entry = folder.entries["w/large"]
 
     def read(ingest: Ingest) -> bytes:
@@ -433,7 +419,6 @@ def copy(tmp_path: Path) -> Copy:
 def test_a_reused_file_replaces_an_unfinished_one_and_needs_no_space(
     folder: Folder, copy: Copy
 ) -> None:
-    """It does not outlive its ingest."""
     with folder.open() as ingest:
         folder.send(ingest, "w/large", 0, PIECE)
     with folder.open() as ingest:
@@ -445,7 +430,6 @@ def test_a_reused_file_replaces_an_unfinished_one_and_needs_no_space(
 
 
 def test_a_damaged_copy_is_not_reused(folder: Folder, copy: Copy) -> None:
-    """Nothing of it stays."""
     flip(copy.path)
     with folder.open() as ingest, pytest.raises(DamagedCopy, match="digest"):
         ingest.reuse(folder.entries["w/large"], copy)
@@ -483,7 +467,7 @@ def test_a_reused_file_survives_the_collection_of_its_tree(folder: Folder, copy:
 def test_an_interrupted_start_does_not_wait_for_local_hashes(
     folder: Folder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """What an earlier process left may take many minutes to hash; it stays for the next."""
+    """Hashing the files of an earlier attempt can take many minutes."""
     folder.state.path.mkdir(parents=True)
     folder.state.new_try(folder.entries["w/large"]).write_bytes(LARGE)
     ingest = folder.open()

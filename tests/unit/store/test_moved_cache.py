@@ -1,4 +1,4 @@
-"""The cache's disk is unmounted, late, or another one."""
+"""The cache's disk is unmounted, is mounted late, or is replaced by another."""
 
 import errno
 import json
@@ -19,14 +19,13 @@ from tests.unit.fakes import FakeDisk
 
 
 def start_on(node, path):
-    """Restart the plugin with a cache that is this path within its filesystem."""
+    """Restart the plugin as if its cache were at this path within its filesystem."""
     node.stop()
     node.mounts.mounts = [Mount(node.cache, path, "8:2", read_only=False)]
     node.start()
 
 
-def test_a_move_is_named_until_the_cache_is_back(node):
-    """The warning outlasts restarts, and the return says where files were left."""
+def test_a_moved_cache_is_reported_until_it_is_back(node):
     digest = node.add_artifact()
     start_on(node, "/models")
     node.mount(digest)
@@ -98,7 +97,7 @@ AGAIN = replace(TREE, published_at=2000.0)
         ([], [], False, 0, False),
     ],
 )
-def test_a_move_needs_models_that_were_left_behind(
+def test_a_cache_counts_as_moved_only_if_models_were_left_behind(
     tmp_path, changed, before, after, required, told, *, stays
 ):
     """A renumbered disk or a copied cache is no move; removing the record accepts a move."""
@@ -117,8 +116,9 @@ def test_a_move_needs_models_that_were_left_behind(
 
 
 @pytest.mark.parametrize(("present", "moved"), [([], True), ([TREE], False)])
-def test_a_record_of_an_earlier_release_lists_no_models(tmp_path, present, moved):
-    """Only an empty cache in another place counts as moved then."""
+def test_with_an_earlier_releases_record_only_an_empty_cache_counts_as_moved(
+    tmp_path, present, moved
+):
     file = tmp_path / "place.json"
     home = {"path": "/other", "filesystem": "1", "size_bytes": 1}
     file.write_text(json.dumps({"root": str(tmp_path), "home": home}))
@@ -128,7 +128,7 @@ def test_a_record_of_an_earlier_release_lists_no_models(tmp_path, present, moved
 
 
 def test_the_plugin_restarts_when_its_required_mount_is_gone(node):
-    """It would otherwise keep using a disk that the node has unmounted."""
+    """The old container would keep using a disk that the node has unmounted."""
     required = Mock(path=node.root)
     node.start(required_mount=required)
     required.check.side_effect = DiskMissing("it is gone")
@@ -137,7 +137,6 @@ def test_the_plugin_restarts_when_its_required_mount_is_gone(node):
 
 
 def test_a_mount_from_an_earlier_disk_is_not_called_damaged(node):
-    """Its files are not in this cache, so nothing is known about them."""
     digest = node.start_with_mount()
     cache = node.plugin._cache
     (mount,) = node.mounts.table()
@@ -148,7 +147,6 @@ def test_a_mount_from_an_earlier_disk_is_not_called_damaged(node):
 
 
 def test_the_plugin_waits_for_a_required_mount(node):
-    """It writes nothing beneath the mount point, says why, and still unmounts."""
     digest = node.add_artifact()
     node.start(wait=False, required_mount=RequiredMount(node.cache))
     ready = eventually(lambda: node.condition("Ready"), "the report")
@@ -161,7 +159,7 @@ def test_the_plugin_waits_for_a_required_mount(node):
 
 
 def test_a_required_mount_must_be_the_one_that_the_plugin_sees(tmp_path, monkeypatch):
-    """A container keeps the directory that it was started with."""
+    """A container keeps the folder that it was started with."""
     disk = tmp_path / "disk"
     host = tmp_path / "host"
     point = host / disk.relative_to("/")

@@ -98,7 +98,6 @@ def test_a_starting_plugin_waits_for_a_commands_lock(node, monkeypatch):
 
 @pytest.mark.parametrize(("holder", "unused"), [("plugin", [1, 2]), ("command", [])])
 def test_a_starting_plugin_gives_up_on_a_lock_that_stays(node, monkeypatch, holder, unused):
-    """It does so at once if another plugin holds it."""
     node.start()
     if holder == "command":
         node.plugin._requests.stop()
@@ -111,7 +110,7 @@ def test_a_starting_plugin_gives_up_on_a_lock_that_stays(node, monkeypatch, hold
 
 
 def test_a_lock_whose_holder_takes_no_requests_is_respected(node, monkeypatch):
-    """That is how the plugin of an earlier release appears."""
+    """The plugin of an earlier release holds the lock, but has no socket."""
     digest = unused_model(node)
     node.stop()
     monkeypatch.setattr(layout, "LOCK_WAIT_SECONDS", 0.2)
@@ -161,8 +160,8 @@ def test_a_removal_whose_files_stay_is_no_success(node, monkeypatch):
         OwnerClient(node.cache).ask(RemoveTree(digest))
 
 
-def test_a_stopping_plugin_calls_no_tree_unmountable(node):
-    """Its checks are cut short, so the command must ask the next owner."""
+def test_a_stopping_plugin_does_not_report_a_tree_as_unmountable(node):
+    """A stopping plugin cuts its checks short, so the command must ask the next owner."""
     digest = unused_model(node)
     node.plugin._cache.trees.checker.stop()
     with pytest.raises(NotReady, match="is stopping"):
@@ -180,7 +179,6 @@ def test_a_repeated_or_outdated_request_changes_nothing(node):
 
 
 def test_a_request_is_repeated_if_the_plugin_hangs_up(node, monkeypatch):
-    """That is how a plugin appears that is killed during a request."""
     digest = unused_model(node)
     monkeypatch.setattr(server, "is_trusted", Mock(side_effect=[False, True]))
     assert OwnerClient(node.cache).ask(Confirm(digest)).mountable
@@ -206,7 +204,6 @@ def test_a_plugin_whose_cache_has_a_problem_changes_nothing(node, monkeypatch):
 
 
 def test_a_command_says_that_it_waits_for_a_slow_plugin(node, monkeypatch):
-    """It does not give up, because deleting can take minutes."""
     digest = unused_model(node)
     warned = threading.Event()
     monkeypatch.setattr(client, "LOCK_WAIT_SECONDS", 0.01)
@@ -220,7 +217,6 @@ def test_a_command_says_that_it_waits_for_a_slow_plugin(node, monkeypatch):
 
 
 def test_a_user_who_may_not_write_the_cache_is_told(node, monkeypatch, caplog):
-    """A command that only reads goes on without the imports of an earlier release."""
     digest = unused_model(node)
     owner = OwnerClient(node.cache)
     node.stop()
@@ -241,7 +237,7 @@ def test_a_command_does_not_ask_another_users_socket(node, monkeypatch):
 
 @pytest.mark.needs("root")
 def test_another_user_gets_no_answer(node, monkeypatch):
-    """Not even at the abstract address, which no file's permissions protect."""
+    """The abstract socket address has no file permissions to protect it."""
     monkeypatch.setattr(server, "file_address", Mock(side_effect=OSError(errno.ENOSPC, "")))
     node.start()
     node.plugin._reporter.stop()

@@ -1,4 +1,4 @@
-"""Each attempt takes over its digest's directory, and nothing of it stays in memory."""
+"""Each download attempt takes over the files of the previous one."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def partials(tmp_path: Path, folder: Folder) -> Partials:
 def test_a_symlink_is_not_followed(
     tmp_path: Path, folder: Folder, partials: Partials, name: str
 ) -> None:
-    """The attempt gets a directory of its own."""
+    """The attempt gets a folder of its own."""
     outside = tmp_path / "outside"
     digest = folder.manifest.digest
     link = tmp_path / "partial" / hex_of(digest) / name
@@ -43,7 +43,6 @@ def test_a_symlink_is_not_followed(
 def test_the_size_follows_a_download_and_is_scanned_once_after_it(
     folder: Folder, partials: Partials, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The next attempt goes on under a new number, and the ended ingest is not kept."""
     digest = folder.manifest.digest
     for number in (1, 2):
         workspace = partials.begin(digest, 0)
@@ -61,7 +60,7 @@ def test_the_size_follows_a_download_and_is_scanned_once_after_it(
 
 
 def test_only_an_unfinished_import_is_ever_abandoned(tmp_path: Path, partials: Partials) -> None:
-    """A finished one of an earlier release waits to be published, however old it is."""
+    """A finished import of an earlier release waits to be published, however old it is."""
     finished, unfinished = (tmp_path / "imported" / f"{'0' * 64}{end}" for end in ("", ".part"))
     for path in (finished, unfinished):
         path.mkdir(parents=True)

@@ -7,7 +7,6 @@ from gpustack_delivery.vocabulary.node_store import Watermarks
 
 
 def test_a_plan_stops_at_the_low_watermark(node):
-    """A folder that is not named after a digest is no part of it."""
     node.start()
     for name in ("old", "new"):
         digest = node.add_artifact(name, repository=f"org/{name}", files={"f": name.encode() * 100})

@@ -1,4 +1,4 @@
-"""A name that was changed and not synced may come back, and must not vouch for other bytes."""
+"""A power cut can undo an unsynced rename or deletion, which must not make wrong bytes count."""
 
 from __future__ import annotations
 
@@ -15,8 +15,7 @@ from tests.unit.store.ingesting import CHECKPOINT, PIECE, Folder, noise, put
 FILES = {"w/large": noise(3 * CHECKPOINT)}
 
 
-def test_a_checkpoint_is_not_applied_to_the_try_before(tmp_path):
-    """The first try was deleted for its wrong bytes, and its content comes back."""
+def test_a_checkpoint_is_not_applied_to_discarded_content_that_a_power_cut_restores(tmp_path):
     folder = Folder(tmp_path, FILES)
     with folder.open() as ingest:
         put(ingest, folder.entries["w/large"], 0, bytes(PIECE))
@@ -41,7 +40,7 @@ def test_a_sealed_file_is_hashed_and_kept(tmp_path):
     assert folder.offsets() == {}
 
 
-def test_another_revision_keeps_only_the_files_that_it_lists_alike(tmp_path):
+def test_another_revision_keeps_only_the_files_that_are_the_same_in_both(tmp_path):
     """`pull` takes a folder over by renaming it, and a power cut may undo that."""
     kept = {"same": b"same"}
     first = Folder(tmp_path, FILES | kept)
@@ -55,7 +54,6 @@ def test_another_revision_keeps_only_the_files_that_it_lists_alike(tmp_path):
 
 @pytest.mark.parametrize("short_by", [0, 1000])
 def test_checkpoints_of_a_large_file_are_at_most_64_mib_apart(tmp_path, short_by):
-    """That also holds if no piece ends exactly at 64 MiB."""
     folder = Folder(tmp_path, FILES)
     workers = Workers(folder.disk, folder.workers.clock)
     entry = replace(folder.entries["w/large"], size_bytes=100 << 30)

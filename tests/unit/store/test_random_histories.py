@@ -105,13 +105,13 @@ class History:
             self.cache.trees.publish(opened.seal(published_at=0))
 
     def complete(self, digest: str) -> None:
-        """Download without faults; wrong bytes from before cost one attempt."""
+        """Download without faults, and retry once if an earlier attempt has left wrong bytes."""
         for _ in range(2):
             self.download(digest, faulty=False)
         assert self.cache.trees.has(digest)
 
     def import_tree(self, digest: str) -> None:
-        """Import from a medium that may end early."""
+        """Import from an export that may be truncated."""
         files = {LISTING: encode_listing(manifest_of(TREES[digest]))}
         files |= {f"tree/{path}": content for path, content in TREES[digest].items()}
         members = [(f"{hex_of(digest)}/{p}", len(c), io.BytesIO(c)) for p, c in files.items()]
@@ -124,7 +124,7 @@ class History:
         self.cache.trees.remove(digest, in_use=lambda _: False)
 
     def damage(self, digest: str) -> None:
-        """Let a published file rot, and remove the trees that `verify` would report."""
+        """Corrupt a published file, and remove the trees that `verify` would report."""
         directory = self.cache.trees.directory(digest)
         if directory:
             file = directory / "tree/a"

@@ -68,7 +68,7 @@ def test_what_cannot_be_linked_is_copied(
     *,
     links: bool,
 ) -> None:
-    """Either tree may be one for onnx, or the filesystem has no hard links."""
+    """Hard links are ruled out if either tree is an ONNX model, or if the filesystem has none."""
     if not links:
         monkeypatch.setattr(os, "link", refuse)
     old = add(started, "old", first)
@@ -83,7 +83,6 @@ def test_what_cannot_be_linked_is_copied(
 def test_a_view_that_cannot_be_linked_is_copied_counted_and_verified(
     started: NodeHarness, monkeypatch: pytest.MonkeyPatch, files: dict[str, bytes], *, links: bool
 ) -> None:
-    """The Pod with the plain layout notices nothing."""
     if not links:
         monkeypatch.setattr(os, "link", refuse)
     tree = add(started, "plain", files)
@@ -99,7 +98,6 @@ def test_a_view_that_cannot_be_linked_is_copied_counted_and_verified(
 
 @pytest.mark.parametrize("lack", ["room", "a sync"])
 def test_a_view_that_fails_leaves_nothing(started: NodeHarness, lack: str) -> None:
-    """However often kubelet asks; copies stay under the high watermark like a download."""
     tree = add(started, "qwen", ONNX)
     digest = f"sha256:{tree.parent.name}"
     if lack == "room":
@@ -176,7 +174,6 @@ def test_a_tree_that_was_measured_while_it_was_gone_is_measured_again(started):
 
 
 def test_a_tree_that_changed_while_it_was_measured_is_measured_again(started, monkeypatch):
-    """A view may be added at that moment."""
     add(started, "old", PLAIN)
     (marker,) = started.plugin._cache.trees.markers()
     started.stop()
@@ -204,7 +201,9 @@ def test_a_tree_is_discarded_although_a_check_has_updated_its_marker(started):
     assert not trees.has(marker.digest)
 
 
-def test_a_disk_error_spares_no_tree_that_shares_a_damaged_file(started, monkeypatch):
+def test_all_trees_that_share_a_damaged_file_are_discarded_despite_a_disk_error(
+    started, monkeypatch
+):
     add(started, "old", PLAIN)
     add(started, "new", PLAIN | {"name": b"2"})
     started.wait_for_attempts()
@@ -255,7 +254,7 @@ def test_damage_in_a_replaced_tree_does_not_discard_its_replacement(started, mon
 
 
 def test_a_reflink_gets_its_own_mode_and_is_synced(started, monkeypatch):
-    """After a power cut it could be empty. A copy stands in for it, so any filesystem will do."""
+    """An unsynced reflink could be empty after a power cut. The test fakes it with a copy."""
     add(started, "first", PLAIN)
     monkeypatch.setattr(kernel, "reflink", lambda old, new: os.sendfile(new, old, 0, len(WEIGHTS)))
     view = add(started, "second", PLAIN, "HuggingFaceCache")
@@ -310,6 +309,5 @@ finally:
 
 
 @pytest.mark.needs("kernel-mounts", "xfs")
-def test_reflinks_take_no_space_and_show_nowhere() -> None:
-    """On a real XFS, for a revision and for a view."""
+def test_reflinks_on_xfs_take_no_space_and_change_no_link_count() -> None:
     run_in_mount_namespace(_ON_XFS)

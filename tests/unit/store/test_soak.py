@@ -41,7 +41,6 @@ def cluster() -> Iterator[SoakCluster]:
 
 @pytest.mark.needs("kernel-mounts")
 def test_killed_processes_lose_nothing_and_leave_nothing(cluster: SoakCluster) -> None:
-    """Ten kills, each at a step where something is half done, in two chains."""
     with SoakNode(cluster) as node:
         run_scenario(node, PLANS[:5])
         run_scenario(node, PLANS[5:])
@@ -80,12 +79,10 @@ def test_concurrent_pods_and_kills_keep_the_invariants() -> None:
 @pytest.mark.needs("kernel-mounts")
 @pytest.mark.parametrize("seed", [1, 2])
 def test_commands_lose_no_intact_copy(seed: int) -> None:
-    """One history of commands, mounts, damage, collections and kills."""
     assert " commands" in histories(lambda: True, random.Random(seed))  # noqa: S311 - repeatable
 
 
 def test_a_failed_mode_does_not_keep_the_next_from_running(monkeypatch, capsys) -> None:
-    """The next one is out of time at once, and says that it tried nothing."""
     monkeypatch.setitem(MODES, "race", lambda *_: 1 / 0)
     assert run_modes(dict.fromkeys(("race", "calls"), Budget(-1, full=False)), seed=7) == 1
     race_line, calls_line = capsys.readouterr().out.splitlines()

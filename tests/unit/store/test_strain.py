@@ -11,8 +11,7 @@ MIB = 1 << 20
 
 
 @pytest.mark.parametrize(("pause", "rate"), [(0, 20 * MIB), (1, 0)])
-def test_only_a_disk_that_is_always_busy_is_the_limit(pause, rate) -> None:
-    """With pauses between the writes, the network was. A small download changes no verdict."""
+def test_only_a_disk_that_is_always_busy_counts_as_the_bottleneck(pause, rate) -> None:
     clock = ManualClock()
     pace = DiskPace(clock)
     for pieces in (30, 1):
@@ -24,8 +23,7 @@ def test_only_a_disk_that_is_always_busy_is_the_limit(pause, rate) -> None:
         assert pace.limiting_bytes_per_second == rate
 
 
-def test_churn_counts_one_day() -> None:
-    """It shows once twice the disk was removed, and passes a day later."""
+def test_removals_of_twice_the_disks_size_are_reported_for_one_day() -> None:
     clock = ManualClock()
     churn = Churn(clock)
     seen = []

@@ -1,4 +1,4 @@
-"""A file that is begun again, or that changes under a reader, never counts with wrong bytes."""
+"""A file that is restarted, or that changes while it is read, is never verified wrongly."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ CONTENT = noise(2 * CHECKPOINT)
 
 @pytest.fixture
 def folder(tmp_path):
-    """Return a directory in which an earlier ingest has left half of its one file."""
+    """Return a folder in which an earlier ingest has left half of its one file."""
     folder = Folder(tmp_path, {"f": CONTENT})
     with folder.open() as ingest:
         folder.send(ingest, "f", 0, CHECKPOINT)
@@ -37,8 +37,7 @@ def test_a_copy_starts_from_the_beginning_and_counts_only_if_complete(folder):
     assert folder.complete() == folder.files
 
 
-def test_a_try_beside_the_verified_file_is_deleted(folder):
-    """A kill can leave one."""
+def test_a_leftover_part_file_beside_the_verified_file_is_deleted(folder):
     part = folder.part("f")
     shutil.copy(part, folder.path / "kept")
     with folder.open() as ingest:
@@ -48,7 +47,7 @@ def test_a_try_beside_the_verified_file_is_deleted(folder):
     assert not part.exists()
 
 
-def test_a_try_that_cannot_be_cut_to_its_checkpoint_does_not_resume_there(folder, monkeypatch):
+def test_a_file_that_cannot_be_truncated_to_its_checkpoint_does_not_resume(folder, monkeypatch):
     """Some mounts of a bucket cannot truncate."""
     with folder.part("f").open("ab") as part:
         part.write(b"never synced")
@@ -93,9 +92,7 @@ def test_a_file_that_shrinks_while_it_is_hashed_differs(tmp_path):
     assert "does not have" in judgement.reason
 
 
-def test_a_read_error_is_no_verdict_on_the_content(tmp_path, monkeypatch):
-    """Only a refusal of a direct read is repeated through the page cache."""
-
+def test_a_read_error_is_raised_and_not_taken_for_wrong_content(tmp_path, monkeypatch):
     class Failing(io.FileIO):
         readinto = Mock(side_effect=[OSError(errno.EIO, "failed"), 0])
 
@@ -106,7 +103,7 @@ def test_a_read_error_is_no_verdict_on_the_content(tmp_path, monkeypatch):
 
 
 def test_the_mode_of_a_file_that_was_swapped_in_is_not_changed(tmp_path):
-    """It could be a hard link to a private file."""
+    """The file that was swapped in could be a hard link to a private file."""
     for name in ("checked", "private"):
         (tmp_path / name).touch(0o600)
     with pytest.raises(OSError, match="replaced while it was checked"):

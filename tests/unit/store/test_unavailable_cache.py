@@ -105,7 +105,6 @@ def test_a_plugin_unmounts_without_its_cache_and_opens_it_when_it_is_back(
 def test_a_filesystem_failure_is_not_taken_for_a_damaged_tree(
     node: NodeHarness, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """The mount call reports the filesystem's failure instead."""
     digest = node.start_with_mount()
     with failing_filesystem(node, errno.EIO):
         code, message = node.publish(digest, "u2")
@@ -116,7 +115,7 @@ def test_a_filesystem_failure_is_not_taken_for_a_damaged_tree(
 
 
 def test_a_dead_filesystem_has_no_models_until_it_is_back(node: NodeHarness) -> None:
-    """Or prefetches and `wait` would count a copy that no Pod can get. Its Pods are told."""
+    """Prefetches and `wait` must not count a copy that no Pod can mount."""
     digest = node.start_with_mount()
     eventually(lambda: node.model(digest).get("referenced"), "the report")
     with failing_filesystem(node, errno.EIO):
@@ -130,7 +129,6 @@ def test_a_dead_filesystem_has_no_models_until_it_is_back(node: NodeHarness) -> 
 
 
 def test_a_filesystem_that_hangs_is_reported_until_it_answers(node: NodeHarness) -> None:
-    """The reporting thread hangs in it too."""
     digest = node.start_with_mount()
     eventually(lambda: node.model(digest).get("referenced"), "the report")
     answers = threading.Event()
@@ -162,7 +160,7 @@ def test_slow_work_on_a_filesystem_that_answers_is_no_hang(node: NodeHarness) ->
 
 
 def test_a_plugin_exits_after_ten_minutes_on_a_dead_filesystem(node: NodeHarness) -> None:
-    """But not while a Pod needs it to unmount: its next container may not start."""
+    """The plugin stays while a Pod needs it to unmount, as its next container may not start."""
     node.start_with_mount()
     node.plugin._reporter.stop()  # so that the test alone checks
     health = node.plugin._health
@@ -235,7 +233,6 @@ def test_a_disk_failure_while_markers_are_read_removes_no_tree(
 
 
 def test_an_unmount_during_the_rebuild_leaves_no_reference(node: NodeHarness) -> None:
-    """The table was read before its unmount, and the references are known only after it."""
     node.start_with_mount()
     node.stop()
     node.mounts.fail = "table"
@@ -282,7 +279,6 @@ def test_a_cache_that_became_read_only_is_reported(
 
 
 def test_a_deleted_root_is_not_an_unavailable_filesystem(tmp_path: Path) -> None:
-    """A deleted root is damage that mounts repair, not an unavailable filesystem."""
     CacheRoot(tmp_path / "gone", FakeDisk()).probe()
 
 
@@ -340,6 +336,5 @@ node.close()
 
 
 @pytest.mark.needs("kernel-mounts", "loop-mounts")
-def test_a_real_ext4_shutdown() -> None:
-    """The plugin survives it while running and at its start, and recovers after a remount."""
+def test_the_plugin_survives_an_ext4_shutdown_and_recovers_after_a_remount() -> None:
     run_in_mount_namespace(_ON_EXT4)

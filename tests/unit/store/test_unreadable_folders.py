@@ -49,7 +49,7 @@ def test_a_start_keeps_partial_downloads_whose_records_cannot_be_listed(node):
 
 
 def test_a_model_is_not_removed_while_the_references_cannot_be_listed(node):
-    """They are the only sign of a Pod if `gc --remove` does not see the node's mounts."""
+    """The references are the only sign of a Pod if `gc --remove` does not see the node's mounts."""
     digest = node.start_with_mount()
     root = node.plugin._cache.root
     node.stop()
@@ -59,7 +59,6 @@ def test_a_model_is_not_removed_while_the_references_cannot_be_listed(node):
 
 
 def test_a_view_that_cannot_be_listed_is_not_damaged(node):
-    """Its Pod would be warned of damage for as long as it runs."""
     digest = node.start_with_mount()
     node.mount(digest, "u2", layout="HuggingFaceCache")
     (view,) = node.cache.glob("published/*/views/*/published/*/tree")
@@ -78,7 +77,6 @@ def test_a_cache_whose_trees_cannot_be_listed_is_not_empty(node):
 
 
 def test_a_partial_download_that_is_gone_or_unreadable_counts_as_empty(tmp_path, caplog):
-    """Only the second is worth a warning."""
     root = CacheRoot(tmp_path, FakeDisk())
     digest = f"sha256:{'a' * 64}"
     assert partial_bytes(root, digest) == 0

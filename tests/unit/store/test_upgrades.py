@@ -1,4 +1,4 @@
-"""Zeros that an earlier release took for verified are found once, and healed."""
+"""Files that an earlier release corrupted with zeros are found once, and downloaded again."""
 
 from __future__ import annotations
 
@@ -82,7 +82,6 @@ def test_a_tree_with_zeros_is_not_mounted_again(node):
 
 
 def test_a_tree_with_zeros_is_found_without_a_mount(node):
-    """Its running Pods have to be told, but the downloads of a start go first."""
     digest = cached_by_first_writer(node, SPOILED)
     node.start()
     node.mount(node.add_artifact("new", repository="org/new"), "u2", name="new")
@@ -104,7 +103,6 @@ def test_small_files_are_hashed_on_one_thread(node, monkeypatch):
 
 
 def test_an_intact_tree_is_hashed_once(node):
-    """Its marker says so to the next plugin."""
     digest = cached_by_first_writer(node, FILES["tokenizer.json"])
     node.start()
     node.mount(digest, "u2")

@@ -21,7 +21,7 @@ from tests.unit.node.harness import COMMIT, FILES, NodeHarness, read_files
 
 
 def mount_source(node: NodeHarness, pod: str = "u1") -> Path:
-    """Return the source directory of a Pod's mount."""
+    """Return the source folder of a Pod's mount."""
     (mount,) = [m for m in node.mounts.table() if m.target == node.target(pod)]
     assert mount.read_only
     return Path(mount.root)
@@ -34,7 +34,6 @@ def mount_view(node: NodeHarness, digest: str, pod: str = "u1") -> Path:
 
 
 def test_the_hubs_client_finds_a_model_by_its_name(node: NodeHarness) -> None:
-    """Offline, by default revision and by commit; a revision that is not there stays unknown."""
     digest = node.add_artifact()
     node.start()
     cache = mount_view(node, digest)
@@ -77,7 +76,6 @@ def test_a_view_shares_the_trees_files(node: NodeHarness) -> None:
 def test_a_mounted_view_keeps_its_tree_across_a_restart_and_is_removed_with_it(
     node: NodeHarness,
 ) -> None:
-    """The mount's own root names the digest; when no Pod mounts it, nothing of it is left."""
     digest = node.add_artifact()
     node.start()
     mount_view(node, digest)
@@ -99,7 +97,6 @@ def test_a_mounted_view_keeps_its_tree_across_a_restart_and_is_removed_with_it(
 
 
 def test_a_modified_view_is_rebuilt(node: NodeHarness) -> None:
-    """The Pod that mounts the changed one keeps it."""
     digest = node.add_artifact()
     node.start()
     cache = mount_view(node, digest)
@@ -134,7 +131,6 @@ def test_a_view_whose_ref_has_changed_is_rebuilt(node: NodeHarness, change: str)
 def test_an_intact_view_is_never_rebuilt(
     node: NodeHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Neither after a read error, nor for a large model, which is checked as part of the build."""
     digest = node.add_artifact()
     node.start()
     before = mount_view(node, digest).stat().st_ino

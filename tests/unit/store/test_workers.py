@@ -30,15 +30,14 @@ def workers(tmp_path: Path) -> Workers:
 
 
 def lend(workers: Workers, count: int, size_bytes: int) -> list[weakref.ref[memoryview]]:
-    """Take buffers all at once and return them; the references live while they are kept."""
+    """Take buffers from the pool and give them back; return weak references to them."""
     buffers = [workers.buffers.take(size_bytes) for _ in range(count)]
     for buffer in buffers:
         workers.buffers.give_back(buffer)
     return [weakref.ref(buffer) for buffer in buffers]
 
 
-def test_ranges_ahead_use_the_same_memory_again_while_downloads_run(workers: Workers) -> None:
-    """New pages cost as much as a copy; the last download gives the memory back."""
+def test_buffers_are_reused_while_downloads_run_and_freed_after_the_last(workers: Workers) -> None:
     with workers.used():
         lent = lend(workers, 64, PIECE_BYTES) + lend(workers, 64, PIECE_BYTES)
         assert all(buffer() is not None for buffer in lent)
@@ -46,8 +45,7 @@ def test_ranges_ahead_use_the_same_memory_again_while_downloads_run(workers: Wor
     assert all(buffer() is None for buffer in lent)
 
 
-def test_buffers_of_all_sizes_together_stay_below_the_most_that_was_lent(workers: Workers) -> None:
-    """The stated memory holds when large and small files take turns."""
+def test_spare_buffers_never_exceed_the_peak_memory_in_use(workers: Workers) -> None:
     with workers.used():
         lent = [one for n in (1, 2, 32, 4, 1) for one in lend(workers, 8 * n, PIECE_BYTES // n)]
         views = (buffer() for buffer in lent)
@@ -56,7 +54,6 @@ def test_buffers_of_all_sizes_together_stay_below_the_most_that_was_lent(workers
 
 
 def test_many_small_files_wait_for_a_slow_hash(tmp_path, monkeypatch):
-    """None of them is long enough to fill a queue of its own."""
     folder = Folder(tmp_path, {f"f{n}": noise(2 * PIECE, n) for n in range(20)})
     go_on = threading.Event()
     hash_next = IncomingFile.hash_next
@@ -72,7 +69,7 @@ def test_many_small_files_wait_for_a_slow_hash(tmp_path, monkeypatch):
 
 @pytest.mark.parametrize("readers", [1, 8, 64])
 def test_readers_hold_two_buffers_each_while_the_hash_stands_still(readers):
-    """The chart's memory request relies on this. All readers but one are slow to fill theirs."""
+    """The chart's memory request relies on this limit."""
     buffers = Buffers(Mock(monotonic=lambda: 0.0, wait=Mock(side_effect=BlockingIOError)))
     held = []
     together = threading.Barrier(readers, timeout=60)
@@ -94,7 +91,6 @@ def test_readers_hold_two_buffers_each_while_the_hash_stands_still(readers):
 
 
 def test_a_failed_download_leaves_no_memory_queued(tmp_path, monkeypatch):
-    """Other downloads would wait for it."""
     folder = Folder(tmp_path, {"f": noise(3 * PIECE)})
     monkeypatch.setattr(AppendOnlyFile, "append", Mock(side_effect=OSError(errno.EIO, "")))
     with folder.open() as ingest:
@@ -103,8 +99,7 @@ def test_a_failed_download_leaves_no_memory_queued(tmp_path, monkeypatch):
         assert folder.workers.buffers._queued == 0
 
 
-def test_downloads_take_turns_at_a_pool():
-    """One with a thousand tasks does not make another wait for them."""
+def test_a_download_with_many_tasks_does_not_starve_another_in_the_thread_pool():
     pool = Pool("test", 1, SystemClock())
     go_on = threading.Event()
     order = []
@@ -118,7 +113,6 @@ def test_downloads_take_turns_at_a_pool():
 
 
 def test_hashing_whole_files_again_holds_up_no_other_download(tmp_path, monkeypatch):
-    """That takes minutes for each, and there may be more of them than hashing threads."""
     slow = Folder(tmp_path / "slow", {f"f{n}": b"x" for n in range(HASHERS + 1)})
     other = Folder(tmp_path / "other", {"f": noise(3 * PIECE)})
     go_on = threading.Event()

@@ -32,7 +32,7 @@ OUTCOMES = {
 
 @pytest.fixture
 def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Folder:
-    """Return a directory for one file of several extents."""
+    """Return a folder for one file of several extents."""
     monkeypatch.setattr(writer, "EXTENT_BYTES", 2 * PIECE)
     return Folder(tmp_path, {"f": CONTENT})
 
@@ -51,7 +51,7 @@ def failing(call: Callable[..., object], number: int, when: Callable[..., bool])
 @pytest.mark.parametrize("number", OUTCOMES)
 @pytest.mark.parametrize("call", ["write", "allocate"])
 def test_a_failed_write_keeps_the_bytes_before_it(folder: Folder, number: int, call: str) -> None:
-    """The blocks behind them are freed first: a full disk needs them for the checkpoint."""
+    """Preallocated blocks are freed first, because a full disk needs them for the checkpoint."""
     end = 2 * PIECE
 
     def is_full(*_: object) -> bool:
@@ -120,10 +120,9 @@ def test_a_fault_in_the_background_reaches_watchers_and_senders(folder: Folder) 
 
 
 @pytest.mark.parametrize("number", [errno.EOPNOTSUPP, errno.EINVAL])
-def test_a_filesystem_without_fallocate_and_with_short_writes(
+def test_a_file_is_written_correctly_without_fallocate_and_with_short_writes(
     folder: Folder, monkeypatch: pytest.MonkeyPatch, number: int
 ) -> None:
-    """The file is right, and so is the counted space."""
     write = os.write
     monkeypatch.setattr(os, "write", lambda fd, data: write(fd, data[:1000]))
     monkeypatch.setattr(kernel, "allocate", failing(kernel.allocate, number, lambda *_: True))
@@ -173,7 +172,6 @@ def test_only_whole_pages_of_large_files_are_written_directly(
 def test_a_filesystem_that_refuses_direct_writes_is_written_buffered(
     folder: Folder, direct: list[tuple[int, int]], monkeypatch: pytest.MonkeyPatch, call: str
 ) -> None:
-    """Some reject the flag, and some only the write."""
     if call == "write":
         monkeypatch.setattr(os, call, failing(os.write, errno.EINVAL, is_direct))
     else:
@@ -187,7 +185,6 @@ def test_a_filesystem_that_refuses_direct_writes_is_written_buffered(
 def test_a_direct_write_that_fails_is_not_repeated_buffered(
     folder: Folder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Only a refusal of the flag is harmless."""
     monkeypatch.setattr(fcntl, "fcntl", Mock())
     once = [True]
     monkeypatch.setattr(os, "write", failing(os.write, errno.EIO, lambda *_: once and once.pop()))
@@ -227,7 +224,7 @@ def test_a_file_whose_mode_cannot_be_set_is_closed(
 def test_two_names_that_the_filesystem_confuses_are_not_sealed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """On one that ignores case, the second file would replace the first."""
+    """On a filesystem that ignores case, the second file would replace the first."""
     monkeypatch.setattr(
         "gpustack_delivery.store.ingest.lexists",
         lambda path: os.path.lexists(re.sub("/a$", "/A", str(path))),

@@ -25,7 +25,7 @@ def recreate(node: NodeHarness, files: dict[str, bytes]) -> str:
 
 
 def second_call(node: NodeHarness) -> Future[tuple[str, str]]:
-    """Start a plugin without the artifact; return the call after the first refusal, waiting."""
+    """Start a plugin without the artifact, and return a second mount call that waits for it."""
     node.start()
     node.call_seconds = 120
     code, message = node.publish("", attributes=BY_NAME)
@@ -39,8 +39,8 @@ def second_call(node: NodeHarness) -> Future[tuple[str, str]]:
     return call
 
 
-def test_the_name_outlives_the_uid(node: NodeHarness) -> None:
-    """After the artifact is created again, only the contract's form is refused."""
+def test_a_volume_with_artifact_name_mounts_a_recreated_artifact(node: NodeHarness) -> None:
+    """A volume that names the old UID is refused."""
     digest = node.start_with_mount()
     recreate(node, FILES)
     assert node.publish(digest, "old-form")[0] == "PERMISSION_DENIED"
@@ -48,8 +48,7 @@ def test_the_name_outlives_the_uid(node: NodeHarness) -> None:
     assert node.publish("", "pinned", attributes=BY_NAME | {"manifestDigest": digest})[0] == "OK"
 
 
-def test_a_name_opens_nothing_to_another_namespace(node: NodeHarness) -> None:
-    """Nor does the digest of a cached tree beside it."""
+def test_a_volume_cannot_name_the_artifact_of_another_namespace(node: NodeHarness) -> None:
     pinned = BY_NAME | {"manifestDigest": node.start_with_mount()}
     assert node.publish("", "b", namespace="team-b", attributes=pinned)[0] == "PERMISSION_DENIED"
 
@@ -81,8 +80,7 @@ def test_a_call_waits_for_the_artifact_and_then_for_its_download(node: NodeHarne
     assert call.result(timeout=20) == ("OK", "")
 
 
-def test_a_call_is_refused_if_the_artifact_stays_away(node: NodeHarness) -> None:
-    """The refusal keeps the Pod's event and the metric alive."""
+def test_a_waiting_call_is_refused_if_the_artifact_does_not_appear(node: NodeHarness) -> None:
     call = second_call(node)
     node.advance_until(call.done, "the response")
     assert call.result()[0] == "PERMISSION_DENIED"
@@ -90,14 +88,14 @@ def test_a_call_is_refused_if_the_artifact_stays_away(node: NodeHarness) -> None
 
 
 def test_a_stop_ends_the_wait_for_an_artifact(node: NodeHarness) -> None:
-    """The plugin's replacement gets kubelet's next call."""
     call = second_call(node)
     node.stop()
     assert call.result(timeout=20)[0] == "PERMISSION_DENIED"
 
 
-def test_a_download_for_a_name_resumes_after_a_restart(node: NodeHarness) -> None:
-    """It needs no call from kubelet."""
+def test_a_download_for_artifact_name_resumes_after_a_restart_without_a_call(
+    node: NodeHarness,
+) -> None:
     digest = node.add_artifact()
     node.hub.gate.clear()
     node.start()
@@ -125,10 +123,9 @@ def test_a_download_for_a_name_resumes_after_a_restart(node: NodeHarness) -> Non
         ({"artifactName": ""}, "the Pod's own namespace"),
     ],
 )
-def test_a_mistake_is_refused_with_advice(
+def test_a_mistyped_attribute_is_refused_at_once_with_advice(
     node: NodeHarness, attributes: dict[str, str], advice: str
 ) -> None:
-    """No call waits, since no artifact can mend it."""
     node.add_artifact()
     node.start()
     node.call_seconds = 120
@@ -138,8 +135,8 @@ def test_a_mistake_is_refused_with_advice(
         assert advice in message
 
 
-def test_an_unknown_attribute_beside_the_contracts_earns_a_warning(node: NodeHarness) -> None:
-    """Releases have mounted such volumes, so they still mount."""
+def test_a_volume_with_an_extra_unknown_attribute_mounts_with_a_warning(node: NodeHarness) -> None:
+    """Earlier releases mounted such volumes, so they must not be refused now."""
     digest = node.start_with_mount()
     whole = {"artifact": "qwen", "artifactUID": "uid-team-a-qwen", "manifestDigest": digest}
     assert node.publish("", "typo", attributes=whole | {"layuot": "Files"}) == ("OK", "")

@@ -79,8 +79,7 @@ def fields(message: Any) -> set[str]:
     return set(message.DESCRIPTOR.fields_by_name)
 
 
-def test_every_field_has_its_row() -> None:
-    """The tables and the protocol name the same fields."""
+def test_every_field_of_the_protocol_has_test_cases() -> None:
     assert fields(csi_pb2.NodePublishVolumeRequest) == set(PUBLISH)
     assert fields(csi_pb2.NodeUnpublishVolumeRequest) == set(UNPUBLISH)
 
@@ -100,7 +99,7 @@ def digest(node: NodeHarness) -> str:
 
 
 def expand(node: NodeHarness, value: object) -> object:
-    """Replace the placeholders for the node's directories in a string."""
+    """Replace the placeholders for the node's folders in a string."""
     if isinstance(value, str):
         return value.format(kubelet=node.kubelet, root=node.root)
     return value
@@ -138,8 +137,9 @@ def test_publish_with_a_wrong_field(node: NodeHarness, digest: str, field: str) 
 
 
 @pytest.mark.parametrize("name", ["loop", "file"])
-def test_publish_where_the_filesystem_refuses(node: NodeHarness, digest: str, name: str) -> None:
-    """A loop of links or a file among the directories is reported with its strerror."""
+def test_a_target_below_a_symlink_loop_or_a_file_fails_with_the_system_error(
+    node: NodeHarness, digest: str, name: str
+) -> None:
     response = node.publish(digest, "new", target_path=str(node.pods / name / "mount"))
     check_response(node, response, {"INTERNAL"}, name)
     assert response[1].startswith("the target directory cannot be made: ")
@@ -148,8 +148,9 @@ def test_publish_where_the_filesystem_refuses(node: NodeHarness, digest: str, na
 
 
 @pytest.mark.parametrize("key", KEYS)
-def test_publish_with_a_wrong_attribute(node: NodeHarness, digest: str, key: str) -> None:
-    """Missing, empty, huge or hostile: refused by the rule that it breaks."""
+def test_a_missing_empty_huge_or_hostile_attribute_is_refused(
+    node: NodeHarness, digest: str, key: str
+) -> None:
     good = {
         "artifact": "qwen",
         "artifactUID": "uid-team-a-qwen",

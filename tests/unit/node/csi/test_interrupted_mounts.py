@@ -1,4 +1,4 @@
-"""A mount call that loses its caller, its tree or its thread halfway mounts nothing."""
+"""A mount call that is cancelled, loses its tree or lacks a thread mounts nothing."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def test_a_cancelled_call_mounts_nothing(node, digest, monkeypatch, cancelled):
 
 
 def test_a_target_that_is_a_symlink_is_refused(node, digest):
-    """The kernel would follow it, and mount the tree outside the kubelet directory."""
+    """The kernel would follow the symlink, and mount the tree outside kubelet's folder."""
     (node.root / "outside").mkdir()
     node.target("u2").symlink_to(node.root / "outside")
     code, message = node.publish(digest, "u2")
@@ -71,7 +71,6 @@ def test_a_published_tree_that_never_passes_its_check_ends_the_call(node, digest
 
 
 def test_a_call_without_a_spare_thread_answers_with_the_progress(node, monkeypatch, caplog):
-    """The download goes on, so this is no failure."""
     digest = node.start_blocked_download()
     node.call_seconds = 120
     monkeypatch.setattr(CallThreads, "extra_thread", Mock(side_effect=HostFault("no thread")))

@@ -37,7 +37,7 @@ def replace_with_dead_socket(path: Path) -> None:
 
 
 def take_folders_away(path: Path) -> None:
-    """One rename does it, because a recursive deletion would race with the plugin's writes."""
+    """Move the sockets' folders away. Deleting them would race with the plugin's writes."""
     folder = path.parent.parent
     folder.rename(folder.with_name("gone"))
 
@@ -72,7 +72,7 @@ def test_the_socket_of_another_process_is_left_alone(node: NodeHarness) -> None:
 
 
 def test_the_registrar_binds_a_new_socket(node: NodeHarness) -> None:
-    """Without it, kubelet forgets the driver."""
+    """kubelet forgets a driver whose registration socket is gone."""
     node.start()
     registry = node.kubelet / "plugins_registry"
     registry.mkdir()
@@ -107,7 +107,7 @@ def test_a_lack_of_threads_only_delays_the_new_socket(
 
 
 def test_the_registrar_leaves_the_socket_of_another_process_alone(node: NodeHarness) -> None:
-    """Otherwise two registrars would take it from each other without end."""
+    """Two registrars must not keep taking the socket from each other."""
     node.start()
     registry = node.kubelet / "plugins_registry"
     registry.mkdir()
@@ -133,7 +133,7 @@ def test_the_registrar_leaves_the_socket_of_another_process_alone(node: NodeHarn
 
 
 def test_the_copy_of_the_references_is_written_again(node: NodeHarness) -> None:
-    """It lies beside the socket, and names the Pods to warn if the cache is lost."""
+    """The copy lies beside the socket, and names the Pods to warn if the cache is lost."""
     node.start_with_mount()
     copy = node.socket.with_name("mounts.json")
 

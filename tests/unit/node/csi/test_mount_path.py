@@ -23,8 +23,8 @@ def test_the_plugin_is_live_but_not_ready_until_the_artifacts_are_read(node: Nod
     node.advance_until(node.is_ready, "readiness")
 
 
-def test_unpublish_removes_only_an_empty_target_directory(node: NodeHarness) -> None:
-    """A file, a directory with content, and a path outside kubelet's directory stay."""
+def test_unpublish_removes_only_an_empty_target_folder(node: NodeHarness) -> None:
+    """A file, a folder with content, and a path outside kubelet's folder stay."""
     node.start_with_mount()
     file = node.target("file")
     full = node.target("full")
@@ -65,7 +65,7 @@ def test_references_survive_a_restart_and_follow_the_mounts(node: NodeHarness) -
 def test_another_mount_at_the_target_is_replaced(
     node: NodeHarness, change: dict[str, object]
 ) -> None:
-    """A mount is replaced if it is writable, of another device or of another directory."""
+    """A mount is replaced if it is writable, of another device or of another folder."""
     digest = node.start_with_mount()
     node.mounts.mounts = [replace(node.mounts.mounts[0], **change)]  # type: ignore[arg-type]
     assert node.publish(digest) == ("OK", "")
@@ -75,7 +75,6 @@ def test_another_mount_at_the_target_is_replaced(
 
 
 def test_only_an_existing_target_needs_the_mount_table(node: NodeHarness) -> None:
-    """Nothing can be mounted at a new one; an existing one is never mounted over blindly."""
     digest = node.start_with_mount()
     node.mounts.fail = "table"
     codes = [node.publish(digest, "u2")[0] for _ in range(2)]
@@ -84,7 +83,7 @@ def test_only_an_existing_target_needs_the_mount_table(node: NodeHarness) -> Non
 
 
 def test_a_mount_that_fails_leaves_no_reference(node: NodeHarness) -> None:
-    """The call is INTERNAL and leaves no target directory; the next call succeeds."""
+    """The call is INTERNAL and leaves no target folder; the next call succeeds."""
     digest = node.start_with_mount()
     node.mounts.fail = "bind"
     assert node.publish(digest, "u2")[0] == "INTERNAL"

@@ -32,7 +32,7 @@ def message(node: NodeHarness, reason: str, pod: str = "u1") -> str:
 def test_progress_is_reported_between_kubelets_calls(
     node: NodeHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """One Event is updated in place, and it promises nothing while no bytes arrive."""
+    """One Event is updated in place, and it gives no estimate while no bytes arrive."""
     digest = node.start_blocked_download()
     node.advance_until(lambda: "waiting for data" in message(node, "ModelDownloading"))
     attempt = node.plugin._attempts.find(digest)
@@ -59,7 +59,6 @@ def test_progress_goes_on_after_a_restart_and_ends_with_the_volume(node: NodeHar
 def test_the_last_event_says_where_the_bytes_came_from(
     node: NodeHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A Pod that waited gets the figures, even later and after a clock jump; the next gets none."""
     digest = node.start_blocked_download()
     node.hub.gate.set()
     node.wait_for_attempts()
@@ -76,8 +75,7 @@ def test_the_last_event_says_where_the_bytes_came_from(
     assert later == "qwen was on the node already"
 
 
-def test_shared_files_count_as_the_nodes(node: NodeHarness) -> None:
-    """A second revision takes its weights from the first."""
+def test_reused_files_are_reported_as_coming_from_this_node(node: NodeHarness) -> None:
     weights = {"model.bin": bytes(range(256)) * 8192}
     node.start_with_mount(weights)
     second = node.add_artifact("next", repository="org/next", files=weights | {"new": b"123"})

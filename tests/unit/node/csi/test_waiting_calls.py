@@ -40,8 +40,9 @@ def digest(node: NodeHarness) -> str:
     return node.start_blocked_download()
 
 
-def test_a_call_answers_after_half_a_minute(node: NodeHarness, digest: str) -> None:
-    """It returns ABORTED with the progress."""
+def test_a_waiting_call_returns_the_progress_after_half_a_minute(
+    node: NodeHarness, digest: str
+) -> None:
     call = start_waiting_call(node, digest)
     began = node.clock.now()
     node.advance_until(call.done, "the response")
@@ -51,10 +52,10 @@ def test_a_call_answers_after_half_a_minute(node: NodeHarness, digest: str) -> N
     assert node.clock.now() - began >= 30
 
 
-def test_the_last_call_outlasts_a_change_of_source(
+def test_a_call_keeps_waiting_while_the_download_changes_its_source(
     node: NodeHarness, digest: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The speed is unknown for a moment then, which must not end the call."""
+    """The speed is unknown for a moment after the change, which must not end the call."""
     estimates = Mock(side_effect=chain([2.0], repeat(None)))
     monkeypatch.setattr(Attempt, "seconds_needed", estimates)
     call = start_waiting_call(node, digest)
@@ -71,7 +72,6 @@ def test_the_last_call_outlasts_a_change_of_source(
 
 
 def test_a_failure_is_returned_at_once(node: NodeHarness, digest: str) -> None:
-    """The waiting call returns when the attempt fails."""
     call = start_waiting_call(node, digest)
     node.hub.fetch_fault = AttemptFault(FailureReason.SOURCE_UNAVAILABLE, "HTTP 503")
     node.hub.gate.set()
@@ -79,7 +79,6 @@ def test_a_failure_is_returned_at_once(node: NodeHarness, digest: str) -> None:
 
 
 def test_waiting_calls_block_no_others(node: NodeHarness, digest: str) -> None:
-    """However many Pods wait, others mount and unmount."""
     other = node.add_artifact("other", repository="org/other", files={"a": b"other"})
     pods = [f"w{number}" for number in range(2 * WORKERS)]
     for pod in pods:
@@ -112,7 +111,7 @@ def test_a_stop_waits_for_no_call(node: NodeHarness, digest: str) -> None:
 
 
 def test_the_first_call_waits_for_a_pod_that_is_older_than_the_plugin(node: NodeHarness) -> None:
-    """Its mounts failed while the plugin was down, so kubelet's backoff is long already."""
+    """The Pod's mounts failed while the plugin was down, so kubelet's backoff is long already."""
     node.target("early")
     os.utime(node.pods / "early", (0, 0))
     digest = node.start_blocked_download()
@@ -143,10 +142,9 @@ def test_a_refused_volume_no_longer_waits(node: NodeHarness, digest: str) -> Non
     assert not list((node.cache / "ledger" / "waiting").iterdir())
 
 
-def test_an_unpublish_right_after_the_first_try_is_final(
+def test_an_unpublish_just_before_a_call_begins_to_wait_prevents_the_mount(
     node: NodeHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It takes the target's lock between the call's first try and its wait."""
     node.target("early")
     os.utime(node.pods / "early", (0, 0))
     digest = node.start_blocked_download()

@@ -1,4 +1,4 @@
-"""`export` and `import` on full and damaged media, and beside a collection."""
+"""`export` and `import` with full disks, damaged exports and concurrent garbage collection."""
 
 from __future__ import annotations
 
@@ -99,7 +99,6 @@ def test_damage_between_two_trees_fails_the_import(
 def test_an_unreadable_tree_is_named_and_the_next_is_imported(
     node: NodeHarness, digests: list[str], cache: Path, tmp_path: Path, capsys: Capture, damage: str
 ) -> None:
-    """It neither ends the import nor goes unnoticed."""
     assert run("export", node.cache, tmp_path / "m") == 0
     folder = tmp_path / "m" / hex_of(digests[0])
 
@@ -125,7 +124,6 @@ def test_an_unreadable_tree_is_named_and_the_next_is_imported(
 def test_an_import_that_cannot_write_gives_the_space_back(
     node: NodeHarness, digests: list[str], cache: Path, tmp_path: Path, capsys: Capture
 ) -> None:
-    """The unfinished file is deleted, and the medium is not blamed."""
     assert run("export", node.cache, tmp_path / "m", digests[0]) == 0
     with failing_writes():
         assert run("import", cache, tmp_path / "m") == 1
@@ -140,7 +138,6 @@ def test_a_killed_import_does_not_block_the_next(
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Its unfinished file does not count against the free space."""
     assert run("export", node.cache, tmp_path / "m", digests[0]) == 0
     part = cache / "imported" / f"{hex_of(digests[0])}.part"
     part.mkdir(parents=True)
@@ -152,7 +149,6 @@ def test_a_killed_import_does_not_block_the_next(
 def test_one_error_at_the_start_of_an_import_keeps_the_earlier_files(
     node: NodeHarness, digests: list[str], cache: Path, tmp_path: Path
 ) -> None:
-    """The import has not counted them yet, which does not mean that there are none."""
     assert run("export", node.cache, tmp_path / "m", digests[0]) == 0
     (tmp_path / "m" / hex_of(digests[0]) / "tree/a").unlink()
     assert run("import", cache, tmp_path / "m") == 1
@@ -163,7 +159,6 @@ def test_one_error_at_the_start_of_an_import_keeps_the_earlier_files(
 
 
 def test_an_abandoned_import_is_collected(node: NodeHarness) -> None:
-    """It goes after a day without a restart of the plugin, unless an import has resumed it."""
     node.start_with_mount()
     part = node.cache / "imported" / f"{'0' * 64}.part"
     part.mkdir(parents=True)
@@ -216,7 +211,6 @@ def test_an_import_waits_for_the_collection_of_an_earlier_one(
 def test_a_failed_export_gives_the_space_back(
     node: NodeHarness, tmp_path: Path, medium: str
 ) -> None:
-    """No temporary file keeps the medium full."""
     with failing_writes():
         assert run("export", node.cache, tmp_path / medium) == 1
     assert size_of(tmp_path) < 1000
@@ -239,7 +233,7 @@ def test_an_export_keeps_the_good_copy_of_a_damaged_file(
 
 
 @pytest.mark.parametrize(("index", "named", "status"), [(0, False, 1), (1, True, 1), (1, False, 0)])
-def test_a_tree_that_is_collected_during_an_export(
+def test_a_tree_collected_during_an_export_fails_it_only_if_named_or_half_written(
     node: NodeHarness,
     digests: list[str],
     tmp_path: Path,
@@ -249,7 +243,6 @@ def test_a_tree_that_is_collected_during_an_export(
     named: bool,
     status: int,
 ) -> None:
-    """It is not called damaged, and fails the export only if it was named or is half written."""
     start = Hashing.start
 
     def collect(*args: Any) -> Any:
@@ -267,7 +260,6 @@ def test_a_tree_that_is_collected_during_an_export(
 def test_an_import_that_cannot_succeed_says_why(
     cache: Path, tmp_path: Path, capsys: Capture, monkeypatch: pytest.MonkeyPatch, why: str
 ) -> None:
-    """The folder of a running import stays."""
     files = {"a": b"content"}
     part = cache / "imported" / f"{hex_of(manifest_of(files).digest)}.part"
     part.mkdir(parents=True)
@@ -286,7 +278,6 @@ def test_an_import_that_cannot_succeed_says_why(
 def test_only_a_folder_that_is_named_after_a_digest_is_a_model(
     cache: Path, tmp_path: Path, medium: str
 ) -> None:
-    """Neither a stray listing is, on the medium or in the cache, nor an export inside a model."""
     inner = {"a": b"inner"}
     files = read_files(write_export(tmp_path / "inner", inner))
     for folder in (write_export(tmp_path / "m", files) / "notes", cache / "published/notes"):
@@ -303,7 +294,6 @@ def test_only_a_folder_that_is_named_after_a_digest_is_a_model(
 def test_a_damaged_tree_that_shares_a_file_spoils_no_import(
     cache: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, damage: str
 ) -> None:
-    """Not even if that tree cannot be discarded."""
     first = {"d/a": b"1" * SIZE}
     second = {"d/a": b"1" * SIZE, "b": b"2"}
     assert run("import", cache, write_export(tmp_path / "first", first)) == 0
@@ -317,7 +307,6 @@ def test_a_damaged_tree_that_shares_a_file_spoils_no_import(
 def test_a_tree_without_a_marker_is_not_exported(
     cache: Path, tmp_path: Path, capsys: Capture
 ) -> None:
-    """Nothing says that it was ever verified."""
     assert run("import", cache, write_export(tmp_path / "m", {"a": b"a"})) == 0
     next(cache.glob("published/*/marker")).unlink()
     assert run("export", cache, tmp_path / "m.tar") == 1
@@ -337,7 +326,6 @@ def test_an_import_does_not_wait_for_a_terminal(
 def test_a_read_error_in_the_middle_of_an_import_names_the_file(
     cache: Path, tmp_path: Path, capsys: Capture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The cache is not blamed for it."""
     monkeypatch.setattr(Piece, "fill", mock.Mock(side_effect=OSError(errno.EIO, "failed")))
     assert run("import", cache, write_export(tmp_path / "m", {"a": b"a"})) == 1
     assert "'a' cannot be read: failed" in capsys.readouterr().out

@@ -1,4 +1,4 @@
-"""`export` and `import`: trees reach a cluster that has no hub, and a bad medium does no harm."""
+"""`export` and `import` bring trees to a cluster without a hub, and refuse damaged exports."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ def test_trees_are_mounted_without_any_hub(
 def test_shared_files_are_imported_once(
     node: NodeHarness, digests: list[str], offline: NodeHarness, tmp_path: Path
 ) -> None:
-    """Files are shared between trees, but only if the medium has their content."""
+    """Files are shared between trees, but only if the export has their content."""
     files = {"a": OTHER["ünï ćode"], "b": b"3" * 5000, "c": b"3" * 5000}
     third = node.add_artifact("three", repository="org/three", files=files)
     node.mount(third, "three", name="three")
@@ -88,7 +88,6 @@ def test_shared_files_are_imported_once(
 def test_an_import_reads_each_listing_of_the_cache_once(
     node: NodeHarness, digests: list[str], offline: NodeHarness, tmp_path: Path
 ) -> None:
-    """Not once for each tree on the medium."""
     assert run("export", node, tmp_path) == 0
     offline.mount(offline.add_artifact(files={"a": b"1" * 5000}))
     with patch.object(importing, "read_listing", wraps=read_listing) as read:
@@ -168,10 +167,9 @@ def test_a_truncated_archive_imports_its_complete_trees(
 
 
 @pytest.mark.parametrize("damage", ["changed", "longer", "missing", "listing", "link"])
-def test_a_damaged_medium_is_refused(
+def test_a_damaged_tree_in_an_export_is_refused_and_the_other_is_imported(
     node: NodeHarness, digests: list[str], offline: NodeHarness, tmp_path: Path, damage: str
 ) -> None:
-    """The damaged tree is refused, and the other one is imported."""
     assert run("export", node, tmp_path / "m") == 0
     damaged = tmp_path / "m" / digests[1].removeprefix("sha256:")
     file = damaged / "tree/a/b"

@@ -26,7 +26,7 @@ class Skipping:
         return self.seconds
 
     def wait(self, condition, seconds):
-        """Skip a poll's pause; the holder's longer one is real."""
+        """Skip a waiter's pauses, but let the lock's holder wait in real time."""
         if seconds < 1:
             self.seconds += seconds
         else:
@@ -34,7 +34,6 @@ class Skipping:
 
 
 def test_the_lock_of_a_killed_pull_on_this_machine_costs_no_wait(tmp_path):
-    """That of a running one is respected."""
     with lock_folder(tmp_path, Skipping(), None):
         shutil.copy(tmp_path / LOCK, tmp_path / "left")
         with pytest.raises(BlockingIOError), lock_folder(tmp_path, Skipping(), None):
@@ -45,8 +44,8 @@ def test_the_lock_of_a_killed_pull_on_this_machine_costs_no_wait(tmp_path):
     assert not list(tmp_path.iterdir())
 
 
-def test_a_machine_whose_locks_do_not_reach_is_waited_for_while_it_renews(tmp_path):
-    """As on NFS with `nolock`."""
+def test_a_lock_that_is_renewed_is_respected_without_flock(tmp_path):
+    """On NFS with `nolock`, one machine does not see another's `flock`."""
     clock = Skipping()
     alive_seconds = 3 * ABANDONED_SECONDS
 
@@ -59,7 +58,7 @@ def test_a_machine_whose_locks_do_not_reach_is_waited_for_while_it_renews(tmp_pa
 
 
 def test_the_holder_renews_its_lock(tmp_path):
-    """Other machines would otherwise take it after a minute."""
+    """Other machines take over a lock that has not changed for a minute."""
     clock = ManualClock()
     with lock_folder(tmp_path, clock, None):
         first = (tmp_path / LOCK).read_bytes()
@@ -68,7 +67,6 @@ def test_the_holder_renews_its_lock(tmp_path):
 
 @pytest.mark.parametrize("lacks", ["locks", "permission to write"])
 def test_an_abandoned_lock_is_taken_after_a_minute(tmp_path, monkeypatch, lacks):
-    """Also on a filesystem without `flock`, and if it is another user's."""
     clock = Skipping()
     open_file = os.open
     (tmp_path / LOCK).write_text("other/1 1 0")
@@ -86,7 +84,7 @@ def test_an_abandoned_lock_is_taken_after_a_minute(tmp_path, monkeypatch, lacks)
         assert clock.seconds == pytest.approx(ABANDONED_SECONDS, abs=1)
 
 
-def test_an_abandoned_lock_that_another_waiter_looks_at_stays(tmp_path):
+def test_only_one_of_two_waiters_removes_an_abandoned_lock(tmp_path):
     """If both removed it, the second could delete the new lock of the first."""
     clock = Skipping()
     late = 2 * ABANDONED_SECONDS
@@ -110,7 +108,7 @@ def test_a_lock_that_is_released_while_a_waiter_looks_at_it_is_taken(tmp_path, m
 
 
 @pytest.mark.parametrize("handle", ["valid", "stale"])
-def test_a_holder_that_was_taken_for_dead_spares_the_next_lock(tmp_path, handle):
+def test_a_holder_that_was_taken_for_dead_does_not_delete_the_next_lock(tmp_path, handle):
     """On NFS, the handle of its own deleted file is stale by then."""
     with pytest.MonkeyPatch.context() as patch, lock_folder(tmp_path, Skipping(), None):
         (tmp_path / LOCK).unlink()

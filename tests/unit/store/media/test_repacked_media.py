@@ -1,4 +1,4 @@
-"""`import` of media as people carry them: repacked, compressed, nested, or something else."""
+"""`import` of exports that were repacked, compressed or nested, and of files that are no export."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def take(source: object, cache: Path) -> int:
 
 
 def pack(tree: Path, archive: Path, packing: str = "", *, listing_last: bool = False) -> Path:
-    """Pack a tree from two folders above it."""
+    """Pack an exported tree into an archive, together with its two parent folders."""
     files = sorted((each for each in tree.rglob("*") if each.is_file()), reverse=listing_last)
     with tarfile.open(archive, f"w:{packing}") as packed:  # type: ignore[call-overload]
         for file in files:
@@ -43,8 +43,9 @@ def pack(tree: Path, archive: Path, packing: str = "", *, listing_last: bool = F
     return archive
 
 
-def test_the_same_tree_comes_out(tree: Path, tmp_path: Path) -> None:
-    """From any level of the folder, and from any order and compression under any name."""
+def test_a_nested_reordered_or_compressed_export_imports_the_same_tree(
+    tree: Path, tmp_path: Path
+) -> None:
     sources = [tree / "tree", tree, *tree.parents[:2]]
     for packing in ("", "gz", "bz2", "xz"):
         sources.append(pack(tree, tmp_path / f"first-{packing}.tar", packing))
@@ -58,7 +59,6 @@ def test_the_same_tree_comes_out(tree: Path, tmp_path: Path) -> None:
 def test_a_pipe_may_be_compressed_but_must_be_in_order(
     tree: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: Capture
 ) -> None:
-    """The message says how to repack it."""
     for last, status in ((False, 0), (True, 2)):
         data = pack(tree, tmp_path / "m", "gz", listing_last=last).read_bytes()
         monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(data)))
@@ -66,8 +66,9 @@ def test_a_pipe_may_be_compressed_but_must_be_in_order(
     assert "tar --sort=name" in capsys.readouterr().err
 
 
-def test_what_is_no_medium_is_named(tree: Path, tmp_path: Path, capsys: Capture) -> None:
-    """Each message has the file and the cause."""
+def test_a_file_that_is_not_an_export_is_refused_with_its_name_and_the_cause(
+    tree: Path, tmp_path: Path, capsys: Capture
+) -> None:
     (tmp_path / "holder").mkdir()
     packed = pack(tree, tmp_path / "holder" / "m.tar.gz", "gz").read_bytes()
     contents = {
@@ -100,7 +101,6 @@ def test_what_is_no_medium_is_named(tree: Path, tmp_path: Path, capsys: Capture)
 def test_trees_at_several_depths_are_all_imported(
     node: NodeHarness, tree: Path, tmp_path: Path
 ) -> None:
-    """But not those in the medium's trash."""
     usb = tree.parents[1]
     names = {tree.name}
     for number, place in enumerate((usb, usb / "a" / "b", usb / ".Trashes" / "501")):
@@ -113,15 +113,15 @@ def test_trees_at_several_depths_are_all_imported(
     assert {each.name for each in (tmp_path / "cache" / "published").iterdir()} == names
 
 
-def test_a_link_in_place_of_a_file_is_named(tree: Path, tmp_path: Path, capsys: Capture) -> None:
+def test_a_link_in_place_of_a_file_is_reported(tree: Path, tmp_path: Path, capsys: Capture) -> None:
     """`tar` stores the second name of a file as a link."""
     (tree / "0").hardlink_to(tree / "tree" / "weights")
     assert take(pack(tree, tmp_path / "m.tar"), tmp_path / "cache") == 1
     assert "such as 'weights'; links do not count" in capsys.readouterr().out
 
 
-def test_a_medium_is_no_model(tree: Path, capsys: Capture) -> None:
-    """Its digest would be that of the listing and the files together."""
+def test_an_export_is_not_accepted_as_a_models_folder(tree: Path, capsys: Capture) -> None:
+    """The digest of such a folder would cover the listing as well as the files."""
     for level in (tree, tree.parent):
         assert main(["manifest", str(level)]) == 2
         assert f"pass {str(tree / 'tree')!r}" in capsys.readouterr().err

@@ -14,7 +14,7 @@ from gpustack_delivery.host.linux import KernelDisk
 from gpustack_delivery.ports import FilesystemUsage
 from gpustack_delivery.store import trash
 from gpustack_delivery.store.checks import comparing
-from gpustack_delivery.store.files import subdirectories
+from gpustack_delivery.store.files import subfolders
 from gpustack_delivery.store.layout import hex_of
 from spec_tests.waiting import eventually
 from tests.unit.node.fake_hub import manifest_of
@@ -66,14 +66,16 @@ def test_every_kind_of_damage_is_repaired(node, tmp_path, change, plugin):
         node.stop()
     CHANGES[change](node.tree(digest) / "d/large")
     assert run(node, "import", tmp_path) == 0
-    assert not [*node.cache.glob("imported/*"), *subdirectories(node.cache / "trash")]
+    assert not [*node.cache.glob("imported/*"), *subfolders(node.cache / "trash")]
     if plugin == "is down":
         node.start()
     assert_starts_at_once(node, digest)
 
 
 @pytest.mark.parametrize("found_by", ["import", "a mount"])
-def test_only_a_repair_is_called_one(node, tmp_path, capsys, found_by):
+def test_only_an_import_over_a_damaged_copy_is_reported_as_a_repair(
+    node, tmp_path, capsys, found_by
+):
     digest = imported(node, tmp_path)
     DAMAGES["size"](node.tree(digest) / "d/large")
     if found_by == "a mount":
@@ -117,7 +119,6 @@ def test_a_model_that_fills_the_disk_is_repaired(node, tmp_path, monkeypatch, ca
 
 
 def test_a_damaged_revision_that_a_pod_mounts_shares_its_intact_files(node, tmp_path, monkeypatch):
-    """It may be the only copy of them, because a full disk loses its unmounted damaged trees."""
     mounted = imported(node, tmp_path / "first")
     files = FILES | {"d/small": b"revised"}
     digest = manifest_of(files).digest
@@ -192,8 +193,9 @@ def test_a_damaged_copy_is_removed_by_its_short_digest(node, tmp_path, capsys):
 
 @pytest.mark.parametrize("damage", ["", "silent rot", "missing file", "marker"])
 @pytest.mark.parametrize("first", ["the plugin", "import"])
-def test_an_import_that_an_earlier_release_left_waiting(node, tmp_path, first, damage):
-    """It is adopted if it is intact. A damaged one is never mounted, and blocks no new import."""
+def test_an_import_that_an_earlier_release_left_is_published_only_if_intact(
+    node, tmp_path, first, damage
+):
     digest = imported(node, tmp_path)
     node.stop()
     waiting = node.tree(digest).parent.rename(node.cache / "imported" / hex_of(digest))
