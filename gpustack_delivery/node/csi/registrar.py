@@ -85,8 +85,13 @@ class Registrar:
             self._server = None
 
     @property
-    def refused(self) -> str:
-        """Return kubelet's last refusal, "" after an acceptance or before any notification."""
+    def refused(self) -> bool:
+        """Say whether kubelet's last notification was a refusal, with or without a reason."""
+        return self._service is not None and self._service.refused
+
+    @property
+    def refusal(self) -> str:
+        """Return the reason that kubelet gave for its refusal, or ""."""
         return self._service.refusal if self._service else ""
 
 
@@ -96,6 +101,7 @@ class _Registration:
     def __init__(self, name: str, endpoint: str) -> None:
         self._name = name
         self._endpoint = endpoint
+        self.refused = False
         self.refusal = ""
 
     def GetInfo(self, request: Any, context: Any) -> Any:  # noqa: N802 - the RPC name
@@ -109,8 +115,9 @@ class _Registration:
 
     def NotifyRegistrationStatus(self, request: Any, context: Any) -> Any:  # noqa: N802 - the RPC name
         """Record whether kubelet accepted the registration."""
-        self.refusal = "" if request.plugin_registered else request.error
-        if self.refusal:
+        self.refused = not request.plugin_registered
+        self.refusal = request.error if self.refused else ""
+        if self.refused:
             _log.error("kubelet refused the driver: name=%s error=%r", self._name, self.refusal)
         else:
             _log.info("driver registered: name=%s", self._name)

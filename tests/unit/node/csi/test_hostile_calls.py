@@ -212,11 +212,13 @@ def test_the_registrar_accepts_any_error_text(node: NodeHarness, digest: str) ->
     registrar.start()
     with grpc.insecure_channel(f"unix:{registry}/model.csi.gpustack.ai-reg.sock") as channel:
         notify = method(channel, f"{REGISTRATION}NotifyRegistrationStatus")
-        for text in TEXTS:
+        for text in (*TEXTS, ""):
             notify(plugins_pb2.RegistrationStatus(error=text), timeout=20)
-            assert registrar.refused == text
+            assert registrar.refused
+            assert registrar.refusal == text
         notify(plugins_pb2.RegistrationStatus(plugin_registered=True, error=ODD), timeout=20)
-        assert registrar.refused == ""
+        assert not registrar.refused
+        assert registrar.refusal == ""
         info = method(channel, f"{REGISTRATION}GetInfo")(plugins_pb2.Empty(), timeout=20)
         assert info.type == "CSIPlugin"
         assert info.name == "model.csi.gpustack.ai"
