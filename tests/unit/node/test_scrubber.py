@@ -51,7 +51,7 @@ def rot(node: NodeHarness, files: dict[str, bytes] = FILES) -> str:
 
 def within_an_hour(node: NodeHarness, happened: Callable[[], bool]) -> None:
     end = node.clock.now() + 3600
-    node.clock.advance(2 * scrubber.SEARCH_SECONDS)
+    node.clock.advance(2 * scrubber.LOOK_SECONDS)
     eventually(lambda: node.clock.advance(min(5, end - node.clock.now())) or happened())
 
 
