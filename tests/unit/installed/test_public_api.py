@@ -320,7 +320,7 @@ def test_settings_support_metadata_only_requests(installation: Installation) -> 
 
 
 def test_settings_follow_the_api_conventions(installation: Installation) -> None:
-    """Verbs, RBAC, validation, resourceVersion and watch, of which the contract says nothing."""
+    """The contract says nothing about a Setting's verbs, RBAC, resourceVersion or watch."""
     admin, reader = (UserClient(installation.cluster.kubeconfig(), u, {}) for u in ("", "reader"))
     settings = f"/apis/gpustack.ai/v1/namespaces/{NAMESPACE}/settings"
     name = "model-artifact-https-proxy"

@@ -103,7 +103,6 @@ def test_unmounting_stacked_mounts_is_bounded(node: NodeHarness) -> None:
 def test_no_credential_reaches_a_log_a_status_or_a_file(
     node: NodeHarness, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Through success, failure, cancellation and restart, at the DEBUG level."""
     caplog.set_level(logging.DEBUG)
     digest = node.add_artifact()
     node.hub.gate.clear()

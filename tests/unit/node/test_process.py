@@ -54,8 +54,9 @@ def plugin(node: NodeHarness, kubeconfig: Path) -> Iterator[subprocess.Popen[byt
         process.communicate()
 
 
-def test_a_process_serves_and_ends_on_a_signal(node: NodeHarness, kubeconfig: Path) -> None:
-    """Its socket responds; SIGTERM ends it with 0, SIGKILL is followed by a good start."""
+def test_a_process_exits_cleanly_on_sigterm_and_starts_again_after_sigkill(
+    node: NodeHarness, kubeconfig: Path
+) -> None:
     for number, status in ((signal.SIGKILL, -9), (signal.SIGTERM, 0)):
         with plugin(node, kubeconfig) as process:
             process.send_signal(number)
@@ -63,8 +64,10 @@ def test_a_process_serves_and_ends_on_a_signal(node: NodeHarness, kubeconfig: Pa
             assert process.returncode == status
 
 
-def test_signals_and_core_files_of_a_process(node: NodeHarness, kubeconfig: Path) -> None:
-    """Only one thread receives the stop signals, and no core file can leak credentials."""
+def test_one_thread_receives_the_stop_signals_and_core_files_are_disabled(
+    node: NodeHarness, kubeconfig: Path
+) -> None:
+    """A core file could leak credentials."""
     with plugin(node, kubeconfig) as process:
         tasks = list(Path(f"/proc/{process.pid}/task").iterdir())
         assert len(tasks) > 5

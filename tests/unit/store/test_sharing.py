@@ -136,7 +136,7 @@ def test_a_write_protected_tree_mounts_and_passes_its_mode_only_to_weights(
 def test_a_deep_tree_works_in_every_command(
     started: NodeHarness, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """It is deeper than Python's recursion limit, and nearly as long as a download accepts."""
+    """The tree is deeper than Python's recursion limit."""
     path = "twelve-bytes/" * 265 + "f"
     other = NodeHarness()
     medium = started.root / "medium"

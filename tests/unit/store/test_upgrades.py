@@ -73,7 +73,6 @@ def cached_by_first_writer(node, content):
 
 
 def test_a_tree_with_zeros_is_not_mounted_again(node):
-    """Only the bad file is fetched."""
     digest = cached_by_first_writer(node, SPOILED)
     node.start()
     node.mount(digest, "u2")

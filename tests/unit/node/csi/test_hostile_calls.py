@@ -121,8 +121,9 @@ def check_response(
 
 
 @pytest.mark.parametrize("field", [name for name in PUBLISH if PUBLISH[name][0]])
-def test_publish_with_a_wrong_field(node: NodeHarness, digest: str, field: str) -> None:
-    """Each value gets the expected code, and the next valid call succeeds."""
+def test_a_wrong_field_in_a_mount_call_gets_its_code_and_breaks_no_later_call(
+    node: NodeHarness, digest: str, field: str
+) -> None:
     before = sorted(node.root.rglob("*"))
     values, codes = PUBLISH[field]
     for value in values:

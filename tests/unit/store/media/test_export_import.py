@@ -203,7 +203,6 @@ def test_a_damaged_tree_is_not_exported(
 
 
 def test_unlisted_archive_members_are_ignored(offline: NodeHarness, tmp_path: Path) -> None:
-    """Only files in a valid listing are written."""
     with tarfile.open(tmp_path / "x.tar", "w") as archive:
         for name in (
             "../../out",
