@@ -59,7 +59,7 @@ class _MountAttributes(ctypes.Structure):
 
 
 def attach_read_only(source: Path, target: Path) -> None:
-    """Bind a directory atomically as read-only, nosuid and nodev.
+    """Bind a folder atomically as read-only, nosuid and nodev.
 
     Raises:
         OSError: the mount failed; ENOSYS on a kernel before 5.12.
@@ -118,7 +118,9 @@ def unmount(target: Path, *, detach: bool = False) -> None:
     Raises:
         OSError: EINVAL when nothing is mounted there; EBUSY while it is in use, unless `detach`.
     """
-    flags = _UMOUNT_NOFOLLOW | (_MNT_DETACH if detach else 0)
+    flags = _UMOUNT_NOFOLLOW
+    if detach:
+        flags |= _MNT_DETACH
     _check(_libc.umount2(ctypes.c_char_p(os.fsencode(target)), ctypes.c_int(flags)))
 
 
@@ -131,7 +133,8 @@ def allocate(descriptor: int, offset: int, size: int) -> None:
     Raises:
         OSError: EOPNOTSUPP or ENOSYS if it cannot be done here, ENOSPC if the disk is full.
     """
-    mode, start = ctypes.c_int(_FALLOC_FL_KEEP_SIZE), ctypes.c_int64(offset)
+    mode = ctypes.c_int(_FALLOC_FL_KEEP_SIZE)
+    start = ctypes.c_int64(offset)
     _call("fallocate", ctypes.c_int(descriptor), mode, start, ctypes.c_int64(size))
 
 
@@ -179,7 +182,9 @@ def first_extent(descriptor: int) -> int:
     except OSError:
         return 0
     *_, address, _, flags = _FIEMAP.unpack(answer)
-    return 0 if flags & _EXTENT_WITHOUT_ADDRESS else int(address)
+    if flags & _EXTENT_WITHOUT_ADDRESS:
+        return 0
+    return int(address)
 
 
 def _mount(source: Path, target: Path, flags: int) -> None:

@@ -85,7 +85,7 @@ class KernelDisk:
         _sync(path, os.O_RDONLY | os.O_NOFOLLOW)
 
     def sync_directory(self, path: Path) -> None:
-        """Make a directory's entries durable."""
+        """Make a folder's entries durable."""
         _sync(path, os.O_RDONLY | os.O_DIRECTORY)
 
 
@@ -128,7 +128,7 @@ class KernelMounts:
         return any(field.startswith(b"shared:") for field in fields[6:-4])
 
     def bind_read_only(self, source: Path, target: Path) -> None:
-        """Bind-mount a directory read-only, nosuid and nodev. On failure nothing stays mounted.
+        """Bind-mount a folder read-only, nosuid and nodev. On failure nothing stays mounted.
 
         This makes a mounted tree read-only. The store sets the modes that let any user read it.
 
@@ -186,14 +186,17 @@ def _mount_of(path: Path) -> tuple[bytes, int]:
 
 def _mount_line(mount: bytes) -> list[bytes]:
     """Return the mountinfo fields of a mount ID, or an empty list."""
-    lines = Path("/proc/self/mountinfo").read_bytes().splitlines()
-    return next((line.split(b" ") for line in lines if line.startswith(mount + b" ")), [])
+    for line in Path("/proc/self/mountinfo").read_bytes().splitlines():
+        if line.startswith(mount + b" "):
+            return line.split(b" ")
+    return []
 
 
 @lru_cache(16)  # mount IDs are reused, so `st_dev` is part of the key
 def _device_of(mount: bytes, number: int) -> str:
     """Return `major:minor` of a mount ID, falling back to `st_dev`."""
-    if fields := _mount_line(mount):
+    fields = _mount_line(mount)
+    if fields:
         return fields[2].decode()
     return f"{os.major(number)}:{os.minor(number)}"
 
@@ -229,7 +232,7 @@ def _sync(path: Path, flags: int) -> None:
         try:
             flush_to_disk(descriptor)
         except OSError as error:
-            # Some network and FUSE filesystems do not support fsync on a directory.
+            # Some network and FUSE filesystems do not support fsync on a folder.
             unsupported = error.errno in {*UNSUPPORTED, errno.EINVAL}
             if not (unsupported and flags & os.O_DIRECTORY):
                 raise

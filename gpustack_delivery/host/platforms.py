@@ -24,7 +24,7 @@ UNSUPPORTED: Final = frozenset({errno.EOPNOTSUPP, errno.ENOTSUP, errno.ENOSYS})
 
 
 def require_linux(what: str) -> None:
-    """Raise a ConfigurationFault on any other system."""
+    """Raise a ConfigurationFault unless this system is Linux."""
     if not IS_LINUX:
         raise ConfigurationFault(f"{what} needs Linux: run it on a Linux machine or VM")
 
@@ -44,7 +44,7 @@ def prefer_huge_pages(memory: mmap.mmap) -> None:
 
 
 def flush_to_disk(descriptor: int) -> None:
-    """Make a file or a directory durable.
+    """Make a file or a folder durable.
 
     On macOS, `fsync` leaves the data in the drive's cache, and only `F_FULLFSYNC` flushes that.
     Network filesystems reject it with various errors, and then `fsync` is all that they offer.

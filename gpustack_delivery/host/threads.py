@@ -35,7 +35,7 @@ def in_parallel(
     items: Iterable[Item],
     *,
     threads: int,
-    stop: Callable[[], bool] = bool,
+    stop: Callable[[], bool] = lambda: False,
 ) -> list[Result]:
     """Call `function` for each item, and return the results in the order of the items.
 
@@ -59,7 +59,8 @@ def in_parallel(
             except Exception as error:  # noqa: BLE001 - raised again on the caller's thread
                 errors[index] = error
 
-    helpers, name = [], threading.current_thread().name
+    helpers = []
+    name = threading.current_thread().name
     try:
         with suppress(HostFault):  # fewer threads only make the work take longer
             for number in range(1, min(threads, len(queue))):

@@ -82,7 +82,9 @@ def deliver(
             except AttemptFault as fault:
                 if fault.reason in _ENDS_ATTEMPT:
                     raise
-                refusal = fault if attempt.has_credential(grant) else with_secret_hint(fault)
+                refusal = fault
+                if not attempt.has_credential(grant):
+                    refusal = with_secret_hint(refusal)
                 refusal = with_overwrite_hint(refusal, grant.source.hub)
                 attempt.source_failed(refusal)
     except (OSError, HostFault) as error:
@@ -115,16 +117,20 @@ class Delivery:
 
     def run(self) -> None:
         """Publish the attempt's digest from this artifact's hub and from peers."""
-        attempt, hub_client = self.attempt, self.configuration.hub_client()
-        hub, cancellation = self._hub(hub_client), attempt.cancellation
+        attempt = self.attempt
+        hub_client = self.configuration.hub_client()
+        hub = self._hub(hub_client)
+        cancellation = attempt.cancellation
         with self._join() as steering:
             manifest = self._manifest(hub, steering)
-            origin = None if hub is None else self._origin(hub_client, hub)
+            origin = None
+            if hub is not None:
+                origin = self._origin(hub_client, hub)
             with (
                 self.cache.partials.ingest(
                     self.workspace, manifest, cancelled=lambda: cancellation.requested
                 ) as ingest,
-                steering.serving(ingest) if steering else nullcontext(),
+                _serving_peers(steering, ingest),
             ):
                 attempt.listed(manifest.size_bytes, ingest.held_bytes())
                 self.changed()
@@ -144,8 +150,10 @@ class Delivery:
 
         Rules: NS-REQ-05, NS-DL-06.
         """
-        attempt, cancellation = self.attempt, self.attempt.cancellation
-        sample, tenant = None, self.grant.namespace
+        attempt = self.attempt
+        cancellation = self.attempt.cancellation
+        sample = None
+        tenant = self.grant.namespace
         if origin is not None:
             has_peers = functools.cache(lambda: steering is not None and steering.has_peers())
             sample = Sampler(origin, self.scheduler, self.clock, cancellation, has_peers, tenant)
@@ -169,7 +177,8 @@ class Delivery:
 
         Rule: NS-DL-22.
         """
-        grant, repository = self.grant, self.grant.source.repository
+        grant = self.grant
+        repository = self.grant.source.repository
         url_of = functools.partial(hub.file_url, repository, grant.resolved.revision)
         return hub_client.origin(
             url_of, lambda: hub.signer(repository, self.attempt.credential(grant))
@@ -180,7 +189,8 @@ class Delivery:
 
         Rule: PS-OFF-01.
         """
-        peers, spec = self.peers, self.configuration.spec
+        peers = self.peers
+        spec = self.configuration.spec
         if peers is None or spec is None or spec.peer_sync_enabled is False:
             return nullcontext()
         return peers.join(self.attempt.digest, self.attempt.cancellation)
@@ -224,8 +234,10 @@ class Delivery:
                     if fault.reason is not FailureReason.SOURCE_UNAVAILABLE:
                         raise
                     unavailable = fault
-            if steering is not None and (manifest := self._peer_listing(steering)) is not None:
-                return manifest
+            if steering is not None:
+                manifest = self._peer_listing(steering)
+                if manifest is not None:
+                    return manifest
             if not (unavailable.pause_seconds and retries_left):
                 break
             # Jitter, or all nodes would retry together and hit the limit again.
@@ -252,7 +264,9 @@ class Delivery:
         return manifest
 
     def _audience(self, steering: Steering | None) -> Audience:
-        return audience_of(self.attempt.sources(), steering.audiences.values() if steering else ())
+        if steering is None:
+            return audience_of(self.attempt.sources(), ())
+        return audience_of(self.attempt.sources(), steering.audiences.values())
 
     def _no_peer_fault(self) -> AttemptFault:
         message = f"no node holds {self.attempt.digest}"
@@ -269,7 +283,8 @@ class Delivery:
             AttemptFault: `IntegrityMismatch` if the digest is not the artifact's, or else the
                 reason why the listing failed.
         """
-        repository, commit = self.grant.source.repository, self.grant.resolved.revision
+        repository = self.grant.source.repository
+        commit = self.grant.resolved.revision
         cancellation = self.attempt.cancellation
         with (
             HubTimeouts(self.clock).hub_call() as open_request,
@@ -293,6 +308,13 @@ class Delivery:
                 detail=f"repository={repository} commit={commit} listed={manifest.digest}",
             )
         return manifest
+
+
+def _serving_peers(steering: Steering | None, ingest: Ingest) -> AbstractContextManager[object]:
+    """Let peers read a download while it runs, unless peer sync is off."""
+    if steering is None:
+        return nullcontext()
+    return steering.serving(ingest)
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,7 +21,7 @@ _IDLE_SECONDS: Final = 60.0
 
 
 class Listings:
-    """The listings below one `published` directory. Thread-safe.
+    """The listings below one `published` folder. Thread-safe.
 
     `_lock` guards changes to `_kept`. `_reading` has one lock per digest, held while the listing is
     read, so that concurrent callers share one copy. It is taken before `_lock`.
@@ -45,7 +45,10 @@ class Listings:
         """
         with self._reading.locked(digest):
             kept = self._kept.get(digest)
-            manifest = kept[0] if kept else read_listing(self._published / hex_of(digest), digest)
+            if kept is None:
+                manifest = read_listing(self._published / hex_of(digest), digest)
+            else:
+                manifest, _ = kept
             if keep and manifest is not None:
                 with self._lock:
                     self._kept[digest] = manifest, self._clock.monotonic()

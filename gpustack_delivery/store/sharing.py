@@ -16,7 +16,7 @@ from __future__ import annotations
 import os
 import threading
 from collections import defaultdict
-from collections.abc import Iterable, Set
+from collections.abc import Collection, Iterable, Set
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import islice
@@ -66,7 +66,9 @@ class Copies:
     """
 
     def __init__(self, wanted: Iterable[ManifestEntry] | None = None) -> None:
-        self._wanted = None if wanted is None else {entry.content for entry in wanted}
+        self._wanted: set[Content] | None = None
+        if wanted is not None:
+            self._wanted = {entry.content for entry in wanted}
         self._found: dict[Content, list[tuple[str, Path, str, bool]]] = defaultdict(list)
 
     def add(self, manifest: Manifest, tree: Path) -> None:
@@ -108,10 +110,13 @@ def published_copies(
     hashes = {entry.hex.encode() for entry in wanted}
     for marker in sorted(markers, key=lambda one: one.published_at):
         digest = marker.digest
-        directory = published / hex_of(digest)
+        folder = published / hex_of(digest)
         with log_host_fault(f"no file is taken from {digest}"):
-            if may_list(directory, hashes) and (manifest := read_listing(directory, digest)):
-                copies.add(manifest, directory / "tree")
+            if not may_list(folder, hashes):
+                continue
+            manifest = read_listing(folder, digest)
+            if manifest is not None:
+                copies.add(manifest, folder / "tree")
     return copies
 
 
@@ -158,18 +163,20 @@ class UsedSpace:
     small_bytes: int = 0
 
 
-def used_space(directory: Path, most_entries: int | None = None) -> UsedSpace:
-    """Measure a published directory: its tree, and the files that its views have copied.
+def used_space(folder: Path, most_entries: int | None = None) -> UsedSpace:
+    """Measure a published folder: its tree, and the files that its views have copied.
 
     Raises:
-        OSError: the directory cannot be read.
+        OSError: the folder cannot be read.
     """
-    blocks, small_bytes = set(), 0
-    for top in filter(is_dir, (directory / "tree", directory / "views")):
+    blocks = set()
+    small_bytes = 0
+    for top in filter(is_dir, (folder / "tree", folder / "views")):
         for found in islice(walk(top), most_entries):
             if not found.is_file(follow_symlinks=False):
                 continue
-            if (size_bytes := found.stat(follow_symlinks=False).st_size) > SMALL_BYTES:
+            size_bytes = found.stat(follow_symlinks=False).st_size
+            if size_bytes > SMALL_BYTES:
                 blocks.add((_first_block(found), size_bytes))
             elif top.name == "tree":
                 small_bytes += size_bytes
@@ -188,9 +195,9 @@ def _first_block(file: os.DirEntry[str]) -> int:
 def trashed_blocks(directories: Iterable[Path]) -> set[Blocks]:
     """Return the large files among the first `MEASURED_FILES` entries of each trashed tree."""
     found: set[Blocks] = set()
-    for directory in directories:
+    for folder in directories:
         with suppress(OSError):  # deleted meanwhile
-            found |= used_space(directory, MEASURED_FILES).blocks
+            found |= used_space(folder, MEASURED_FILES).blocks
     return found
 
 
@@ -219,11 +226,17 @@ class TreeSizes:
         blocks = set(trashed).union(*(each.blocks for each in spaces))
         return sum(each.small_bytes for each in spaces) + sum(size for _, size in blocks)
 
+    def own_bytes(self, digest: str, markers: Collection[Marker], trashed: Set[Blocks]) -> int:
+        """Return the bytes of one of these trees that no other tree or trashed file shares."""
+        others = [marker for marker in markers if marker.digest != digest]
+        return self.total_bytes(markers, trashed) - self.total_bytes(others, trashed)
+
     def _used_space(self, marker: Marker) -> UsedSpace:
         if marker.file_count > MEASURED_FILES:
             return UsedSpace(small_bytes=marker.size_bytes)
         with self._lock:
-            known, changes = self._known.get(marker.digest), self._changes
+            known = self._known.get(marker.digest)
+            changes = self._changes
         try:
             known = known or used_space(self._published / hex_of(marker.digest))
         except OSError:  # removed meanwhile, or a disk error that the cache's health reports

@@ -47,7 +47,7 @@ class SoakModel:
 
 
 def contents(seed: int) -> dict[str, bytes]:
-    """Return the files of one model: many pieces by LFS and by git, small, empty and nested."""
+    """Return a model's files: a large one in LFS, one in git, and small, empty and nested ones."""
     return {
         "big.safetensors": noise(900 * _KIB + 77, seed),
         "deep/er/middle.bin": noise(200 * _KIB, seed + 1000),
@@ -118,7 +118,8 @@ class SoakCluster:
         """Return the file bytes requested since `forget_requests`."""
         total = 0
         for entry in self.hub.requests.entries(method="GET"):
-            if entry.status in {200, 206} and (span := _RANGE.fullmatch(entry.range)):
+            span = _RANGE.fullmatch(entry.range)
+            if span and entry.status in {200, 206}:
                 total += int(span[2]) - int(span[1]) + 1
         return total
 
@@ -134,12 +135,12 @@ class SoakCluster:
         store = self.cluster.client.get(VERSION, "NodeModelStore", NODE)
         entries = store.get("status", {}).get("models", [])
         found = {e["digest"] for e in entries if e["state"] == "Ready"}
-        return (
-            found == ready and {e["digest"] for e in entries if e.get("referenced")} == referenced
-        )
+        in_use = {e["digest"] for e in entries if e.get("referenced")}
+        return found == ready and in_use == referenced
 
     def _model(self, number: int) -> SoakModel:
-        name, files = f"m{number}", self._files(number)
+        name = f"m{number}"
+        files = self._files(number)
         repository = f"org/{name}"
         self.hub.add_repository(repository, files, lfs=LfsRule(patterns=("*.safetensors",)))
         hub = HuggingFace(self.hub.url, self._http)

@@ -40,13 +40,15 @@ _ATTEMPTS = 4
 
 
 def _send(ingest, *, most=PIECE, end=None):
-    """Ask for each piece whole, and get at most some bytes of it."""
+    """Send the missing files up to offset `end`, with at most `most` bytes in each piece."""
     for entry, offset in ingest.missing().items():
-        content, start = FILES[entry.path][:end], offset
+        content = FILES[entry.path][:end]
+        start = offset
         while start < len(content):
             with ingest.range(entry, start, min(PIECE, entry.size_bytes - start)) as piece:
                 got = content[start : start + min(most, len(piece.view))]
-                piece.view[: len(got)], piece.filled = got, len(got)
+                piece.view[: len(got)] = got
+                piece.filled = len(got)
             start += len(got)
 
 
@@ -76,7 +78,8 @@ def from_peers(cache):
     with attempt_in(cache, MANIFEST) as ingest:
         for direction in (-1, 1):
             for entry, offset in ingest.missing().items():
-                content, step = FILES[entry.path][::direction], min(PIECE, entry.size_bytes // 2)
+                content = FILES[entry.path][::direction]
+                step = min(PIECE, entry.size_bytes // 2)
                 for start in reversed(range(offset, len(content), step)):
                     put(ingest, entry, start, content[start : start + step])
 
@@ -102,12 +105,12 @@ def from_a_medium(cache):
 
 
 def from_a_medium_over_damage(cache):
-    """`run` has published a copy that lacks a file."""
+    """Import the model over a published copy from which `run` has deleted a file."""
     from_a_medium(cache)
 
 
 def into_a_layout(cache):
-    """Its files are copied; returns the folder that a Pod would read."""
+    """Copy the files into the Hugging Face cache layout; return the folder that a Pod reads."""
     from_a_hub(cache)
     with cache.trees.hold(MANIFEST.digest) as tree, pytest.MonkeyPatch.context() as patch:
         if tree is None:
@@ -125,7 +128,7 @@ CASES = (
 
 
 def run(case, injection: Injection) -> Counter[str]:
-    """Go on until a mount gets the files, and compare them; return the first attempt's calls."""
+    """Retry a delivery until it mounts, check its files, and count the first attempt's calls."""
     disk = FailingDisk(injection)
     with empty_cache() as cache:
         if case is from_another_tree:
@@ -135,7 +138,8 @@ def run(case, injection: Injection) -> Counter[str]:
             from_a_hub(cache)
             (cache.trees.directory(MANIFEST.digest) / "tree/tokenizer.json").unlink()
         for attempt in range(_ATTEMPTS):
-            folder, failing = None, nullcontext() if attempt else disk.installed()
+            folder = None
+            failing = nullcontext() if attempt else disk.installed()
             with failing, suppress(AttemptFault, HostFault, OSError):
                 folder = case(cache)
             with cache.trees.hold(MANIFEST.digest) as tree:

@@ -54,16 +54,19 @@ FAILURES = {
 }
 """An error's name, or what a call does instead.
 
-    short      writes half                    torn       writes half, and fails
-    lost       writes nothing, and says all   done       does its work, and fails
-    zeroed     loses the unsynced, and fails  shortened  loses the last byte, and says nothing
+    short      writes half of the bytes
+    torn       writes half of the bytes, and fails
+    lost       writes nothing, and reports success
+    done       does its work, and fails
+    zeroed     replaces the unsynced bytes with zeros, and fails
+    shortened  loses the last byte, and reports success
 """
 _MODULES = {"os": os, "fcntl": fcntl, "kernel": kernel, "comparing": comparing}
 
 
 @dataclass(frozen=True)
 class Injection:
-    """A failure of the n-th call of a name; if `lasting`, of all later ones in the attempt too."""
+    """Fails the n-th use of a system call and, if `lasting`, all later uses too."""
 
     call: str = ""
     position: int = 0
@@ -113,15 +116,18 @@ class FailingDisk:
         self._synced[info.st_ino] = info.st_size
 
     def _fail(self, real, *args):
-        failure, first = self._injection.failure, args[0]
+        failure = self._injection.failure
+        first = args[0]
         if failure == "lost":
             return len(args[1])
         if failure in {"short", "torn"}:
             count = real(first, args[1][: (len(args[1]) + 1) // 2], *args[2:])
             if failure == "short":
                 return count
-        elif failure in {"zeroed", "shortened"} and stat.S_ISREG((info := os.fstat(first)).st_mode):
-            path, synced = f"/proc/self/fd/{first}", self._synced.get(info.st_ino, 0)
+        elif failure in {"zeroed", "shortened"} and stat.S_ISREG(os.fstat(first).st_mode):
+            info = os.fstat(first)
+            path = f"/proc/self/fd/{first}"
+            synced = self._synced.get(info.st_ino, 0)
             if failure == "shortened":
                 return os.truncate(path, max(info.st_size - 1, 0))
             os.truncate(path, min(synced, info.st_size))
@@ -153,7 +159,8 @@ def empty_cache() -> Iterator[NodeCache]:
         patch.setattr(tree_check, "HASHERS", 1)
         patch.setattr(os, "fsync", lambda _: None)
         cache = NodeCache(Path(top, "cache"), Mock(), KernelDisk(), SystemClock())
-        cache.workers.piece_bytes, cache.workers.checkpoint_bytes = PIECE, 2 * PIECE
+        cache.workers.piece_bytes = PIECE
+        cache.workers.checkpoint_bytes = 2 * PIECE
         cache.root.path.mkdir()
         cache.open()
         try:

@@ -68,8 +68,11 @@ class SoakNode:
         """Make the node; no plugin runs yet."""
         with ExitStack() as stack:
             folder = Path(stack.enter_context(tempfile.TemporaryDirectory(dir="/tmp")))
-            self.kubelet, self.cache = folder / "kubelet", folder / "cache"
-            self.journal, self.traces, self.log = folder / "j", folder / "traces", folder / "log"
+            self.kubelet = folder / "kubelet"
+            self.cache = folder / "cache"
+            self.journal = folder / "j"
+            self.traces = folder / "traces"
+            self.log = folder / "log"
             for path in (self.kubelet / "pods", self.cache, self.journal, self.traces):
                 path.mkdir(parents=True)
             unshare = ["unshare", "--mount", "--propagation", "private", sys.executable]
@@ -144,13 +147,11 @@ class SoakNode:
             self._allowed_bytes += model.size_bytes
 
     def mount_damaged(self, model: SoakModel, pod: str) -> None:
-        """Damage a tree and mount it. What its repair does not request may hide no other bytes."""
+        """Damage a tree and mount it. Allow only the extra bytes that its repair requests."""
         self._restart_if_killed()
-        starts, allowed, requested = (
-            self._starts,
-            self._allowed_bytes,
-            self._cluster.requested_bytes(),
-        )
+        starts = self._starts
+        allowed = self._allowed_bytes
+        requested = self._cluster.requested_bytes()
         self.damage(model)
         self.mount(model, pod)
         if self._starts == starts:  # a restart counts anew
@@ -164,7 +165,8 @@ class SoakNode:
 
     def finish(self) -> None:
         """Check the status and all invariants."""
-        state, reports = self.state, self._cluster.reports
+        state = self.state
+        reports = self._cluster.reports
         self._until(
             lambda: reports(state.published(), state.mounted_digests()), "an accurate status"
         )
@@ -204,9 +206,11 @@ class SoakNode:
             try:
                 call(request.SerializeToString(), timeout=60)
             except grpc.RpcError as error:
-                code, message = error.code().name, error.details()
+                code = error.code().name
+                message = error.details()
             else:
-                code, message = "OK", ""
+                code = "OK"
+                message = ""
         assert code in _EXPECTED, f"{method}: {code} {message}"
         return str(code)
 
@@ -219,7 +223,10 @@ class SoakNode:
 
     def _restart_if_killed(self) -> None:
         """If the plugin was killed, check the invariants and start the next one."""
-        while not (found := self._command("poll"))["running"]:
+        while True:
+            found = self._command("poll")
+            if found["running"]:
+                return
             killed = found["status"] in {signal.SIGKILL, signal.SIGALRM}
             assert killed, f"the plugin exited unexpectedly: {found['status']}\n{self.log_tail()}"
             self.alive = False
@@ -240,7 +247,8 @@ class SoakNode:
             self._start()
 
     def _start(self) -> None:
-        if self.launch(self._plans.pop(0) if self._plans else NO_KILL):
+        plan = self._plans.pop(0) if self._plans else NO_KILL
+        if self.launch(plan):
             self.state.check_recovered()
 
     def launch(self, plan: KillPlan) -> bool:
@@ -259,7 +267,8 @@ class SoakNode:
         self._starts += 1
         arguments = [f"--{name}={value}" for name, value in flags.items()]
         reply = self._fork("start", plan, self._starts, arguments=arguments, output=str(self.log))
-        self.pid, self.alive = reply["pid"], True
+        self.pid = reply["pid"]
+        self.alive = True
         up = (self.kubelet / "csi.sock").exists
         eventually(lambda: up() or not self._command("poll")["running"], "the plugin's socket")
         return up()
@@ -285,6 +294,7 @@ class SoakNode:
         return status, (self.traces / "output").read_text(), self._trace(0).read_text().splitlines()
 
     def _fork(self, name: str, plan: KillPlan, process: int, **more: object) -> dict[str, Any]:
+        journal = "" if self._power is None else str(self.journal)
         return self._command(
             name,
             step=plan.step,
@@ -294,7 +304,7 @@ class SoakNode:
             mutant=self._mutant,
             abandons=self._abandons,
             log=str(self.log),
-            journal=str(self.journal) if self._power is not None else "",
+            journal=journal,
             **more,
         )
 
@@ -316,7 +326,9 @@ class SoakNode:
         return self.traces / str(process)
 
     def log_tail(self) -> str:
-        return self.log.read_text(errors="replace")[-3000:] if self.log.exists() else ""
+        if self.log.exists():
+            return self.log.read_text(errors="replace")[-3000:]
+        return ""
 
 
 def publish_request(model: SoakModel, pod: str, target: Path) -> object:

@@ -1,7 +1,7 @@
 """Simulates a power cut: synced data survives, and the rest is kept, lost or torn at random.
 
 For each inode the journal holds what its last fsync made durable: a file's bytes and mode, or a
-directory's entries and mode. Later changes are decided for each inode independently:
+folder's entries and mode. Later changes are decided for each inode independently:
 
     name      the durable or the current one; a new name may be missing, a removed one may be back
     content   durable or current bytes, page by page, with zeros where neither reached the disk
@@ -31,9 +31,9 @@ Dentry = tuple[int, str]
 
 @dataclass(slots=True)
 class Inode:
-    """The current and the durable state of a file or directory; None where it has none.
+    """The current and the durable state of a file or folder; None where it has none.
 
-    A dentry is the inode of a directory and a name in it.
+    A dentry is the inode of a folder and a name in it.
     """
 
     directory: bool = False
@@ -80,9 +80,9 @@ class PowerCut:
             chosen[number] = self._rng.choice((*[inode.present] * 11, inode.durable))
         for number, inode in inodes.items():
             before = inode.durable
-            replacement = (
-                current_owners.get(before) if before is not None and inode.present is None else None
-            )
+            if before is None or inode.present is not None:
+                continue
+            replacement = current_owners.get(before)
             if replacement is not None:  # exactly one of the two keeps the name
                 chosen[number] = None if chosen[replacement] == before else before
         pending = list(inodes)
@@ -105,7 +105,8 @@ class PowerCut:
         children: dict[int, list[tuple[str, int]]],
     ) -> None:
         for name, number in entries:
-            inode, path = inodes[number], folder / name
+            inode = inodes[number]
+            path = folder / name
             if inode.directory:
                 path.mkdir()
                 self._build(path, children.get(number, []), inodes, children)
@@ -165,15 +166,14 @@ def _read_durable(journal: Path, inodes: dict[int, Inode]) -> dict[Dentry, int]:
         if path.name.startswith("f") and path.name[1:].isdigit():
             content = path.read_bytes()
             inode = inodes.setdefault(int(path.name[1:]), Inode())
-            inode.durable_mode, inode.durable_bytes = (
-                int.from_bytes(content[:4], "big"),
-                content[4:],
-            )
+            inode.durable_mode = int.from_bytes(content[:4], "big")
+            inode.durable_bytes = content[4:]
         elif path.name.startswith("d"):
             listings.append((json.loads(path.read_text()), int(path.name[1:])))
     for listing, number in sorted(listings, key=lambda found: found[0]["serial"]):
         inode = inodes.setdefault(number, Inode(directory=True))
-        inode.directory, inode.durable_mode = True, listing["mode"]
+        inode.directory = True
+        inode.durable_mode = listing["mode"]
     for listing, number in sorted(listings, key=lambda found: found[0]["serial"]):
         for name, child in listing["entries"].items():
             if child in inodes:  # or it was never synced and is gone
@@ -191,7 +191,7 @@ def _empty(folder: Path) -> None:
 
 
 def _record_all(folder: Path, journal: Path) -> None:
-    """Record everything in a directory as durable."""
+    """Record everything in a folder as durable."""
     entries = {}
     for path in folder.iterdir():
         info = path.lstat()

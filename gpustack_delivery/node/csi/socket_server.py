@@ -39,7 +39,7 @@ class SocketServer:
     more. So a thread checks the file, and binds a new socket when necessary.
 
     Args:
-        path: the socket; its directory is made with mode 0750, and a dead socket in its place is
+        path: the socket; its folder is made with mode 0750, and a dead socket in its place is
             removed.
         services: the implementation of each service.
     """
@@ -122,11 +122,17 @@ class SocketServer:
     def _keep_bound(self) -> None:
         while not self._stopping.wait(POLL_SECONDS):
             problem = ""
-            if not (self._server and self._file and self._file == _file_identity(self._path)):
+            if not self._is_bound():
                 problem = self._bind_again()
             if problem and problem != self.problem:
                 _log.error("%s", problem)
             self.problem = problem
+
+    def _is_bound(self) -> bool:
+        """Say whether the file at the socket's path is still the one that this server made."""
+        if self._server is None or self._file is None:
+            return False
+        return self._file == _file_identity(self._path)
 
     def _bind_again(self) -> str:
         """Replace a lost socket; return why that failed, or ""."""
@@ -191,7 +197,7 @@ def _is_listening(path: Path) -> bool:
 
 
 def _prepare_path(path: Path) -> None:
-    """Make the socket's directory, and remove a stale socket."""
+    """Make the socket's folder, and remove a stale socket."""
     try:
         path.parent.mkdir(mode=0o750, parents=True, exist_ok=True)
         if not lexists(path):

@@ -58,13 +58,16 @@ class AppendOnlyFile:
     def __init__(
         self, path: Path, length: int, *, direct: bool, grew: Callable[[int], None]
     ) -> None:
-        flags = _FLAGS if length else _FLAGS | os.O_CREAT | os.O_EXCL
+        flags = _FLAGS
+        if not length:
+            flags |= os.O_CREAT | os.O_EXCL
         self._descriptor = os.open(path, flags, FILE_MODE)
         self._path = path
         self._direct = direct
         self._grew = grew
         self._lock = threading.Lock()
-        self._length = self._occupied = length
+        self._length = length
+        self._occupied = length
         self._reserves = True
         self._torn = False  # set if a failed write may have left bytes beyond `_length`
         try:
@@ -100,7 +103,8 @@ class AppendOnlyFile:
             if self._descriptor < 0:
                 return
             self._check_length()
-            start, self._torn = self._length, True
+            start = self._length
+            self._torn = True
             try:
                 if self._direct and not start % PAGESIZE:
                     self._write_direct(view[: len(view) - len(view) % PAGESIZE])
@@ -110,7 +114,8 @@ class AppendOnlyFile:
             finally:
                 self._occupy(max(self._occupied, self._length))
             self._torn = False
-            descriptor, buffered = self._descriptor, self._length - buffered_from
+            descriptor = self._descriptor
+            buffered = self._length - buffered_from
         if buffered:  # only a hint, so it does no harm if the file was closed meanwhile
             kernel.start_writeback(descriptor, buffered_from, buffered)
 
@@ -148,12 +153,14 @@ class AppendOnlyFile:
             raise WrongLength(self._path, found, self._length)
 
     def _occupy(self, size_bytes: int) -> None:
-        if grown := size_bytes - self._occupied:
+        grown = size_bytes - self._occupied
+        if grown:
             self._occupied = size_bytes
             self._grew(grown)
 
     def _write(self, view: memoryview) -> None:
-        if not (count := os.write(self._descriptor, view)):
+        count = os.write(self._descriptor, view)
+        if not count:
             raise OSError(errno.EIO, "the disk takes no bytes")
         self._length += count
 

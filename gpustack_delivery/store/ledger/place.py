@@ -37,7 +37,7 @@ class DiskMissing(HostFault):
 class RequiredMount:
     """The mount point on the node that the cache must be below.
 
-    A container keeps seeing the directory that it was started with, even if the node later mounts a
+    A container keeps seeing the folder that it was started with, even if the node later mounts a
     disk there. The node's current mounts are visible below `host_root`.
     """
 
@@ -49,7 +49,7 @@ class RequiredMount:
 
         Raises:
             DiskMissing: no filesystem is mounted there.
-            RestartNeeded: this process sees a different directory than the node does.
+            RestartNeeded: this process sees a different folder than the node does.
         """
         point = self.host_root / self.path.relative_to("/")
         try:
@@ -77,7 +77,7 @@ def _is_same(one: Path, other: Path) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """A directory's path within its filesystem, and that filesystem's ID and size."""
+    """A folder's path within its filesystem, and that filesystem's ID and size."""
 
     path: str
     filesystem: str
@@ -135,16 +135,19 @@ class CachePlace:
         Raises:
             HostFault: the location cannot be determined, or the record cannot be read or written.
         """
-        here, stored = self._here(table), self._read()
+        here = self._here(table)
+        stored = self._read()
         trees = sorted(f"{marker.digest} {format_time(marker.published_at)}" for marker in markers)
         record = _Record(str(self._root), here, None, trees)
         last = stored or record
-        home, away = last.home, last.away
-        returned = away is not None and away.path != here.path == home.path
+        home = last.home
+        away = last.away
+        returned = away is not None and here.path != away.path and here.path == home.path
         elsewhere = (here.path, here.filesystem) != (home.path, home.filesystem) and not returned
         moved = elsewhere and last.left_behind(trees)
         change = f"the cache {self._root} was {home}, and is now {here}"
-        before, self.moved = self.moved, ""
+        before = self.moved
+        self.moved = ""
         if away is not None and not moved:
             self._tell(
                 f"the cache is back on its disk; delete what is left in {away}, "
@@ -177,7 +180,8 @@ class CachePlace:
         """Return the cache's current location, resolving bind mounts through the mount table."""
         root = Path(os.path.realpath(self._root))
         above = [mount for mount in table if root.is_relative_to(mount.target)]
-        if mount := max(reversed(above), key=lambda one: len(one.target.parts), default=None):
+        mount = max(reversed(above), key=lambda one: len(one.target.parts), default=None)
+        if mount:
             root = mount.root / root.relative_to(mount.target)
         with as_host_fault("the cache's filesystem cannot be read"):
             filesystem = f"{os.statvfs(self._root).f_fsid:x}"

@@ -62,12 +62,13 @@ def lock_folder(folder: Path, clock: Clock, waiting: Callable[[], None] | None) 
         yield mode
 
 
-def _create(directory: int, clock: Clock, waiting: Callable[[], None] | None) -> int:
+def _create(folder: int, clock: Clock, waiting: Callable[[], None] | None) -> int:
     """Create the lock file once no live process holds it, and return its descriptor."""
-    holder, pause = _Holder(directory, clock), threading.Condition()
+    holder = _Holder(folder, clock)
+    pause = threading.Condition()
     while True:
         with suppress(FileExistsError):
-            return os.open(LOCK, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o666, dir_fd=directory)
+            return os.open(LOCK, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o666, dir_fd=folder)
         if holder.remove_if_dead():
             continue
         if waiting is None:
@@ -80,9 +81,11 @@ def _create(directory: int, clock: Clock, waiting: Callable[[], None] | None) ->
 class _Holder:
     """A waiting process's observations of the lock file, from which it tells if the holder died."""
 
-    def __init__(self, directory: int, clock: Clock) -> None:
-        self._directory, self._clock = directory, clock
-        self._content, self._changed_at = b"", clock.monotonic()
+    def __init__(self, folder: int, clock: Clock) -> None:
+        self._folder = folder
+        self._clock = clock
+        self._content = b""
+        self._changed_at = clock.monotonic()
         self._seen_locked = b""
 
     def remove_if_dead(self) -> bool:
@@ -92,11 +95,9 @@ class _Holder:
         except FileNotFoundError:
             return False
         try:
-            return (
-                self._is_dead(descriptor)
-                and _is_first(descriptor)
-                and _unlink(self._directory, descriptor)
-            )
+            if not self._is_dead(descriptor) or not _is_first(descriptor):
+                return False
+            return _unlink(self._folder, descriptor)
         except FileNotFoundError:
             return False
         finally:
@@ -104,34 +105,39 @@ class _Holder:
 
     def _open(self) -> int:
         with suppress(PermissionError):
-            return os.open(LOCK, os.O_RDWR | _FLAGS, dir_fd=self._directory)
-        return os.open(LOCK, os.O_RDONLY | _FLAGS, dir_fd=self._directory)
+            return os.open(LOCK, os.O_RDWR | _FLAGS, dir_fd=self._folder)
+        return os.open(LOCK, os.O_RDONLY | _FLAGS, dir_fd=self._folder)
 
     def _is_dead(self, descriptor: int) -> bool:
-        content, now = b"", self._clock.monotonic()
+        content = b""
+        now = self._clock.monotonic()
         with suppress(OSError):  # another machine has just deleted it
             content = os.read(descriptor, 256)
         if content != self._content:
-            self._content, self._changed_at = content, now
+            self._content = content
+            self._changed_at = now
         holder = content.rpartition(b" ")[0]
         try:
             # The test uses a shared lock. With an exclusive one, waiters on the same machine would
             # mistake each other for the holder.
             fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
         except BlockingIOError:
-            self._seen_locked, self._changed_at = holder, now
+            self._seen_locked = holder
+            self._changed_at = now
             return False
         except OSError:
             holder = b""  # this filesystem has no locks
         same_mount = holder.partition(b" ")[0] == _mount_of(descriptor)
-        reaches = holder != b"" and (same_mount or holder == self._seen_locked)
-        return reaches or now - self._changed_at >= ABANDONED_SECONDS
+        lock_is_visible = holder != b"" and (same_mount or holder == self._seen_locked)
+        return lock_is_visible or now - self._changed_at >= ABANDONED_SECONDS
 
 
 @contextmanager
 def _renewed(descriptor: int, clock: Clock) -> Iterator[None]:
     """Rewrite the lock file periodically on a thread, to show that its holder is alive."""
-    changed, ended, numbers = threading.Condition(), threading.Event(), count()
+    changed = threading.Condition()
+    ended = threading.Event()
+    numbers = count()
     holder = b"%s %d" % (_mount_of(descriptor), secrets.randbits(64))
 
     def renew() -> None:
@@ -176,19 +182,20 @@ def _mount_of(descriptor: int) -> bytes:
     return secrets.token_hex().encode()
 
 
-def _release(directory: int, descriptor: int) -> None:
+def _release(folder: int, descriptor: int) -> None:
     with suppress(OSError):  # if this fails, the next `pull` removes the stale file
-        _unlink(directory, descriptor)
+        _unlink(folder, descriptor)
     with suppress(OSError):
         os.close(descriptor)
 
 
-def _unlink(directory: int, descriptor: int) -> bool:
+def _unlink(folder: int, descriptor: int) -> bool:
     """Remove the lock file and return True, unless its name now belongs to another file."""
     try:
         opened = os.fstat(descriptor)
     except OSError:  # on NFS, the handle of a deleted file is stale
         return False
-    if same := os.path.samestat(opened, os.stat(LOCK, dir_fd=directory)):
-        os.unlink(LOCK, dir_fd=directory)
-    return same
+    if not os.path.samestat(opened, os.stat(LOCK, dir_fd=folder)):
+        return False
+    os.unlink(LOCK, dir_fd=folder)
+    return True

@@ -50,7 +50,8 @@ class OwnerClient:
             HostFault: the request has failed, or the lock's holder takes no requests.
             ConfigurationFault: this user may not write the cache, or it cannot be opened.
         """
-        path, problem = self.root.path, ""
+        path = self.root.path
+        problem = ""
         if not os.access(path, os.W_OK, effective_ids=True):
             self.root.probe()  # raises a better message if the filesystem is read-only
             raise ConfigurationFault(
@@ -58,7 +59,8 @@ class OwnerClient:
             )
         for _ in lock_tries():
             try:
-                if connection := connect(self.root):
+                connection = connect(self.root)
+                if connection:
                     return _ask_plugin(connection, request)
                 return self._handle_here(request)
             except NotReady as error:
@@ -94,8 +96,10 @@ def _ask_plugin(connection: socket.socket, request: Request) -> Reply:
             reply = msgspec.json.decode(stream.readline(), type=Reply)
     except (OSError, msgspec.DecodeError) as error:
         raise NotReady("the plugin does not answer: run this as root, and see its log") from error
+    if reply.error and reply.temporary:
+        raise NotReady(reply.error)
     if reply.error:
-        raise NotReady(reply.error) if reply.temporary else HostFault(reply.error)
+        raise HostFault(reply.error)
     return reply
 
 

@@ -22,11 +22,11 @@ def test_usage_counts_roots_reserve_as_used(tmp_path: Path) -> None:
     blocks = Mock(f_frsize=512, f_blocks=100, f_bfree=30, f_bavail=25)
     with patch("os.statvfs", return_value=blocks):
         usage = KernelDisk().usage(tmp_path)
-    assert (usage.total_bytes, usage.used_bytes) == (100 * 512, 75 * 512)
+    assert usage.total_bytes == 100 * 512
+    assert usage.used_bytes == 75 * 512
 
 
 def test_device_matches_the_mount_table(tmp_path: Path) -> None:
-    """`device` uses the numbers and format of mountinfo."""
     assert ":" in KernelDisk().device(tmp_path)
     root = next(
         mount for mount in reversed(KernelMounts().table()) if mount.target == Path("/proc")
@@ -34,8 +34,8 @@ def test_device_matches_the_mount_table(tmp_path: Path) -> None:
     assert KernelDisk().device(Path("/proc")) == root.device
 
 
-def test_sync_takes_files_and_directories(tmp_path: Path) -> None:
-    """Files and directories are synced; a link in a file's place is refused, not followed."""
+def test_sync_takes_files_and_folders(tmp_path: Path) -> None:
+    """Files and folders are synced; a link in a file's place is refused, not followed."""
     file = tmp_path / "weights"
     file.write_bytes(b"1")
     link = tmp_path / "link"
@@ -68,7 +68,6 @@ def test_table_undoes_octal_escapes(tmp_path: Path) -> None:
 
 
 def test_table_that_cannot_be_read_is_a_host_fault(tmp_path: Path) -> None:
-    """A missing table is a fault of the host, not an empty table."""
     with pytest.raises(HostFault, match="mount table"):
         KernelMounts(tmp_path / "missing").table()
 
@@ -78,7 +77,9 @@ def test_a_hung_mount_call_blocks_no_other(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, call: str
 ) -> None:
     """Other targets and the table stay usable while one filesystem hangs."""
-    mounts, answering, entered = KernelMounts(), threading.Event(), threading.Event()
+    mounts = KernelMounts()
+    answering = threading.Event()
+    entered = threading.Event()
     seen: list[Path] = []
 
     def hanging(*paths: Path) -> None:

@@ -23,12 +23,13 @@ V1 = "memory.limit_in_bytes"
         (None, {"memory.max": "512"}, None),
     ],
 )
-def test_the_lowest_limit_counts(
+def test_the_memory_limit_is_the_lowest_of_the_cgroup_and_its_parents(
     tmp_path: Path, groups: str | None, files: dict[str, str], limit: int | None
 ) -> None:
-    """A parent's limit binds too, and a missing file is no limit."""
     written = {f"sys/fs/cgroup/{name}": text for name, text in files.items()}
-    for name, text in (written | ({"proc/self/cgroup": groups} if groups else {})).items():
+    if groups:
+        written["proc/self/cgroup"] = groups
+    for name, text in written.items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(text)
     assert memory_limit_bytes(tmp_path) == limit

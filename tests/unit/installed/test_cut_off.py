@@ -89,7 +89,8 @@ class Link:
             target.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             while data := source.recv(1 << 16):
                 holding = {"dropped", "crawling", f"{direction} dropped"}
-                holding |= {"large packets lost"} if len(data) > 1400 else set()
+                if len(data) > 1400:
+                    holding.add("large packets lost")
                 with self._changed:
                     while data and self._fault in holding:
                         if self._fault == "crawling":
@@ -115,7 +116,8 @@ class WarmNode:
     """node-a, with a pinned model and a `Link` to the API server."""
 
     def __init__(self, env: Installation, link: Link) -> None:
-        self.env, self._link = env, link
+        self.env = env
+        self._link = link
         self.node = env.cluster.add_node("node-a")
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr("conformance.embedded.connect", link.connect)
@@ -135,7 +137,8 @@ class WarmNode:
         self.env.cluster.settle()
 
     def answers(self, path: str) -> bool:
-        port, context = self._plugin.secure_port, unverified_tls_context()
+        port = self._plugin.secure_port
+        context = unverified_tls_context()
         with closing(HTTPSConnection("127.0.0.1", port, context=context, timeout=20)) as client:
             client.request("GET", path)
             return client.getresponse().status == 200
@@ -147,7 +150,10 @@ class WarmNode:
             self.env.cluster.faults.add(Refuse(int(fault)), user=ACCOUNT)
         for second in range(0, seconds, 15):
             down = fault == "flapping" and second % 120 < 75
-            self._link.set("refused" if down else fault)
+            if down:
+                self._link.set("refused")
+            else:
+                self._link.set(fault)
             self.env.clock.advance(15)
             self.probes.append(self.answers("/readyz"))
             if self.probes[-1] != self.probes[-2]:
@@ -155,7 +161,8 @@ class WarmNode:
 
     def counted_by(self, capsys: Capture) -> set[str]:
         """Return everything that counts the node as ready."""
-        cluster, worker = self.env.cluster, self.env.embedded._worker
+        cluster = self.env.cluster
+        worker = self.env.embedded._worker
         assert worker is not None
         cluster.settle()
         with pytest.MonkeyPatch.context() as patch:
@@ -215,7 +222,8 @@ def test_a_plugin_loses_the_api_server(
 
     warm.live(300, fault)
     assert all(warm.probes) != cut_off
-    assert warm.counted_by(capsys) == (set() if cut_off else EVERYTHING)
+    counting = set() if cut_off else EVERYTHING
+    assert warm.counted_by(capsys) == counting
     assert warm.answers("/livez")
     assert client.get(API, "NodeModelStore", "node-a")["spec"]["pinned"] == [warm.digest]
     assert warm.env.mounted("known", "tiny", "team-a") == FILES
@@ -235,7 +243,8 @@ def change_leader(env: Installation) -> None:
 
 def test_an_upgrade_changes_no_status(warm: WarmNode, capsys: Capture) -> None:
     """The node has no Pod for a while, then an unready one, and the leader changes meanwhile."""
-    env, client = warm.env, warm.env.cluster.client
+    env = warm.env
+    client = warm.env.cluster.client
     before = client.list(API, "ModelArtifact"), client.list(API, "ModelPrefetch")
     warm.delete_plugin()
     env.clock.advance(45)
@@ -252,7 +261,9 @@ def test_an_upgrade_changes_no_status(warm: WarmNode, capsys: Capture) -> None:
     assert not client.get(API, "NodeModelStore", "node-a")["metadata"].get("annotations")
 
 
-def test_a_plugin_is_gone_for_good(warm: WarmNode, capsys: Capture) -> None:
+def test_a_node_without_a_ready_plugin_stops_counting_as_ready(
+    warm: WarmNode, capsys: Capture
+) -> None:
     """Neither a new leader nor a new Pod that never gets ready renews the grace period."""
     env = warm.env
     warm.delete_plugin()
@@ -266,8 +277,9 @@ def test_a_plugin_is_gone_for_good(warm: WarmNode, capsys: Capture) -> None:
     assert warm.counted_by(capsys) == set()
 
 
-def test_a_node_is_down(warm: WarmNode, capsys: Capture) -> None:
-    """Nothing counts it until it is back, not even a new leader."""
+def test_a_node_that_is_down_does_not_count_as_ready_until_it_is_back(
+    warm: WarmNode, capsys: Capture
+) -> None:
     env = warm.env
     warm.node.stop_kubelet()
     env.clock.advance(240)
@@ -283,7 +295,7 @@ def test_a_node_is_down(warm: WarmNode, capsys: Capture) -> None:
 
 
 def test_a_restarting_plugin_changes_no_status(warm: WarmNode) -> None:
-    """Otherwise a rollout would rewrite each artifact, which every plugin watches, per node."""
+    """Every plugin watches the artifacts, so a rollout must not rewrite them for each node."""
     client = warm.env.cluster.client
     before = client.list(API, "ModelArtifact"), client.list(API, "ModelPrefetch")
     for ready in (False, True, False, True):
@@ -292,8 +304,7 @@ def test_a_restarting_plugin_changes_no_status(warm: WarmNode) -> None:
     assert (client.list(API, "ModelArtifact"), client.list(API, "ModelPrefetch")) == before
 
 
-def test_a_quiet_node_stays_ready_for_a_request_a_minute(warm: WarmNode) -> None:
-    """Its watches get no events, and not even bookmarks. No request reads its list of models."""
+def test_an_idle_plugin_stays_ready_with_about_one_api_request_a_minute(warm: WarmNode) -> None:
     faults = warm.env.cluster.faults
     faults.silence_watches("modelartifacts")
     reads = faults.add(Delay(0), user=ACCOUNT, verb="get", name="node-a")
@@ -314,10 +325,9 @@ def test_a_quiet_node_stays_ready_for_a_request_a_minute(warm: WarmNode) -> None
     ],
     ids=["no watch opens", "throttled", "status writes are lost", "the status webhook fails"],
 )
-def test_only_one_kind_of_request_fails(
+def test_a_working_heartbeat_does_not_hide_failing_watches_or_status_writes(
     warm: WarmNode, effect: Effect, selection: dict[str, str], *, ready: bool
 ) -> None:
-    """The heartbeat's success does not hide that."""
     env = warm.env
     env.cluster.faults.add(effect, user=ACCOUNT, **selection)
     env.cluster.faults.drop_watches("modelartifacts")
@@ -337,8 +347,9 @@ def doctor_on(env: Installation, node: Node, capsys: Capture) -> dict[str, str]:
         return run_doctor(env.cluster, capsys, *flags, *paths)
 
 
-def test_doctor_on_a_node_that_is_cut_off(warm: WarmNode, capsys: Capture) -> None:
-    """It has one finding, with a remedy that works for a Pod."""
+def test_doctor_reports_that_its_node_is_cut_off_and_gives_a_remedy(
+    warm: WarmNode, capsys: Capture
+) -> None:
     for fault, remedy in ("401", "delete the plugin's Pod"), ("503", "NetworkPolicies"):
         warm.live(0, fault)
         (found,) = doctor_on(warm.env, warm.node, capsys).values()
@@ -347,11 +358,11 @@ def test_doctor_on_a_node_that_is_cut_off(warm: WarmNode, capsys: Capture) -> No
 
 
 def test_doctor_names_a_closed_peer_port(capsys: Capture) -> None:
-    """It does so on the node and for the cluster, but only while the peer should be answering."""
     with refusing_address() as reserved, ExitStack() as stack:
         port = int(reserved.rpartition(":")[2])
         env = stack.enter_context(installed({"modelManager": {"port": port}}))
-        holder, cold = env.cluster.add_node("node-a"), env.cluster.add_node("node-b")
+        holder = env.cluster.add_node("node-a")
+        cold = env.cluster.add_node("node-b")
         peers = env.embedded.start_plugin(holder)._plugin._peers
         assert peers is not None
         env.embedded.start_plugin(cold)

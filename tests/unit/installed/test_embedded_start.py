@@ -14,9 +14,7 @@ from gpustack_delivery.peers.options import OFF
 from tests.unit.origin import Origin
 
 
-def test_a_long_poll_outlasts_a_manual_clock_that_stands_still():
-    """The peer answers later than a plugin on the machine's clock would wait."""
-
+def test_a_long_poll_to_a_peer_does_not_time_out_under_a_manual_clock():
     def answer_late(_, wire):
         threading.Event().wait(OFF.progress_seconds + 0.5)
         wire.respond(200, b'{"readable_bytes": 7}')
@@ -28,13 +26,15 @@ def test_a_long_poll_outlasts_a_manual_clock_that_stands_still():
             options = embedded._peer_sync(node, embedded._plugin_pod(node))
             with closing(PeerClient(options)) as client, Origin(answer_late) as peer:
                 poll = ProgressRequest(wait_seconds=2)
-                digest, seconds = "sha256:" + "a" * 64, client.overdue_seconds
+                digest = "sha256:" + "a" * 64
+                seconds = client.overdue_seconds
                 assert client.progress(peer.url, digest, poll, seconds).readable_bytes == 7
 
 
 def test_the_peer_address_is_awaited_although_the_cluster_looks_idle(monkeypatch):
     """Kubelet starts the plugin's Pod only after `settle` has returned too early."""
-    settled, run = threading.Event(), PodWorker._run_containers
+    settled = threading.Event()
+    run = PodWorker._run_containers
     monkeypatch.setattr(PodWorker, "_run_containers", lambda pod: settled.wait(60) and run(pod))
     with Cluster(clock=ManualClock(), translate=host_fault) as cluster:
         node = cluster.add_node("node-a")

@@ -61,7 +61,7 @@ def kubectl(installation, tmp_path_factory):
     ids=" ".join,
 )
 @pytest.mark.parametrize("name", LATER)
-def test_a_new_object_is_refused(kubectl, name, how, version):
+def test_a_new_object_with_an_unsupported_field_is_refused(kubectl, name, how, version):
     kind, spec, advice = LATER[name]
     done = kubectl.run(*how, "-f", "-", sent=body(kind, name, spec, version))
     assert done.returncode == 1
@@ -69,10 +69,11 @@ def test_a_new_object_is_refused(kubectl, name, how, version):
 
 
 @pytest.mark.parametrize("name", LATER)
-def test_a_field_cannot_be_added_later(installation, name):
+def test_an_unsupported_field_cannot_be_added_later(installation, name):
     kind, spec, advice = LATER[name]
     client = installation.cluster.client
-    client.create(body(kind, f"plain-{name}", PREFETCH if kind == "ModelPrefetch" else BINDING))
+    plain_spec = PREFETCH if kind == "ModelPrefetch" else BINDING
+    client.create(body(kind, f"plain-{name}", plain_spec))
     with pytest.raises(ApiError, match=advice):
         client.patch(API, kind, f"plain-{name}", {"spec": spec}, namespace="team-a")
 

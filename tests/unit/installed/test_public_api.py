@@ -54,10 +54,11 @@ class Kubectl:
 
     def run(self, *words: str, sent: Json | None = None) -> subprocess.CompletedProcess[str]:
         """Run a command with `sent` on stdin."""
+        text = json.dumps(sent) if sent else ""
         return subprocess.run(  # noqa: S603 - the test's own command
             [*self._command, *words],
             env=self._environment,
-            input=json.dumps(sent) if sent else "",
+            input=text,
             capture_output=True,
             text=True,
             timeout=60,
@@ -76,7 +77,8 @@ class Kubectl:
     def __call__(self, *words: str, sent: Json | None = None) -> str:
         """Run a command that succeeds without a warning; return what it prints."""
         done = self.run(*words, sent=sent)
-        assert (done.returncode, done.stderr) == (0, "")
+        assert done.returncode == 0
+        assert done.stderr == ""
         return done.stdout
 
 
@@ -111,7 +113,6 @@ def test_kubectl_explains_the_public_kinds(kubectl: Kubectl) -> None:
 
 @pytest.mark.needs("kubectl")
 def test_kubectl_applies_and_patches_without_a_warning(kubectl: Kubectl) -> None:
-    """Both kinds of apply create and change; patches change; a dry run changes nothing."""
     for flags in ([], ["--server-side"]):
         name = "applied" + "-".join(flags)
         apply = ["apply", *flags, "-f", "-"]
@@ -127,7 +128,6 @@ def test_kubectl_applies_and_patches_without_a_warning(kubectl: Kubectl) -> None
 
 @pytest.mark.needs("kubectl")
 def test_kubectl_delete_names_the_pods_that_mount(kubectl: Kubectl) -> None:
-    """The deletion succeeds with a warning."""
     kubectl("apply", "-f", "-", sent=artifact("used"))
     csi = {
         "driver": "model.csi.gpustack.ai",
@@ -164,8 +164,10 @@ def test_kubectl_validates_what_it_applies(kubectl: Kubectl) -> None:
 
 
 @pytest.mark.needs("kubectl")
-def test_a_missing_ca_bundle_is_taken_with_a_warning(kubectl: Kubectl) -> None:
-    """It is no error, since the same sync may bring the ConfigMap next."""
+def test_a_setting_that_names_a_missing_ca_bundle_is_accepted_with_a_warning(
+    kubectl: Kubectl,
+) -> None:
+    """A deployment tool may create the ConfigMap right after the Setting."""
     metadata = SETTING["metadata"] | {"name": "model-artifact-ca-bundle"}
     setting = {**SETTING, "metadata": metadata, "spec": {"value": "nosuch"}}
     done = kubectl.run("apply", "--server-side", "--dry-run=server", "-f", "-", sent=setting)
@@ -175,7 +177,6 @@ def test_a_missing_ca_bundle_is_taken_with_a_warning(kubectl: Kubectl) -> None:
 
 @pytest.mark.needs("kubectl")
 def test_kubectl_applies_and_patches_a_setting(kubectl: Kubectl) -> None:
-    """Server-side apply and a merge patch set the value without a warning."""
     kubectl("apply", "--server-side", "-f", "-", sent={**SETTING, "spec": {"value": "86"}})
     named = ["setting", SETTING["metadata"]["name"], "-n", NAMESPACE]
     shown = ["get", *named, "-o", "jsonpath={.spec.value}/{.status.value}"]
@@ -234,14 +235,15 @@ def test_headers_without_the_front_proxys_certificate_are_refused(
 ) -> None:
     """Identity headers count only on requests from the aggregator."""
     status, body = get_directly(installation, None, ADMIN)
-    assert (status, body["reason"]) == (401, "Unauthorized")
+    assert status == 401
+    assert body["reason"] == "Unauthorized"
     stranger = Authority("front-proxy-ca").issue("front-proxy-client", client=True)
     with pytest.raises((ssl.SSLError, ConnectionError, http.client.HTTPException)):
         get_directly(installation, stranger, ADMIN)
 
 
 def test_a_user_may_be_in_thousands_of_groups(installation: Installation) -> None:
-    """The aggregator sends a field for each; without its certificate heads stay small."""
+    """The aggregator sends one header per group. Other clients keep the small limit on headers."""
     groups = [("X-Remote-Group", f"CN=team-{n},OU=groups,DC=example,DC=com") for n in range(3000)]
     fields = [*groups, *ADMIN.items()]
     assert (
@@ -251,7 +253,7 @@ def test_a_user_may_be_in_thousands_of_groups(installation: Installation) -> Non
 
 
 def test_webhook_callers_are_not_asked_for_a_certificate(installation: Installation) -> None:
-    """An API server may show webhooks one of another CA, on the port that the API shares."""
+    """The API server may present a certificate of another CA to webhooks on the shared port."""
     routes = installation.cluster.webhooks.routes
     assert routes[NAMESPACE, WORKER] == routes[NAMESPACE, "gpustack-delivery-public-api"]
     name = f"{WORKER}.{NAMESPACE}.svc"
@@ -284,7 +286,8 @@ def test_watches_leave_room_for_probes(monkeypatch: pytest.MonkeyPatch) -> None:
     """The API refuses requests beyond its share of the port, until a watch ends."""
     monkeypatch.setattr(service, "MAX_OPEN_REQUESTS", 4)
     with installed() as installation, ExitStack() as watches:
-        pair, context = installation.cluster.front_proxy.pair, unverified_tls_context()
+        pair = installation.cluster.front_proxy.pair
+        context = unverified_tls_context()
         pair.present(context)
         host, port = installation.cluster.webhooks.routes[NAMESPACE, WORKER]
         statuses = []
@@ -305,38 +308,43 @@ def test_settings_support_metadata_only_requests(installation: Installation) -> 
     form = "application/json;as=PartialObjectMetadata{};g=meta.k8s.io;v=v1"
     pair = installation.cluster.front_proxy.pair
     status, listed = get_directly(installation, pair, ADMIN | {"Accept": form.format("List")}, path)
-    assert (status, listed["kind"]) == (200, "PartialObjectMetadataList")
+    assert status == 200
+    assert listed["kind"] == "PartialObjectMetadataList"
     name = listed["items"][0]["metadata"]["name"]
     status, one = get_directly(
         installation, pair, ADMIN | {"Accept": form.format("")}, f"{path}/{name}"
     )
-    assert (status, one) == (200, listed["items"][0])
+    assert status == 200
+    assert one == listed["items"][0]
     assert set(one) == {"apiVersion", "kind", "metadata"}
 
 
 def test_settings_follow_the_api_conventions(installation: Installation) -> None:
-    """Verbs, RBAC, validation, resourceVersion and watch, of which the contract says nothing."""
+    """The contract says nothing about a Setting's verbs, RBAC, resourceVersion or watch."""
     admin, reader = (UserClient(installation.cluster.kubeconfig(), u, {}) for u in ("", "reader"))
     settings = f"/apis/gpustack.ai/v1/namespaces/{NAMESPACE}/settings"
     name = "model-artifact-https-proxy"
     path = f"{settings}/{name}"
-    before, version = admin.read(path), admin.read(settings)["metadata"]["resourceVersion"]
+    before = admin.read(path)
+    version = admin.read(settings)["metadata"]["resourceVersion"]
     assert admin.request("DELETE", path)[0] == admin.request("POST", settings, before)[0] == 405
     assert admin.request("GET", f"{settings}/unknown")[0] == 404
     assert reader.request("GET", path)[0] == 403
 
     status, message = admin.put(path, before | {"spec": {"value": "http://user:word@127.0.0.1"}})
-    assert (status, name in message, "user:word" in message) == (422, True, False)
+    assert status == 422
+    assert name in message
+    assert "user:word" not in message
     assert admin.put(path, before | {"spec": {"value": "http://127.0.0.1:1"}})[0] == 200
     assert admin.put(path, before | {"spec": {"value": "http://127.0.0.1:2"}})[0] == 409
 
     query = f"watch=1&resourceVersion={version}&fieldSelector=metadata.name%3D{name}"
     (event,) = admin.watch_events(f"{settings}?{query}", 1)
-    assert (event["type"], event["object"]["status"]["value"]) == ("MODIFIED", "http://127.0.0.1:1")
+    assert event["type"] == "MODIFIED"
+    assert event["object"]["status"]["value"] == "http://127.0.0.1:1"
 
 
 def test_a_watch_of_settings_ends_after_timeout_seconds(installation: Installation) -> None:
-    """Clients that pass it wait for the server to close the response."""
     admin = UserClient(installation.cluster.kubeconfig(), "", {})
     path = f"/apis/gpustack.ai/v1/namespaces/{NAMESPACE}/settings?watch=1&timeoutSeconds=1"
     selector = "&fieldSelector=metadata.name%3Dmodel-store-peer-sync"
@@ -348,7 +356,6 @@ def test_a_watch_of_settings_ends_after_timeout_seconds(installation: Installati
 
 @pytest.mark.needs("kubectl")
 def test_a_setting_can_be_applied_twice(kubectl: Kubectl) -> None:
-    """The second patch has only kubectl's own annotation. Others are refused, not dropped."""
     for _ in range(2):
         done = kubectl.run("apply", "-f", "-", sent={**SETTING, "spec": {"value": "83"}})
         assert done.returncode == 0, done.stderr
@@ -360,9 +367,11 @@ def test_a_setting_can_be_applied_twice(kubectl: Kubectl) -> None:
 @pytest.mark.needs("kubectl")
 def test_settings_are_selected_by_several_fields(kubectl: Kubectl) -> None:
     """Every term counts, and an unknown field is an error rather than an empty list."""
-    name, get = SETTING["metadata"]["name"], ("get", "settings", "-A", "-oname", "--field-selector")
+    name = SETTING["metadata"]["name"]
+    get = ("get", "settings", "-A", "-oname", "--field-selector")
     found = kubectl(*get, f"metadata.name={name},metadata.namespace=={NAMESPACE}")
     assert found.split() == [f"setting.gpustack.ai/{name}"]
     others = kubectl(*get, f"metadata.name!={name}")
-    assert (name in others, "model-store-low-watermark" in others) == (False, True)
+    assert name not in others
+    assert "model-store-low-watermark" in others
     assert "metadata.name and" in kubectl.run(*get, f"metadata.name={name},spec.value=1").stderr

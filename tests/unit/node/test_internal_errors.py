@@ -18,10 +18,10 @@ CANARY = "hf_0123456789"
 
 
 def test_the_info_rpcs_describe_the_driver(node: NodeHarness) -> None:
-    """They return the driver's and the node's name and no capabilities."""
     node.start()
     assert driver_name(node.socket, timeout_seconds=10) == "model.csi.gpustack.ai"
-    identity, service = "/csi.v1.Identity", "/csi.v1.Node"
+    identity = "/csi.v1.Identity"
+    service = "/csi.v1.Node"
     info = node.call_empty(f"{identity}/GetPluginInfo", csi_pb2.GetPluginInfoResponse)
     assert info.vendor_version
     optional = node.call_empty(
@@ -43,7 +43,8 @@ def test_an_exception_in_a_call_is_internal_and_its_text_is_withheld(
     digest = node.start_with_mount()
     with patch.object(node.mounts, "bind_read_only", side_effect=ZeroDivisionError(CANARY)):
         code, message = node.publish(digest, "u2", token=CANARY)
-    assert (code, CANARY in message) == ("INTERNAL", False)
+    assert code == "INTERNAL"
+    assert CANARY not in message
     assert "ZeroDivisionError" in caplog.text
     assert CANARY not in caplog.text
 
@@ -51,7 +52,6 @@ def test_an_exception_in_a_call_is_internal_and_its_text_is_withheld(
 def test_an_exception_in_an_attempt_is_recorded_as_a_failure(
     node: NodeHarness, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """It backs off like any failure, and the running set is empty again."""
     digest = node.add_artifact()
     node.start()
     with patch.object(node.hub, "file_url", side_effect=ZeroDivisionError(CANARY)):
@@ -65,7 +65,6 @@ def test_an_exception_in_an_attempt_is_recorded_as_a_failure(
 def test_an_exception_does_not_stop_the_reporter(
     node: NodeHarness, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """The reporter logs it and tries again."""
     digest = node.add_artifact()
     node.start()
     eventually(lambda: node.condition("Ready").get("reason") == "Serving")
@@ -96,14 +95,14 @@ def test_unmounting_stacked_mounts_is_bounded(node: NodeHarness) -> None:
     node.start_with_mount()
     with patch.object(node.mounts, "unmount"):
         code, message = node.unpublish()
-    assert (code, "stacked mounts" in message) == ("INTERNAL", True)
+    assert code == "INTERNAL"
+    assert "stacked mounts" in message
     assert node.unpublish() == ("OK", "")
 
 
 def test_no_credential_reaches_a_log_a_status_or_a_file(
     node: NodeHarness, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Through success, failure, cancellation and restart, at the DEBUG level."""
     caplog.set_level(logging.DEBUG)
     digest = node.add_artifact()
     node.hub.gate.clear()

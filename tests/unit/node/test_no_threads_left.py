@@ -22,7 +22,8 @@ from tests.unit.download.harness import SEGMENT, EngineHarness, entry, files_of,
 from tests.unit.node.harness import NodeHarness
 from tests.unit.origin import Origin
 
-LARGE, SMALL = pattern(SEGMENT * 9), pattern(100, 1)
+LARGE = pattern(SEGMENT * 9)
+SMALL = pattern(100, 1)
 MESSAGE = "the plugin can start no more threads"
 
 
@@ -50,7 +51,8 @@ class ThreadLimit:
     def allow(self, left: float, part: str = "") -> None:
         """Let only `left` more threads with `part` in their name start."""
         with self._lock:
-            self._left, self._part = left, part
+            self._left = left
+            self._part = part
 
     def lift(self) -> None:
         """Remove the limit."""
@@ -68,7 +70,6 @@ def limit(monkeypatch: pytest.MonkeyPatch) -> ThreadLimit:
 def test_a_download_uses_fewer_threads_or_fails_with_the_reason(
     tmp_path: Path, limit: ThreadLimit, files: dict[str, bytes], left: int
 ) -> None:
-    """It never hangs, and a later download completes the files."""
     with Origin(files_of(files)) as origin:
         engine = EngineHarness(tmp_path, origin.url)
         targets = [entry(name, content) for name, content in files.items()]
@@ -77,7 +78,8 @@ def test_a_download_uses_fewer_threads_or_fails_with_the_reason(
         eventually(lambda: running.done, "an end")
         fault = running.outcome()
         if isinstance(fault, AttemptFault):
-            assert (fault.reason, str(fault)) == (FailureReason.SOURCE_UNAVAILABLE, MESSAGE)
+            assert fault.reason == FailureReason.SOURCE_UNAVAILABLE
+            assert str(fault) == MESSAGE
             assert limit.refused
         else:
             assert fault is None
@@ -89,12 +91,12 @@ def test_a_download_uses_fewer_threads_or_fails_with_the_reason(
 
 
 def test_a_mount_reports_that_no_download_can_start(node: NodeHarness, limit: ThreadLimit) -> None:
-    """No attempt without a thread remains: the next call starts one, and `stop` returns."""
     digest = node.add_artifact()
     node.start()
     limit.allow(0, "download:")
     code, message = node.publish(digest)
-    assert (code, MESSAGE in message) == ("UNAVAILABLE", True)
+    assert code == "UNAVAILABLE"
+    assert MESSAGE in message
     limit.lift()
     node.mount(digest)
     node.stop()
@@ -135,10 +137,9 @@ def test_a_start_without_enough_threads_fails(
     eventually(lambda: not any("s.sock" in thread.name for thread in threading.enumerate()))
 
 
-def test_a_call_does_not_wait_without_an_extra_thread(
+def test_a_call_returns_the_progress_at_once_if_it_gets_no_extra_thread(
     node: NodeHarness, limit: ThreadLimit
 ) -> None:
-    """It returns the progress at once, like a volume's first call."""
     digest = node.start_blocked_download()
     limit.allow(0, node.socket.name)
     node.call_seconds = 120

@@ -1,4 +1,4 @@
-"""A digest that is published, in any way, ends all that the node holds for it."""
+"""However a digest gets published, its download stops and its leftovers are removed."""
 
 from __future__ import annotations
 
@@ -93,7 +93,9 @@ def assert_holds_nothing(node):
     assert DIGEST not in plugin._collector._reservations
     assert not [*node.cache.glob(f"partial/{hex_of(DIGEST)}"), *node.cache.glob("imported/*")]
     record = plugin._cache.digest_records.get(DIGEST)
-    assert (record.reason, record.retry_at, record.failures) == (None, None, 0)
+    assert record.reason is None
+    assert record.retry_at is None
+    assert record.failures == 0
 
 
 @pytest.mark.parametrize("state", [downloading, restarting, queued, backing_off])
@@ -135,10 +137,11 @@ def test_a_download_removes_an_interrupted_import(node):
     assert_holds_nothing(node)
 
 
-def test_a_waiting_mount_call_goes_on(node, monkeypatch):
-    """The clock stands still, so only the publication can wake it."""
+def test_a_publication_wakes_a_waiting_mount_call(node, monkeypatch):
     node.start_blocked_download()
-    node.call_seconds, waits, wait = 120, threading.Event(), attempts.Attempts.wait
+    node.call_seconds = 120
+    waits = threading.Event()
+    wait = attempts.Attempts.wait
     monkeypatch.setattr(attempts.Attempts, "wait", lambda *args: (waits.set(), wait(*args)))
     with ThreadPoolExecutor() as pool:
         call = pool.submit(node.publish, DIGEST)
@@ -150,14 +153,16 @@ def test_a_waiting_mount_call_goes_on(node, monkeypatch):
 @pytest.mark.parametrize("moment", ["during the import", "before the download has stopped"])
 def test_a_model_that_arrives_twice_gets_no_other_model_collected(node, monkeypatch, moment):
     """Either copy fits under the high watermark beside the other model, but not both."""
-    files, other = {"weights": b"w" * 40_000}, {"other": b"o" * 20_000}
+    files = {"weights": b"w" * 40_000}
+    other = {"other": b"o" * 20_000}
     digest = node.add_artifact(files=files)
     node.disk.total_bytes = 100_000
     node.start()
     import_into(node.cache, node, other)
     node.clock.advance(3600)
     node.disk.used_bytes = 20_000
-    reads, released = [], threading.Event()
+    reads = []
+    released = threading.Event()
 
     def hang_halfway(entry):
         reads.append(entry)

@@ -23,7 +23,6 @@ def start_serving(node: NodeHarness) -> None:
 
 @pytest.mark.parametrize("status", ["text", {"models": [{"state": "?"}]}, {"capacity": 3}])
 def test_a_status_that_cannot_be_read_is_replaced(node: NodeHarness, status: object) -> None:
-    """A malformed stored status does not stop the report."""
     body = node.kube.get(NODE_MODEL_STORES, NODE)
     node.kube.put(NODE_MODEL_STORES, body | {"status": status})
     node.start()
@@ -32,7 +31,6 @@ def test_a_status_that_cannot_be_read_is_replaced(node: NodeHarness, status: obj
 
 
 def test_a_missing_ca_bundle_is_an_invalid_configuration_until_it_comes(node: NodeHarness) -> None:
-    """Missing, empty, and then there: each change is noticed by itself."""
     hub = {"huggingFaceEndpoint": "https://hub.example", "caBundleConfigMap": "ca"}
     node.configure(hub=hub)
     node.start()
@@ -72,12 +70,14 @@ def test_a_spec_change_applies_without_a_restart(node: NodeHarness) -> None:
     assert scheduler.budget.streams == 4
     node.configure(generation=2, download={"concurrency": 2, "bytesPerSecond": 1000})
     eventually(lambda: node.status().get("observedGeneration") == 2)
-    assert (scheduler.budget.streams, scheduler.bandwidth.bytes_per_second) == (2, 1000)
+    assert scheduler.budget.streams == 2
+    assert scheduler.bandwidth.bytes_per_second == 1000
     assert node.metric('gpustack_model_manager_watermark_ratio{watermark="high"}') == 0.75
     assert len(node.bundles) == 1
     node.configure(generation=3, hub={"huggingFaceEndpoint": "https://other.example"})
     eventually(lambda: node.status().get("observedGeneration") == 3)
-    assert (len(node.bundles), node.hub.closed) == (2, 1)
+    assert len(node.bundles) == 2
+    assert node.hub.closed == 1
 
 
 def test_running_downloads_are_served_live(node: NodeHarness) -> None:
@@ -100,7 +100,8 @@ def test_repeated_conflicts_trigger_another_reconcile(node: NodeHarness) -> None
     """After three conflicts the status is written by the next reconcile."""
     start_serving(node)
     digest = node.add_artifact()
-    update, tries = node.kube.update, []
+    update = node.kube.update
+    tries = []
 
     def conflict(*args: object, **kwargs: object) -> object:
         tries.append(1)
@@ -153,14 +154,14 @@ def test_status_writes_are_rate_limited(node: NodeHarness, monkeypatch: pytest.M
     eventually(lambda: node.model(digest).get("referenced"), "the reference of the last")
 
 
-def test_a_hit_waits_for_no_fsync(node: NodeHarness) -> None:
-    """Not even for that of its last use, which is written in the background."""
+def test_a_cache_hit_waits_for_no_fsync(node: NodeHarness) -> None:
     digest = node.start_with_mount()
     node.wait_for_attempts()
     record = node.cache / "ledger" / "digests" / f"{digest.removeprefix('sha256:')}.json"
     first = json.loads(record.read_text())["lastUsedTime"]
     node.clock.advance(60)
-    syncing, released = threading.Event(), threading.Event()
+    syncing = threading.Event()
+    released = threading.Event()
 
     def block(_: object) -> bool:
         syncing.set()

@@ -18,6 +18,7 @@ from gpustack_delivery.__main__ import main
 from gpustack_delivery.node import scrubber
 from gpustack_delivery.store import ingest, views
 from gpustack_delivery.store.checks import comparing, tree_check
+from gpustack_delivery.store.checks.judging import INTACT, Judgement
 from gpustack_delivery.store.planning import CollectionInputs, plan
 from gpustack_delivery.vocabulary.manifest import ManifestEntry
 from gpustack_delivery.vocabulary.node_store import Watermarks
@@ -56,7 +57,12 @@ def within_an_hour(node: NodeHarness, happened: Callable[[], bool]) -> None:
 
 def until_its_last_file_is_being_read(node: NodeHarness, digest: str) -> None:
     due = node.plugin._scrubber._due
-    within_an_hour(node, lambda: bool((check := due.get(node.tree(digest))) and not check.left))
+
+    def is_at_last_file() -> bool:
+        check = due.get(node.tree(digest))
+        return check is not None and not check.left
+
+    within_an_hour(node, is_at_last_file)
 
 
 def by_scrub(node: NodeHarness, digest: str) -> None:
@@ -82,10 +88,9 @@ def by_repair(node: NodeHarness, digest: str) -> None:
     ("find", "more"),
     [(by_scrub, {}), (by_peer, {"m.onnx": b"copied"}), (by_verify, {}), (by_repair, {})],
 )
-def test_damage_heals(
+def test_damage_is_repaired_by_downloading_only_the_bad_file(
     node: NodeHarness, find: Callable[[NodeHarness, str], None], more: dict[str, bytes]
 ) -> None:
-    """The next Pod gets the right bytes for the price of the bad file, and it is counted."""
     digest = rot(node, FILES | more)
     find(node, digest)
     node.mount(digest, "u2")
@@ -94,11 +99,9 @@ def test_damage_heals(
     assert node.metric(DAMAGED) == 1
 
 
-def test_damage_heals_while_memory_has_the_right_bytes(node, monkeypatch):
-    """As it has soon after a download; the bad file must not be taken over on that word."""
-
+def test_damage_is_repaired_although_the_page_cache_has_the_right_bytes(node, monkeypatch):
     def compare(*arguments, uncached=False):
-        return comparing.compare(*arguments) if uncached else ""
+        return comparing.compare(*arguments) if uncached else INTACT
 
     monkeypatch.setattr(ingest, "compare", compare)
     digest = rot(node)
@@ -107,8 +110,7 @@ def test_damage_heals_while_memory_has_the_right_bytes(node, monkeypatch):
     assert read_files(node.tree(digest)) == FILES
 
 
-def test_a_tree_that_links_the_bad_file_goes_too(node: NodeHarness) -> None:
-    """It has the same bytes, though nobody has read them under its name."""
+def test_a_tree_with_a_hard_link_to_the_bad_file_is_discarded_too(node: NodeHarness) -> None:
     digest = node.start_with_mount(FILES)
     other = node.add_artifact("other", repository="org/other", files={"copy": FILES["bad"]})
     node.mount(other, "u2", name="other")
@@ -119,14 +121,17 @@ def test_a_tree_that_links_the_bad_file_goes_too(node: NodeHarness) -> None:
     eventually(lambda: not node.tree(other).exists())
 
 
-def test_the_old_files_are_counted_listed_and_collected(node: NodeHarness) -> None:
-    """They stay while a Pod reads them, and then until their space is needed."""
+def test_a_damaged_tree_is_kept_until_it_is_unmounted_and_its_space_is_needed(
+    node: NodeHarness,
+) -> None:
     digest = rot(node)
     by_peer(node, digest)
     node.plugin._reporter.stop()
-    (mount,), (trashed,) = node.mounts.table(), node.cache.glob("trash/*/tree")
+    (mount,) = node.mounts.table()
+    (trashed,) = node.cache.glob("trash/*/tree")
     node.mounts.mounts = [replace(mount, root=str(trashed))]  # as the kernel follows a rename
-    cache, seen = node.plugin._cache, []
+    cache = node.plugin._cache
+    seen = []
     for mounted, full in ((True, True), (False, False), (False, True)):
         if not mounted:
             node.unpublish()
@@ -139,13 +144,12 @@ def test_the_old_files_are_counted_listed_and_collected(node: NodeHarness) -> No
     assert seen == [(False, 20_000), (False, 20_000), (True, 0)]
 
 
-def test_an_intact_tree_is_read_at_the_rate_and_once(
+def test_an_intact_tree_is_hashed_once_and_at_the_configured_rate(
     node: NodeHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Neither a restart nor a peer that keeps complaining has it read again and again."""
     times: list[float] = []
 
-    def compare(*arguments: Any, **more: Any) -> str:
+    def compare(*arguments: Any, **more: Any) -> Judgement:
         times.append(node.clock.now())
         return comparing.compare(*arguments, **more)
 
@@ -164,11 +168,11 @@ def test_an_intact_tree_is_read_at_the_rate_and_once(
         node.plugin._scrubber.suspect(digest)
         eventually(lambda: len(times) >= 2 * len(FILES))
     node.plugin._scrubber.stop()
-    assert (len(times), node.metric(DAMAGED)) == (2 * len(FILES), 0)
+    assert len(times) == 2 * len(FILES)
+    assert node.metric(DAMAGED) == 0
 
 
 def test_a_small_file_does_not_wait_for_a_large_one_of_another_tree(node: NodeHarness) -> None:
-    """The large one takes three hours at this rate."""
     large = node.add_artifact("large", repository="org/large", files={"w": noise(10 << 20)})
     digest = node.add_artifact(files=FILES | {"large": noise(5 << 20)})
     node.start(scrub_bytes_per_second=1000)
@@ -181,8 +185,9 @@ def test_a_small_file_does_not_wait_for_a_large_one_of_another_tree(node: NodeHa
 
 
 def test_a_paused_check_keeps_no_file_open(node, monkeypatch):
-    """Removing that tree would free no space, so a collection would remove further trees."""
-    digest, open_in_pause = node.add_artifact(files={"w": noise((2 << 20) + 5)}), []
+    """Deleting an open file frees no space, so a collection would remove further trees."""
+    digest = node.add_artifact(files={"w": noise((2 << 20) + 5)})
+    open_in_pause = []
 
     def pace(*_):
         open_in_pause.append(str(node.tree(digest) / "w") in open_files().values())
@@ -195,43 +200,51 @@ def test_a_paused_check_keeps_no_file_open(node, monkeypatch):
 
 
 def test_a_removal_in_the_pause_of_a_check_is_no_damage(node):
-    """The check just finds that its file is gone."""
     digest = node.start_with_mount({"w": noise(2 << 20)})
     node.wait_for_attempts()
     node.unpublish()
     cache = node.plugin._cache
-    marker, (entry,) = cache.trees.marker(digest), cache.trees.manifest(digest).entries
+    marker = cache.trees.marker(digest)
+    (entry,) = cache.trees.manifest(digest).entries
 
     def remove(_):
         assert cache.trees.remove(digest, in_use=lambda _: False)
 
     assert not cache.trees.checker.check_file(marker, node.tree(digest) / "w", entry, remove)
-    assert (cache.trees.has(digest), node.metric(DAMAGED)) == (False, 0)
+    assert not cache.trees.has(digest)
+    assert node.metric(DAMAGED) == 0
 
 
-def test_a_layouts_file_that_goes_in_a_pause_does_not_cost_the_tree(node):
+def test_a_view_that_loses_a_file_during_a_check_does_not_discard_the_tree(node):
     """The next mount rebuilds the layout from the tree, with no download."""
     digest = node.start_with_mount({"m.onnx": noise(2 << 20)})
     node.mount(digest, "u2", layout="HuggingFaceCache")
-    trees, copy = node.plugin._cache.trees, next(node.cache.glob("published/*/views/**/m.onnx"))
+    trees = node.plugin._cache.trees
+    copy = next(node.cache.glob("published/*/views/**/m.onnx"))
     (entry,) = trees.manifest(digest).entries
     assert trees.checker.check_file(trees.marker(digest), copy, entry, lambda _: copy.unlink())
-    assert (trees.has(digest), node.metric(DAMAGED)) == (True, 0)
+    assert trees.has(digest)
+    assert node.metric(DAMAGED) == 0
 
 
 def test_only_small_reads_pause_for_longer_than_the_rate_asks(node, monkeypatch):
-    """Otherwise no setting could make the check of large files faster than 100 MiB/s."""
-    digest, pauses = node.add_artifact(files={"small": b"s", "w": noise(2 << 20)}), []
+    """A minimum pause after every read would limit the check of large files to 100 MiB/s."""
+    digest = node.add_artifact(files={"small": b"s", "w": noise(2 << 20)})
+    pauses = []
     pause = scrubber.Scrubber._pause
-    monkeypatch.setattr(scrubber.Scrubber, "_pause", lambda *a: pauses.append(a[1]) or pause(*a))
+
+    def recorded_pause(self, seconds):
+        pauses.append(seconds)
+        return pause(self, seconds)
+
+    monkeypatch.setattr(scrubber.Scrubber, "_pause", recorded_pause)
     node.start(scrub_bytes_per_second=500 << 20)
     node.mount(digest)
     within_an_hour(node, (node.tree(digest).parent / "scrubbed").exists)
     assert [seconds for seconds in pauses if 0 < seconds < 1] == [0.01, 1 / 500, 1 / 500]
 
 
-def test_a_replacement_does_not_wait_in_the_place_of_the_tree_before(node):
-    """That one's weekly check stands behind the large file, which takes three hours."""
+def test_a_replaced_tree_is_checked_with_the_priority_of_a_new_one(node):
     large = node.add_artifact("large", repository="org/large", files={"w": noise(10 << 20)})
     digest = node.add_artifact(files=FILES)
     node.start(scrub_bytes_per_second=1000)
@@ -247,8 +260,7 @@ def test_a_replacement_does_not_wait_in_the_place_of_the_tree_before(node):
 
 
 @pytest.mark.parametrize("when", ["before the copy", "after it"])
-def test_a_layouts_copy_is_hashed(node: NodeHarness, when: str) -> None:
-    """As it is made, and again in the background."""
+def test_a_file_that_was_copied_into_a_view_is_hashed(node: NodeHarness, when: str) -> None:
     files = FILES | {"m.onnx": b"so no links"}
     digest = node.add_artifact(files=files)
     node.start(scrub_bytes_per_second=1000)
@@ -269,16 +281,19 @@ def test_a_layouts_copy_is_hashed(node: NodeHarness, when: str) -> None:
 
 @pytest.mark.needs("direct-writes")
 def test_a_check_reads_past_the_page_cache(node: NodeHarness) -> None:
-    """The file's end need not be a whole block."""
-    digest, flags = node.start_with_mount(FILES), list[int]()
-    manifest, path = node.plugin._cache.trees.manifest(digest), node.tree(digest) / "good"
+    digest = node.start_with_mount(FILES)
+    flags = list[int]()
+    manifest = node.plugin._cache.trees.manifest(digest)
+    path = node.tree(digest) / "good"
     assert manifest
 
     def look(_: int) -> None:
         own = (descriptor for descriptor, file in open_files().items() if file == str(path))
         flags.extend(fcntl.fcntl(descriptor, fcntl.F_GETFL) for descriptor in own)
 
-    assert not comparing.compare(path, manifest.by_path["good"], HASHING, bool, look, uncached=True)
+    assert comparing.compare(
+        path, manifest.by_path["good"], HASHING, bool, look, uncached=True
+    ).intact
     assert any(each & os.O_DIRECT for each in flags)
 
 
@@ -295,7 +310,7 @@ def test_a_refused_direct_read_is_no_damage(tmp_path, monkeypatch):
     monkeypatch.setattr(os, "fdopen", lambda descriptor, *_, **__: Refusing(descriptor))
     (tmp_path / "good").write_bytes(FILES["good"])
     entry = Folder(tmp_path, FILES).entries["good"]
-    assert not comparing.compare(tmp_path / "good", entry, HASHING, uncached=True)
+    assert comparing.compare(tmp_path / "good", entry, HASHING, uncached=True).intact
 
 
 def test_a_long_check_keeps_its_files_in_order_and_in_little_memory():

@@ -1,4 +1,4 @@
-"""The backoff belongs to a source, and counts attempts that gained nothing."""
+"""Each source has its own backoff, which grows with each attempt that makes no progress."""
 
 from __future__ import annotations
 
@@ -30,10 +30,14 @@ def fail(node: NodeHarness, digest: str, pod: str = "u1", **fields: Any) -> floa
 
 def only_good(token: Token | None) -> HubFault | None:
     """Refuse every token but one."""
-    return None if token == Token("good") else HubFault(ResolutionReason.ACCESS_DENIED, "HTTP 403")
+    if token == Token("good"):
+        return None
+    return HubFault(ResolutionReason.ACCESS_DENIED, "HTTP 403")
 
 
-def test_a_commit_ends_the_wait_also_after_a_restart(node: NodeHarness) -> None:
+def test_an_artifact_that_gains_a_commit_skips_its_backoff_even_after_a_restart(
+    node: NodeHarness,
+) -> None:
     """The artifact had only its expected digest, until the hub came back."""
     digest = node.add_artifact(revision="")
     node.start()
@@ -45,8 +49,9 @@ def test_a_commit_ends_the_wait_also_after_a_restart(node: NodeHarness) -> None:
 
 
 @pytest.mark.parametrize(("commit", "code"), [("", "ABORTED"), (COMMIT, "UNAVAILABLE")])
-def test_a_backoff_of_an_earlier_release(node: NodeHarness, commit: str, code: str) -> None:
-    """It names no source and holds up all, unless the failure was that of an expected digest."""
+def test_an_earlier_releases_backoff_applies_to_all_sources_unless_only_peers_failed(
+    node: NodeHarness, commit: str, code: str
+) -> None:
     digest = node.add_artifact(revision=commit)
     node.hub.listing_fault = DOWN
     node.start()
@@ -61,8 +66,9 @@ def test_a_backoff_of_an_earlier_release(node: NodeHarness, commit: str, code: s
     assert node.publish(digest, "u2", **TEAM_B)[0] == code
 
 
-def test_another_artifacts_token_does_not_wait(node: NodeHarness) -> None:
-    """Both name the same repository and commit."""
+def test_the_backoff_of_one_artifact_does_not_delay_another_with_its_own_token(
+    node: NodeHarness,
+) -> None:
     digest = node.add_artifact()
     node.add_artifact("copy", "team-b")
     node.hub.fault_of_token = only_good
@@ -86,13 +92,13 @@ def test_a_corrected_token_waits_only_the_first_minute(node: NodeHarness) -> Non
 
 
 def test_two_dead_sources_each_back_off(node: NodeHarness) -> None:
-    """Alternating gains them nothing, and neither does a restart."""
     digest = node.add_artifact()
     node.add_artifact("copy", "team-b", repository="other/copy")
     node.hub.listing_fault = DOWN
     node.start()
     for seconds in (60, 120):
-        assert (fail(node, digest), fail(node, digest, "u2", **TEAM_B)) == (seconds, seconds)
+        assert fail(node, digest) == seconds
+        assert fail(node, digest, "u2", **TEAM_B) == seconds
         node.restart()
         assert node.publish(digest)[0] == "UNAVAILABLE"
         assert node.publish(digest, "u2", **TEAM_B)[0] == "UNAVAILABLE"
@@ -101,11 +107,16 @@ def test_two_dead_sources_each_back_off(node: NodeHarness) -> None:
 
 
 def test_a_running_attempt_goes_on_to_a_good_source(node: NodeHarness) -> None:
-    """No further mount call is needed."""
     digest = node.add_artifact()
     node.add_artifact("copy", "team-b", repository="other/copy")
     both_joined = threading.Event()
-    node.hub.fault_of_token = lambda token: DOWN if not token and both_joined.wait(20) else None
+
+    def down_without_token(token):
+        if not token and both_joined.wait(20):
+            return DOWN
+        return None
+
+    node.hub.fault_of_token = down_without_token
     node.start()
     assert node.publish(digest)[0] == "ABORTED"
     assert node.publish(digest, "u2", **TEAM_B, token="good")[0] == "ABORTED"
@@ -113,10 +124,9 @@ def test_a_running_attempt_goes_on_to_a_good_source(node: NodeHarness) -> None:
     eventually(lambda: node.model(digest).get("state") == "Ready", "a published tree")
 
 
-def test_only_bytes_beyond_the_most_ever_kept_restart_the_count(
+def test_only_an_attempt_that_gets_further_than_all_before_resets_the_backoff(
     node: NodeHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Getting back to where a wrong hash threw a file away is no gain."""
     kept = iter([0, 0, 100, 200, 0, 200, 300])
 
     def run(delivery: Delivery) -> None:

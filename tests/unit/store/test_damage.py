@@ -14,6 +14,7 @@ import pytest
 from gpustack_delivery.errors import ConfigurationFault, HostFault
 from gpustack_delivery.ports import ListSelection
 from gpustack_delivery.store.checks import comparing
+from gpustack_delivery.store.checks.judging import Judgement
 from gpustack_delivery.store.checks.tree_check import TreeCheck
 from gpustack_delivery.store.files import read_record, write_record
 from gpustack_delivery.store.layout import CacheRoot
@@ -45,7 +46,8 @@ GARBAGE = [
 
 def test_a_malformed_digest_record_is_ignored(tmp_path: Path) -> None:
     """One invalid field discards the record; a valid record beside it is read."""
-    root, disk = CacheRoot(tmp_path, FakeDisk()), FakeDisk()
+    root = CacheRoot(tmp_path, FakeDisk())
+    disk = FakeDisk()
     root.digests.mkdir(parents=True)
     for number, text in enumerate([*GARBAGE, '{"lastAttempt": 7}']):
         (root.digests / f"{number:064}.json").write_text(text)
@@ -79,7 +81,6 @@ def test_a_damaged_record_blocks_no_mount(node: NodeHarness, record: str, damage
 
 @pytest.mark.parametrize("record", [{}, {"hex": "0", "targetPath": "/a"}])
 def test_a_record_with_wrong_fields_is_ignored(node: NodeHarness, record: dict[str, str]) -> None:
-    """It protects no tree, and no download is resumed for it."""
     digest = node.start_with_mount()
     node.stop()
     root = CacheRoot(node.cache, node.disk)
@@ -91,8 +92,7 @@ def test_a_record_with_wrong_fields_is_ignored(node: NodeHarness, record: dict[s
 
 
 @pytest.mark.parametrize("where", ["refs", "digests"])
-def test_a_directory_with_a_records_name_is_ignored(node: NodeHarness, where: str) -> None:
-    """The plugin starts and mounts."""
+def test_a_folder_with_a_records_name_is_ignored(node: NodeHarness, where: str) -> None:
     digest = node.start_with_mount()
     node.stop()
     (node.cache / "ledger" / where / ("0" * 64 + ".json")).mkdir()
@@ -101,25 +101,30 @@ def test_a_directory_with_a_records_name_is_ignored(node: NodeHarness, where: st
 
 
 @pytest.mark.parametrize("check", ["of the records", "of the files"])
-def test_a_symlink_in_place_of_the_top_directory_is_damage(node: NodeHarness, check: str) -> None:
-    """A mount would follow it, although the files behind it may be right for now."""
+def test_a_symlink_in_place_of_the_top_folder_is_damage(node: NodeHarness, check: str) -> None:
+    """A mount would follow the symlink, although the files behind it may be right for now."""
     digest = node.start_with_mount()
-    tree, trees = node.tree(digest), node.plugin._cache.trees
-    manifest, marker = trees.manifest(digest), trees.marker(digest)
+    tree = node.tree(digest)
+    trees = node.plugin._cache.trees
+    manifest = trees.manifest(digest)
+    marker = trees.marker(digest)
     node.stop()
     tree.symlink_to(tree.rename(node.root / "elsewhere"))
     if check == "of the records":
-        assert "another type" in TreeCheck(tree.parent, marker, lambda: None, HASHING).records()
+        assert (
+            "another type" in TreeCheck(tree.parent, marker, lambda: None, HASHING).records().reason
+        )
     else:
-        assert "another type" in comparing.compare_folder(tree, manifest)
+        assert "another type" in comparing.compare_folder(tree, manifest).reason
 
 
 def test_a_download_whose_modes_are_lost_is_not_published(
     node: NodeHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Every mount would find it damaged, and download it again."""
+    """Every mount would find such a tree damaged, and download it again."""
     node.start()
-    cache, folder = node.plugin._cache, Folder(node.root / "download", FILES)
+    cache = node.plugin._cache
+    folder = Folder(node.root / "download", FILES)
     folder.path.mkdir()
     with folder.open() as ingest:
         sealed = folder.finish(ingest)
@@ -131,7 +136,7 @@ def test_a_download_whose_modes_are_lost_is_not_published(
 
 
 def test_a_late_check_does_not_overwrite_a_newer_marker(node: NodeHarness) -> None:
-    """The newer one may be of another copy, or allow other namespaces."""
+    """The newer marker may be of another copy, or allow other namespaces."""
     digest = node.start_with_mount()
     trees = node.plugin._cache.trees
     current = trees.marker(digest)
@@ -142,7 +147,7 @@ def test_a_late_check_does_not_overwrite_a_newer_marker(node: NodeHarness) -> No
 def test_only_the_latest_failed_volumes_are_remembered(
     node: NodeHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """kubelet never unpublishes them, so nothing else would forget them."""
+    """kubelet never unpublishes a failed volume, so only this limit bounds the memory."""
     monkeypatch.setattr(waiting_volumes, "_REMEMBERED_FAILURES", 2)
     volumes = waiting_volumes.WaitingVolumes(CacheRoot(node.cache, node.disk), node.disk)
     for target in "abac":
@@ -151,7 +156,7 @@ def test_only_the_latest_failed_volumes_are_remembered(
 
 
 def test_temporary_records_are_removed_at_the_start(node: NodeHarness) -> None:
-    """They might never be overwritten: their target or digest may not be used again."""
+    """A temporary record may never be overwritten, if its target or digest is not used again."""
     node.start()
     node.stop()
     ledger = node.cache / "ledger"
@@ -213,14 +218,16 @@ def test_a_damaged_layout_file_is_refused_untouched(
 def test_only_one_of_two_concurrent_first_starts_gets_the_root(tmp_path: Path) -> None:
     """The lock is acquired before the first write."""
     disk = FakeDisk()
-    syncing, resume = threading.Event(), threading.Event()
+    syncing = threading.Event()
+    resume = threading.Event()
 
     def slow(path: Path) -> bool:
         syncing.set()
         return not resume.wait(20)
 
     disk.fail_sync = slow
-    first, second = CacheRoot(tmp_path / "c", disk), CacheRoot(tmp_path / "c", FakeDisk())
+    first = CacheRoot(tmp_path / "c", disk)
+    second = CacheRoot(tmp_path / "c", FakeDisk())
     opening = threading.Thread(target=first.open)
     opening.start()
     assert syncing.wait(20)
@@ -235,7 +242,7 @@ def test_only_one_of_two_concurrent_first_starts_gets_the_root(tmp_path: Path) -
 
 
 def test_the_cache_layout_is_synced(node: NodeHarness) -> None:
-    """A tree is as durable as the directory that holds `published`."""
+    """A tree is as durable as the folder that holds `published`."""
     node.start()
     assert {node.cache, node.cache / "ledger"} <= set(node.disk.synced)
 
@@ -246,10 +253,11 @@ def test_a_slow_check_does_not_remove_the_replacement_tree(
     """Two mounts find the same damage, and the tree is replaced before the slower one acts."""
     digest = node.start_with_mount()
     trees = node.plugin._cache.trees
-    checked, resume = threading.Event(), threading.Event()
+    checked = threading.Event()
+    resume = threading.Event()
     damage = TreeCheck.files
 
-    def slow(self: TreeCheck) -> str:
+    def slow(self: TreeCheck) -> Judgement:
         found = damage(self)
         checked.set()
         resume.wait(20)
@@ -277,7 +285,6 @@ def test_a_slow_check_does_not_remove_the_replacement_tree(
 
 
 def test_a_pod_that_mounts_a_damaged_tree_is_told(node: NodeHarness) -> None:
-    """It keeps the files until it is recreated; the Pod that gets the new ones hears nothing."""
     digest = node.start_with_mount()
     (node.tree(digest) / "config.json").write_bytes(b"")
     node.mount(digest, "u2")

@@ -11,7 +11,8 @@ import pytest
 from gpustack_delivery.__main__ import main
 from gpustack_delivery.cli.doctor.statuses import complaints
 from gpustack_delivery.store import upgrades
-from gpustack_delivery.store.checks import comparing, judging
+from gpustack_delivery.store.checks import comparing
+from gpustack_delivery.store.checks.unreadable import LASTING_SECONDS
 from gpustack_delivery.vocabulary.node_store import NodeModelStore
 from gpustack_delivery.vocabulary.resources import NODE_MODEL_STORES
 from spec_tests.waiting import eventually
@@ -101,7 +102,7 @@ def published(node):
 def test_the_next_pod_gets_an_intact_tree(
     node, monkeypatch, change, fetched, discarded, name, *, pod_stays
 ):
-    """Only a file with other bytes is fetched, and changed metadata costs no Pod its tree."""
+    """Only a file whose content has changed is downloaded again."""
     monkeypatch.setattr(upgrades, "WEIGHTS_BYTES", 10_000)
     digest = published(node)
     if not pod_stays:
@@ -109,13 +110,13 @@ def test_the_next_pod_gets_an_intact_tree(
     change(node.tree(digest) / name)
     node.mount(digest, "u2")
     assert_intact(node.tree(digest))
-    assert node.hub.fetched == [name] * fetched
+    expected = [name] if fetched else []
+    assert node.hub.fetched == expected
     assert node.metric(DAMAGED) == discarded
 
 
 @pytest.mark.parametrize(("change", "fetched", "discarded"), CHANGES)
 def test_the_next_pod_gets_an_intact_view(node, change, fetched, discarded):
-    """The same changes, made to the files of the HuggingFaceCache layout."""
     digest = published(node)
     node.mount(digest, "u2", layout="HuggingFaceCache")
     change(next(node.cache.glob(f"published/*/views/**/{COMMIT}/d/large")))
@@ -126,7 +127,6 @@ def test_the_next_pod_gets_an_intact_view(node, change, fetched, discarded):
 
 
 def test_a_touched_file_is_hashed_once(node, monkeypatch):
-    """Also across a restart."""
     digest = published(node)
     touch(node.tree(digest) / "other", 60)
     node.mount(digest, "u2")
@@ -136,7 +136,6 @@ def test_a_touched_file_is_hashed_once(node, monkeypatch):
 
 
 def test_a_time_in_the_future_hides_no_later_change(node):
-    """The file that has it is intact, and its view is not rebuilt for every Pod."""
     digest = published(node)
     touch(node.tree(digest) / "other", 86_400)
     for pod in ("u2", "u3"):
@@ -148,7 +147,7 @@ def test_a_time_in_the_future_hides_no_later_change(node):
 
 
 def test_a_reused_file_with_a_time_in_the_future_hides_no_later_change(node):
-    """The repaired tree links that file, and so inherits its time."""
+    """The repaired tree links the reused file, and so inherits its modification time."""
     digest = published(node)
     touch(node.tree(digest) / "other", 86_400)
     for pod in ("u2", "u3"):
@@ -168,7 +167,6 @@ def restart_with_marker(node, digest, **fields):
 
 
 def test_a_clock_that_was_set_back_hides_no_change(node):
-    """Every change then appears to be older than the download."""
     digest = published(node)
     restart_with_marker(node, digest, sealedNanoseconds=2**62)
     rewrite(node.tree(digest) / "d/large")
@@ -177,7 +175,6 @@ def test_a_clock_that_was_set_back_hides_no_change(node):
 
 
 def test_content_with_an_earlier_time_is_noticed_in_a_tree_of_an_earlier_release(node, monkeypatch):
-    """Its first check records the times of its files, and hashes none of them."""
     digest = published(node)
     with monkeypatch.context() as patch:
         patch.delattr(comparing, "_read")
@@ -204,7 +201,8 @@ def test_a_filesystem_that_refuses_the_owner_still_gets_models(node, monkeypatch
 @pytest.fixture
 def bad_sectors(monkeypatch):
     """Return a set of paths whose content cannot be read."""
-    paths, read = set(), comparing._read
+    paths = set()
+    read = comparing._read
 
     def failing(file, buffer):
         if any(
@@ -237,7 +235,9 @@ def test_a_read_error_is_reported_and_retried(node, bad_sectors):
     bad_sectors.clear()
     node.advance_until(lambda: not node.condition("ModelsDamaged"), "the retry")
     assert node.publish(digest, "u2") == ("OK", "")
-    assert (node.metric(DAMAGED), node.events("ModelDamaged"), node.hub.fetched) == (0, [], [])
+    assert node.metric(DAMAGED) == 0
+    assert node.events("ModelDamaged") == []
+    assert node.hub.fetched == []
 
 
 @pytest.mark.parametrize("outage", ["none", "writes", "reads"])
@@ -249,7 +249,7 @@ def test_a_lasting_read_error_is_damage_only_if_the_disk_works(node, bad_sectors
         bad_sectors.add(node.cache / "layout")
     for step in range(6):
         assert step > 4 or node.tree(digest).exists()
-        node.clock.advance(judging.LASTING_SECONDS / 5)
+        node.clock.advance(LASTING_SECONDS / 5)
         node.publish(digest, "u2")
     assert node.metric(DAMAGED) == (outage == "none")
     bad_sectors.clear()
@@ -261,14 +261,13 @@ def test_errors_before_and_after_an_outage_are_not_a_lasting_error(node, bad_sec
     """Nothing reads the tree in between, because the plugin checks no tree on an unusable disk."""
     digest = with_unreadable_file(node, bad_sectors)
     node.plugin._scrubber.stop()
-    for seconds in (0, 0, 0, 0, 0, 2 * judging.LASTING_SECONDS):
+    for seconds in (0, 0, 0, 0, 0, 2 * LASTING_SECONDS):
         node.clock.advance(seconds)
         assert "cannot be read, will try again" in node.publish(digest, "u2")[1]
     assert node.tree(digest).exists()
 
 
-def test_the_trees_of_a_late_disk_are_kept(node):
-    """They appear after the plugin has read an empty cache."""
+def test_the_trees_on_a_disk_that_is_mounted_late_are_kept(node):
     digest = published(node)
     node.unpublish()
     node.stop()
@@ -282,7 +281,7 @@ def test_the_trees_of_a_late_disk_are_kept(node):
 
 
 def test_collection_keeps_a_mounted_tree_that_is_discarded_meanwhile(node, monkeypatch):
-    """The mount table that it read at its start does not show that tree in the trash."""
+    """The collection read the mount table before the tree was moved to the trash."""
     digest = published(node)
     node.plugin._reporter.stop()
 
@@ -300,8 +299,8 @@ def test_collection_keeps_a_mounted_tree_that_is_discarded_meanwhile(node, monke
 
 
 def test_collection_keeps_a_discarded_tree_that_a_mount_is_about_to_bind(node):
-    """No mount table shows it yet."""
-    digest, trees = published(node), node.plugin._cache.trees
+    digest = published(node)
+    trees = node.plugin._cache.trees
     node.unpublish()
     with trees.hold(digest):
         trees.discard_damaged(trees.marker(digest), "a file is wrong")

@@ -1,4 +1,4 @@
-"""The cache's disk is unmounted, late, or another one."""
+"""The cache's disk is unmounted, is mounted late, or is replaced by another."""
 
 import errno
 import json
@@ -19,14 +19,13 @@ from tests.unit.fakes import FakeDisk
 
 
 def start_on(node, path):
-    """Restart the plugin with a cache that is this path within its filesystem."""
+    """Restart the plugin as if its cache were at this path within its filesystem."""
     node.stop()
     node.mounts.mounts = [Mount(node.cache, path, "8:2", read_only=False)]
     node.start()
 
 
-def test_a_move_is_named_until_the_cache_is_back(node):
-    """The warning outlasts restarts, and the return says where files were left."""
+def test_a_moved_cache_is_reported_until_it_is_back(node):
     digest = node.add_artifact()
     start_on(node, "/models")
     node.mount(digest)
@@ -98,25 +97,28 @@ AGAIN = replace(TREE, published_at=2000.0)
         ([], [], False, 0, False),
     ],
 )
-def test_a_move_needs_models_that_were_left_behind(
+def test_a_cache_counts_as_moved_only_if_models_were_left_behind(
     tmp_path, changed, before, after, required, told, *, stays
 ):
     """A renumbered disk or a copied cache is no move; removing the record accepts a move."""
-    file, said = tmp_path / "place.json", []
+    file = tmp_path / "place.json"
+    said = []
     place = CachePlace(tmp_path, FakeDisk(), file, required=required, tell=said.append)
     place.update((), before)
     file.write_text(file.read_text().replace(f'"{changed}":"', f'"{changed}":"other'))
     place.update((), after)
     place.update((), [*after, AGAIN])
-    assert (len(said), bool(place.moved)) == (told, stays)
+    assert len(said) == told
+    assert bool(place.moved) == stays
     file.unlink()
     place.update((), after)
     assert not place.moved
 
 
 @pytest.mark.parametrize(("present", "moved"), [([], True), ([TREE], False)])
-def test_a_record_of_an_earlier_release_lists_no_models(tmp_path, present, moved):
-    """Only an empty cache in another place counts as moved then."""
+def test_with_an_earlier_releases_record_only_an_empty_cache_counts_as_moved(
+    tmp_path, present, moved
+):
     file = tmp_path / "place.json"
     home = {"path": "/other", "filesystem": "1", "size_bytes": 1}
     file.write_text(json.dumps({"root": str(tmp_path), "home": home}))
@@ -126,7 +128,7 @@ def test_a_record_of_an_earlier_release_lists_no_models(tmp_path, present, moved
 
 
 def test_the_plugin_restarts_when_its_required_mount_is_gone(node):
-    """It would otherwise keep using a disk that the node has unmounted."""
+    """The old container would keep using a disk that the node has unmounted."""
     required = Mock(path=node.root)
     node.start(required_mount=required)
     required.check.side_effect = DiskMissing("it is gone")
@@ -135,9 +137,9 @@ def test_the_plugin_restarts_when_its_required_mount_is_gone(node):
 
 
 def test_a_mount_from_an_earlier_disk_is_not_called_damaged(node):
-    """Its files are not in this cache, so nothing is known about them."""
     digest = node.start_with_mount()
-    cache, (mount,) = node.plugin._cache, node.mounts.table()
+    cache = node.plugin._cache
+    (mount,) = node.mounts.table()
     node.wait_for_attempts()
     assert cache.trees.remove(digest, in_use=lambda _: False)
     assert cache.shows_damage(mount, ())
@@ -145,7 +147,6 @@ def test_a_mount_from_an_earlier_disk_is_not_called_damaged(node):
 
 
 def test_the_plugin_waits_for_a_required_mount(node):
-    """It writes nothing beneath the mount point, says why, and still unmounts."""
     digest = node.add_artifact()
     node.start(wait=False, required_mount=RequiredMount(node.cache))
     ready = eventually(lambda: node.condition("Ready"), "the report")
@@ -158,9 +159,11 @@ def test_the_plugin_waits_for_a_required_mount(node):
 
 
 def test_a_required_mount_must_be_the_one_that_the_plugin_sees(tmp_path, monkeypatch):
-    """A container keeps the directory that it was started with."""
-    disk, host = tmp_path / "disk", tmp_path / "host"
-    point, required = host / disk.relative_to("/"), RequiredMount(disk, host)
+    """A container keeps the folder that it was started with."""
+    disk = tmp_path / "disk"
+    host = tmp_path / "host"
+    point = host / disk.relative_to("/")
+    required = RequiredMount(disk, host)
     (disk / "cache").mkdir(parents=True)
     point.mkdir(parents=True)
     with pytest.raises(DiskMissing):

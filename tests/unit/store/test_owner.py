@@ -43,8 +43,10 @@ def unused_model(node):
 
 def test_nothing_changes_without_the_lock(node):
     digest = unused_model(node)
-    cache, directory = node.plugin._cache, node.tree(digest).parent
-    trees, marker = cache.trees, cache.trees.marker(digest)
+    cache = node.plugin._cache
+    directory = node.tree(digest).parent
+    trees = cache.trees
+    marker = cache.trees.marker(digest)
     node.stop()
     for change in (
         lambda: trees.remove(digest, in_use=lambda _: False),
@@ -73,7 +75,8 @@ def test_a_command_reaches_the_plugin(node, monkeypatch, case):
         disk = node.root / "disk"
         shutil.copytree(node.cache, disk, ignore=shutil.ignore_patterns("ledger"))
         node.stop()
-        (link := node.root / "link").symlink_to(node.cache)
+        link = node.root / "link"
+        link.symlink_to(node.cache)
         node.cache = link
         node.start()
         (node.root / "next").symlink_to(disk)
@@ -95,7 +98,6 @@ def test_a_starting_plugin_waits_for_a_commands_lock(node, monkeypatch):
 
 @pytest.mark.parametrize(("holder", "unused"), [("plugin", [1, 2]), ("command", [])])
 def test_a_starting_plugin_gives_up_on_a_lock_that_stays(node, monkeypatch, holder, unused):
-    """It does so at once if another plugin holds it."""
     node.start()
     if holder == "command":
         node.plugin._requests.stop()
@@ -108,7 +110,7 @@ def test_a_starting_plugin_gives_up_on_a_lock_that_stays(node, monkeypatch, hold
 
 
 def test_a_lock_whose_holder_takes_no_requests_is_respected(node, monkeypatch):
-    """That is how the plugin of an earlier release appears."""
+    """The plugin of an earlier release holds the lock, but has no socket."""
     digest = unused_model(node)
     node.stop()
     monkeypatch.setattr(layout, "LOCK_WAIT_SECONDS", 0.2)
@@ -118,7 +120,8 @@ def test_a_lock_whose_holder_takes_no_requests_is_respected(node, monkeypatch):
 
 
 def test_a_late_report_of_damage_spares_the_replacement(node):
-    digest, owner = unused_model(node), OwnerClient(node.cache)
+    digest = unused_model(node)
+    owner = OwnerClient(node.cache)
     report = ReportDamage(digest, copy_id(node.tree(digest).parent), "wrong", [], discard=True)
     owner.ask(report)
     assert not node.tree(digest).exists()
@@ -128,7 +131,8 @@ def test_a_late_report_of_damage_spares_the_replacement(node):
 
 
 def test_a_request_that_is_not_understood_is_refused(node):
-    digest, owner = unused_model(node), OwnerClient(node.cache)
+    digest = unused_model(node)
+    owner = OwnerClient(node.cache)
     newer = {"type": "RemoveTree", "digest": digest, "dryRun": True}
     for request in (newer, {"type": "Other"}, RemoveTree("sha256:../ledger"), "text"):
         with pytest.raises(HostFault, match="of another release"):
@@ -156,8 +160,8 @@ def test_a_removal_whose_files_stay_is_no_success(node, monkeypatch):
         OwnerClient(node.cache).ask(RemoveTree(digest))
 
 
-def test_a_stopping_plugin_calls_no_tree_unmountable(node):
-    """Its checks are cut short, so the command must ask the next owner."""
+def test_a_stopping_plugin_does_not_report_a_tree_as_unmountable(node):
+    """A stopping plugin cuts its checks short, so the command must ask the next owner."""
     digest = unused_model(node)
     node.plugin._cache.trees.checker.stop()
     with pytest.raises(NotReady, match="is stopping"):
@@ -166,7 +170,8 @@ def test_a_stopping_plugin_calls_no_tree_unmountable(node):
 
 def test_a_repeated_or_outdated_request_changes_nothing(node):
     """The import has been published already, or the tree has been removed."""
-    digest, owner = unused_model(node), OwnerClient(node.cache)
+    digest = unused_model(node)
+    owner = OwnerClient(node.cache)
     copy = copy_id(node.tree(digest).parent)
     assert owner.ask(Publish(digest, copy)).mountable
     assert not owner.ask(RestorePermissions(f"sha256:{'0' * 64}")).error
@@ -174,7 +179,6 @@ def test_a_repeated_or_outdated_request_changes_nothing(node):
 
 
 def test_a_request_is_repeated_if_the_plugin_hangs_up(node, monkeypatch):
-    """That is how a plugin appears that is killed during a request."""
     digest = unused_model(node)
     monkeypatch.setattr(server, "is_trusted", Mock(side_effect=[False, True]))
     assert OwnerClient(node.cache).ask(Confirm(digest)).mountable
@@ -182,7 +186,8 @@ def test_a_request_is_repeated_if_the_plugin_hangs_up(node, monkeypatch):
 
 def test_the_plugin_serves_on_after_an_internal_error(node, monkeypatch):
     """The exception's text may hold a secret, so the command does not get it."""
-    digest, owner = unused_model(node), OwnerClient(node.cache)
+    digest = unused_model(node)
+    owner = OwnerClient(node.cache)
     with monkeypatch.context() as patch:
         patch.setattr(Handler, "handle", Mock(side_effect=KeyError("secret")))
         with pytest.raises(HostFault, match=r"^the plugin had an internal error: see its log$"):
@@ -199,17 +204,21 @@ def test_a_plugin_whose_cache_has_a_problem_changes_nothing(node, monkeypatch):
 
 
 def test_a_command_says_that_it_waits_for_a_slow_plugin(node, monkeypatch):
-    """It does not give up, because deleting can take minutes."""
-    digest, warned = unused_model(node), threading.Event()
+    digest = unused_model(node)
+    warned = threading.Event()
     monkeypatch.setattr(client, "LOCK_WAIT_SECONDS", 0.01)
     monkeypatch.setattr(client._log, "warning", lambda _: warned.set())
-    monkeypatch.setattr(node.plugin._requests, "_problem", lambda: "" if warned.wait(60) else "no")
+
+    def wait_for_warning():
+        return "" if warned.wait(60) else "no"
+
+    monkeypatch.setattr(node.plugin._requests, "_problem", wait_for_warning)
     assert OwnerClient(node.cache).ask(Confirm(digest)).mountable
 
 
 def test_a_user_who_may_not_write_the_cache_is_told(node, monkeypatch, caplog):
-    """A command that only reads goes on without the imports of an earlier release."""
-    digest, owner = unused_model(node), OwnerClient(node.cache)
+    digest = unused_model(node)
+    owner = OwnerClient(node.cache)
     node.stop()
     monkeypatch.setattr(os, "access", Mock(return_value=False))
     with pytest.raises(ConfigurationFault, match="run this as root"):
@@ -228,7 +237,7 @@ def test_a_command_does_not_ask_another_users_socket(node, monkeypatch):
 
 @pytest.mark.needs("root")
 def test_another_user_gets_no_answer(node, monkeypatch):
-    """Not even at the abstract address, which no file's permissions protect."""
+    """The abstract socket address has no file permissions to protect it."""
     monkeypatch.setattr(server, "file_address", Mock(side_effect=OSError(errno.ENOSPC, "")))
     node.start()
     node.plugin._reporter.stop()

@@ -1,4 +1,4 @@
-"""Each attempt takes over its digest's directory, and nothing of it stays in memory."""
+"""Each download attempt takes over the files of the previous one."""
 
 from __future__ import annotations
 
@@ -30,8 +30,9 @@ def partials(tmp_path: Path, folder: Folder) -> Partials:
 def test_a_symlink_is_not_followed(
     tmp_path: Path, folder: Folder, partials: Partials, name: str
 ) -> None:
-    """The attempt gets a directory of its own."""
-    outside, digest = tmp_path / "outside", folder.manifest.digest
+    """The attempt gets a folder of its own."""
+    outside = tmp_path / "outside"
+    digest = folder.manifest.digest
     link = tmp_path / "partial" / hex_of(digest) / name
     outside.mkdir()
     link.parent.mkdir(parents=True)
@@ -42,13 +43,13 @@ def test_a_symlink_is_not_followed(
 def test_the_size_follows_a_download_and_is_scanned_once_after_it(
     folder: Folder, partials: Partials, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The next attempt goes on under a new number, and the ended ingest is not kept."""
     digest = folder.manifest.digest
     for number in (1, 2):
         workspace = partials.begin(digest, 0)
         with partials.ingest(workspace, folder.manifest, cancelled=lambda: False) as ingest:
             folder.send(ingest, "large", (number - 1) * PIECE, number * PIECE)
-            assert (workspace.number, partials.sizes()) == (number, {digest: 3 * PIECE})
+            assert workspace.number == number
+            assert partials.sizes() == {digest: 3 * PIECE}
         assert partials.sizes() == {digest: number * PIECE}
     ended = weakref.ref(ingest)
     del ingest
@@ -59,10 +60,11 @@ def test_the_size_follows_a_download_and_is_scanned_once_after_it(
 
 
 def test_only_an_unfinished_import_is_ever_abandoned(tmp_path: Path, partials: Partials) -> None:
-    """A finished one of an earlier release waits to be published, however old it is."""
+    """A finished import of an earlier release waits to be published, however old it is."""
     finished, unfinished = (tmp_path / "imported" / f"{'0' * 64}{end}" for end in ("", ".part"))
     for path in (finished, unfinished):
         path.mkdir(parents=True)
         os.utime(path, (0, 0))
     partials.tidy_imports()
-    assert (finished.exists(), unfinished.exists()) == (True, False)
+    assert finished.exists()
+    assert not unfinished.exists()

@@ -61,7 +61,8 @@ class History:
         self.faults: list[str] = []
         self.disk = FakeDisk()
         self.cache = NodeCache(root, Mock(), self.disk, SystemClock())
-        self.cache.workers.piece_bytes, self.cache.workers.checkpoint_bytes = PIECE, CHECKPOINT
+        self.cache.workers.piece_bytes = PIECE
+        self.cache.workers.checkpoint_bytes = CHECKPOINT
         self.cache.open()
 
     def download(self, digest: str, *, faulty: bool = True) -> None:
@@ -80,11 +81,13 @@ class History:
         ]
         with ExitStack() as stack, suppress(AttemptFault, HostFault):
             for name, fault in patches:
-                stack.enter_context(fault if name in self.faults else nullcontext())
+                if name in self.faults:
+                    stack.enter_context(fault)
             self._attempt(digest)
 
     def _attempt(self, digest: str) -> None:
-        partials, manifest = self.cache.partials, manifest_of(TREES[digest])
+        partials = self.cache.partials
+        manifest = manifest_of(TREES[digest])
         with partials.ingest(partials.begin(digest, 0), manifest, cancelled=bool) as opened:
             sample = Mock(side_effect=lambda entry, start, end: FILES[entry.path][start:end])
             proof = None if "no sample" in self.faults else sample
@@ -93,19 +96,22 @@ class History:
                 self.damage(self.random.choice(list(TREES)))
             end = self.random.choice([0, PIECE, CHECKPOINT + 1]) if "cut" in self.faults else None
             for entry, offset in opened.missing().items():
-                content = FILES[entry.path][:: -1 if "wrong bytes" in self.faults else 1][:end]
+                content = FILES[entry.path]
+                if "wrong bytes" in self.faults:
+                    content = content[::-1]
+                content = content[:end]
                 for at in range(offset, len(content), PIECE):
                     put(opened, entry, at, content[at : at + PIECE])
             self.cache.trees.publish(opened.seal(published_at=0))
 
     def complete(self, digest: str) -> None:
-        """Download without faults; wrong bytes from before cost one attempt."""
+        """Download without faults, and retry once if an earlier attempt has left wrong bytes."""
         for _ in range(2):
             self.download(digest, faulty=False)
         assert self.cache.trees.has(digest)
 
     def import_tree(self, digest: str) -> None:
-        """Import from a medium that may end early."""
+        """Import from an export that may be truncated."""
         files = {LISTING: encode_listing(manifest_of(TREES[digest]))}
         files |= {f"tree/{path}": content for path, content in TREES[digest].items()}
         members = [(f"{hex_of(digest)}/{p}", len(c), io.BytesIO(c)) for p, c in files.items()]
@@ -118,8 +124,9 @@ class History:
         self.cache.trees.remove(digest, in_use=lambda _: False)
 
     def damage(self, digest: str) -> None:
-        """Let a published file rot, and remove the trees that `verify` would report."""
-        if directory := self.cache.trees.directory(digest):
+        """Corrupt a published file, and remove the trees that `verify` would report."""
+        directory = self.cache.trees.directory(digest)
+        if directory:
             file = directory / "tree/a"
             before = file.stat()
             file.write_bytes(WEIGHTS[::-1])
@@ -147,11 +154,13 @@ class History:
 @pytest.mark.parametrize("seed", [5, 6])
 def test_every_published_tree_has_the_right_bytes(tmp_path: Path, seed: int) -> None:
     """No order of failed downloads, reuse, imports and removals publishes other bytes."""
-    history, done = History(tmp_path, seed), []
+    history = History(tmp_path, seed)
+    done = []
     steps = {"download": 9, "complete": 2, "import_tree": 1, "collect": 3, "damage": 2, "mount": 1}
     try:
         for step in history.random.choices(list(steps), list(steps.values()), k=200):
-            digest, history.faults = history.random.choice(list(TREES)), []
+            digest = history.random.choice(list(TREES))
+            history.faults = []
             getattr(history, step)(digest)
             done.append(f"{step} {digest[:11]} {history.faults}")
             assert not history.wrong_trees(), "\n".join(done)

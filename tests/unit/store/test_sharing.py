@@ -33,7 +33,9 @@ def add(node: NodeHarness, name: str, files: dict[str, bytes], layout: str = "")
     digest = node.add_artifact(name, repository=f"org/{name}", files=files)
     node.mount(digest, name, name=name, layout=layout)
     (mount,) = node.mounts.at(node.target(name))
-    return next(Path(mount.root).glob("*/snapshots/*")) if layout else Path(mount.root)
+    if layout:
+        return next(Path(mount.root).glob("*/snapshots/*"))
+    return Path(mount.root)
 
 
 def looks(folder: Path) -> set[tuple[int, int]]:
@@ -66,7 +68,7 @@ def test_what_cannot_be_linked_is_copied(
     *,
     links: bool,
 ) -> None:
-    """Either tree may be one for onnx, or the filesystem has no hard links."""
+    """Hard links are ruled out if either tree is an ONNX model, or if the filesystem has none."""
     if not links:
         monkeypatch.setattr(os, "link", refuse)
     old = add(started, "old", first)
@@ -81,10 +83,10 @@ def test_what_cannot_be_linked_is_copied(
 def test_a_view_that_cannot_be_linked_is_copied_counted_and_verified(
     started: NodeHarness, monkeypatch: pytest.MonkeyPatch, files: dict[str, bytes], *, links: bool
 ) -> None:
-    """The Pod with the plain layout notices nothing."""
     if not links:
         monkeypatch.setattr(os, "link", refuse)
-    tree, trees = add(started, "plain", files), started.plugin._cache.trees
+    tree = add(started, "plain", files)
+    trees = started.plugin._cache.trees
     before = trees.stored_bytes()
     view = add(started, "by-name", files, "HuggingFaceCache")
     assert looks(tree) == looks(view) == {(1, 0o644)}
@@ -96,7 +98,6 @@ def test_a_view_that_cannot_be_linked_is_copied_counted_and_verified(
 
 @pytest.mark.parametrize("lack", ["room", "a sync"])
 def test_a_view_that_fails_leaves_nothing(started: NodeHarness, lack: str) -> None:
-    """However often kubelet asks; copies stay under the high watermark like a download."""
     tree = add(started, "qwen", ONNX)
     digest = f"sha256:{tree.parent.name}"
     if lack == "room":
@@ -106,9 +107,11 @@ def test_a_view_that_fails_leaves_nothing(started: NodeHarness, lack: str) -> No
     for _ in range(2):
         code, message = started.publish(digest, "u2", layout="HuggingFaceCache")
         assert code != "OK"
-    assert ("do not fit" if lack == "room" else "disk failed: EIO") in message
+    expected = "do not fit" if lack == "room" else "disk failed: EIO"
+    assert expected in message
     assert not list(tree.parent.glob("views/*"))
-    started.disk.used_bytes, started.disk.fail_sync = 0, lambda _: False
+    started.disk.used_bytes = 0
+    started.disk.fail_sync = lambda _: False
     started.mount(digest, "u2", layout="HuggingFaceCache")
 
 
@@ -120,10 +123,12 @@ def test_a_write_protected_tree_mounts_and_passes_its_mode_only_to_weights(
     files = PLAIN | {"code/model.py": noise(5000, 1)}
     old = add(started, "old", files)
     for path in (old, *old.rglob("*")):
-        path.chmod(0o555 if path.is_dir() else 0o444)
+        mode = 0o555 if path.is_dir() else 0o444
+        path.chmod(mode)
     assert started.publish(f"sha256:{old.parent.name}", "u2", name="old") == ("OK", "")
     new = add(started, "new", files | {"name": b"2"})
-    assert (looks(old / "code"), looks(new / "code")) == ({(1, 0o444)}, {(1, 0o644)})
+    assert looks(old / "code") == {(1, 0o444)}
+    assert looks(new / "code") == {(1, 0o644)}
     assert (new / "data").samefile(old / "data")
     assert main(["verify", "--cache-root", str(started.cache)]) == 0
 
@@ -131,9 +136,10 @@ def test_a_write_protected_tree_mounts_and_passes_its_mode_only_to_weights(
 def test_a_deep_tree_works_in_every_command(
     started: NodeHarness, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """It is deeper than Python's recursion limit, and nearly as long as a download accepts."""
+    """The tree is deeper than Python's recursion limit."""
     path = "twelve-bytes/" * 265 + "f"
-    other, medium = NodeHarness(), started.root / "medium"
+    other = NodeHarness()
+    medium = started.root / "medium"
     limit = sys.getrecursionlimit()
     sys.setrecursionlimit(len(traceback.extract_stack()) + 200)  # 1,000 folders would be slow
     try:
@@ -168,11 +174,11 @@ def test_a_tree_that_was_measured_while_it_was_gone_is_measured_again(started):
 
 
 def test_a_tree_that_changed_while_it_was_measured_is_measured_again(started, monkeypatch):
-    """A view may be added at that moment."""
     add(started, "old", PLAIN)
     (marker,) = started.plugin._cache.trees.markers()
     started.stop()
-    sizes, measure = sharing.TreeSizes(started.cache / "published"), Mock(wraps=sharing.used_space)
+    sizes = sharing.TreeSizes(started.cache / "published")
+    measure = Mock(wraps=sharing.used_space)
     monkeypatch.setattr(sharing, "used_space", measure)
     measure.side_effect = lambda _: sizes.changed(marker.digest) or DEFAULT
     sizes.total_bytes([marker])
@@ -182,7 +188,8 @@ def test_a_tree_that_changed_while_it_was_measured_is_measured_again(started, mo
 
 
 def test_a_tree_is_discarded_although_a_check_has_updated_its_marker(started):
-    path, trees = add(started, "old", PLAIN) / "data", started.plugin._cache.trees
+    path = add(started, "old", PLAIN) / "data"
+    trees = started.plugin._cache.trees
     started.wait_for_attempts()
     started.plugin._reporter.stop()
     (marker,) = trees.markers()
@@ -194,7 +201,9 @@ def test_a_tree_is_discarded_although_a_check_has_updated_its_marker(started):
     assert not trees.has(marker.digest)
 
 
-def test_a_disk_error_spares_no_tree_that_shares_a_damaged_file(started, monkeypatch):
+def test_all_trees_that_share_a_damaged_file_are_discarded_despite_a_disk_error(
+    started, monkeypatch
+):
     add(started, "old", PLAIN)
     add(started, "new", PLAIN | {"name": b"2"})
     started.wait_for_attempts()
@@ -211,14 +220,20 @@ def test_a_disk_error_spares_no_tree_that_shares_a_damaged_file(started, monkeyp
 @pytest.mark.parametrize("finder", ["a check", "a download", "a copy"])
 def test_damage_in_a_replaced_tree_does_not_discard_its_replacement(started, monkeypatch, finder):
     """Another thread finds the damage too, and the tree is delivered again meanwhile."""
-    path, trees = add(started, "old", PLAIN) / "data", started.plugin._cache.trees
+    path = add(started, "old", PLAIN) / "data"
+    trees = started.plugin._cache.trees
     started.wait_for_attempts()
     started.plugin._reporter.stop()
     (marker,) = trees.markers()
-    owner, name = (trees, "discard_damaged") if finder == "a check" else (ingest, "compare")
+    owner = ingest
+    name = "compare"
+    if finder == "a check":
+        owner = trees
+        name = "discard_damaged"
     if finder == "a copy":
         monkeypatch.setattr(ingest, "share", lambda *_, **__: False)
-        owner, name = ingest.Ingest, "copy"
+        owner = ingest.Ingest
+        name = "copy"
     original = getattr(owner, name)
 
     def after_replacement(*args, **options):
@@ -239,20 +254,24 @@ def test_damage_in_a_replaced_tree_does_not_discard_its_replacement(started, mon
 
 
 def test_a_reflink_gets_its_own_mode_and_is_synced(started, monkeypatch):
-    """After a power cut it could be empty. A copy stands in for it, so any filesystem will do."""
+    """An unsynced reflink could be empty after a power cut. The test fakes it with a copy."""
     add(started, "first", PLAIN)
     monkeypatch.setattr(kernel, "reflink", lambda old, new: os.sendfile(new, old, 0, len(WEIGHTS)))
     view = add(started, "second", PLAIN, "HuggingFaceCache")
-    assert (read_files(view), looks(view)) == (PLAIN, {(1, 0o644)})
+    assert read_files(view) == PLAIN
+    assert looks(view) == {(1, 0o644)}
     assert {path.name for path in started.disk.synced if "snapshots" in path.parts} == set(PLAIN)
 
 
 def test_a_separate_copy_of_a_damaged_file_is_not_discarded(started):
     """Only a hard link shares the damage."""
-    plain, onnx = add(started, "plain", PLAIN), add(started, "onnx", ONNX)
-    trees, digest = started.plugin._cache.trees, f"sha256:{plain.parent.name}"
+    plain = add(started, "plain", PLAIN)
+    onnx = add(started, "onnx", ONNX)
+    trees = started.plugin._cache.trees
+    digest = f"sha256:{plain.parent.name}"
     trees.discard_damaged(trees.marker(digest), "wrong", trees.manifest(digest).by_path["data"])
-    assert (plain.exists(), onnx.exists()) == (False, True)
+    assert not plain.exists()
+    assert onnx.exists()
 
 
 def share_by_reflinks(node: NodeHarness) -> None:
@@ -290,6 +309,5 @@ finally:
 
 
 @pytest.mark.needs("kernel-mounts", "xfs")
-def test_reflinks_take_no_space_and_show_nowhere() -> None:
-    """On a real XFS, for a revision and for a view."""
+def test_reflinks_on_xfs_take_no_space_and_change_no_link_count() -> None:
     run_in_mount_namespace(_ON_XFS)

@@ -1,4 +1,4 @@
-"""A file that is begun again, or that changes under a reader, never counts with wrong bytes."""
+"""A file that is restarted, or that changes while it is read, is never verified wrongly."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ CONTENT = noise(2 * CHECKPOINT)
 
 @pytest.fixture
 def folder(tmp_path):
-    """Return a directory in which an earlier ingest has left half of its one file."""
+    """Return a folder in which an earlier ingest has left half of its one file."""
     folder = Folder(tmp_path, {"f": CONTENT})
     with folder.open() as ingest:
         folder.send(ingest, "f", 0, CHECKPOINT)
@@ -37,8 +37,7 @@ def test_a_copy_starts_from_the_beginning_and_counts_only_if_complete(folder):
     assert folder.complete() == folder.files
 
 
-def test_a_try_beside_the_verified_file_is_deleted(folder):
-    """A kill can leave one."""
+def test_a_leftover_part_file_beside_the_verified_file_is_deleted(folder):
     part = folder.part("f")
     shutil.copy(part, folder.path / "kept")
     with folder.open() as ingest:
@@ -48,7 +47,7 @@ def test_a_try_beside_the_verified_file_is_deleted(folder):
     assert not part.exists()
 
 
-def test_a_try_that_cannot_be_cut_to_its_checkpoint_does_not_resume_there(folder, monkeypatch):
+def test_a_file_that_cannot_be_truncated_to_its_checkpoint_does_not_resume(folder, monkeypatch):
     """Some mounts of a bucket cannot truncate."""
     with folder.part("f").open("ab") as part:
         part.write(b"never synced")
@@ -65,7 +64,9 @@ def test_a_file_that_is_discarded_between_two_stages_goes_no_further(tmp_path, s
         file.append_next()
     assert file.discard()
     assert getattr(file, stage)() in {False, (False, False)}
-    assert (file.hashed_bytes, file.accept(), file.path.exists()) == (0, False, False)
+    assert file.hashed_bytes == 0
+    assert not file.accept()
+    assert not file.path.exists()
 
 
 def test_a_file_whose_sync_has_failed_is_never_finished(tmp_path):
@@ -83,15 +84,15 @@ def test_a_file_whose_sync_has_failed_is_never_finished(tmp_path):
 
 
 def test_a_file_that_shrinks_while_it_is_hashed_differs(tmp_path):
-    path, content = tmp_path / "f", noise(READ_BYTES + 1)
+    path = tmp_path / "f"
+    content = noise(READ_BYTES + 1)
     path.write_bytes(content)
     entry = Folder(tmp_path, {"f": content}).entries["f"]
-    assert "does not have" in compare(path, entry, HASHING, hashed=lambda _: os.truncate(path, 0))
+    judgement = compare(path, entry, HASHING, hashed=lambda _: os.truncate(path, 0))
+    assert "does not have" in judgement.reason
 
 
-def test_a_read_error_is_no_verdict_on_the_content(tmp_path, monkeypatch):
-    """Only a refusal of a direct read is repeated through the page cache."""
-
+def test_a_read_error_is_raised_and_not_taken_for_wrong_content(tmp_path, monkeypatch):
     class Failing(io.FileIO):
         readinto = Mock(side_effect=[OSError(errno.EIO, "failed"), 0])
 
@@ -102,7 +103,7 @@ def test_a_read_error_is_no_verdict_on_the_content(tmp_path, monkeypatch):
 
 
 def test_the_mode_of_a_file_that_was_swapped_in_is_not_changed(tmp_path):
-    """It could be a hard link to a private file."""
+    """The file that was swapped in could be a hard link to a private file."""
     for name in ("checked", "private"):
         (tmp_path / name).touch(0o600)
     with pytest.raises(OSError, match="replaced while it was checked"):

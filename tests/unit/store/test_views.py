@@ -12,7 +12,7 @@ from huggingface_hub.errors import LocalEntryNotFoundError
 
 from gpustack_delivery.__main__ import main
 from gpustack_delivery.store import views
-from gpustack_delivery.store.views import HubCacheView, view_damage
+from gpustack_delivery.store.views import HubCacheView, compare_view
 from gpustack_delivery.vocabulary.resources import MODEL_ARTIFACTS
 from gpustack_delivery.vocabulary.sources import HubKind, HubSource
 from spec_tests.waiting import eventually
@@ -21,7 +21,7 @@ from tests.unit.node.harness import COMMIT, FILES, NodeHarness, read_files
 
 
 def mount_source(node: NodeHarness, pod: str = "u1") -> Path:
-    """Return the source directory of a Pod's mount."""
+    """Return the source folder of a Pod's mount."""
     (mount,) = [m for m in node.mounts.table() if m.target == node.target(pod)]
     assert mount.read_only
     return Path(mount.root)
@@ -34,7 +34,6 @@ def mount_view(node: NodeHarness, digest: str, pod: str = "u1") -> Path:
 
 
 def test_the_hubs_client_finds_a_model_by_its_name(node: NodeHarness) -> None:
-    """Offline, by default revision and by commit; a revision that is not there stays unknown."""
     digest = node.add_artifact()
     node.start()
     cache = mount_view(node, digest)
@@ -51,7 +50,8 @@ def test_the_hubs_client_finds_a_model_by_its_name(node: NodeHarness) -> None:
 
 def test_a_view_without_a_hub_has_the_commit_that_its_spec_names() -> None:
     """An artifact that resolved to its expected digest has no commit in its status."""
-    tree, manifest = Path("published", "f" * 64, "tree"), manifest_of(FILES)
+    tree = Path("published", "f" * 64, "tree")
+    manifest = manifest_of(FILES)
     for revision, commit in ((COMMIT, COMMIT), ("main", "f" * 40)):
         member = {"repository": "org/name", "revision": revision}
         source = HubSource.from_wire(HubKind.HUGGING_FACE, member)
@@ -76,7 +76,6 @@ def test_a_view_shares_the_trees_files(node: NodeHarness) -> None:
 def test_a_mounted_view_keeps_its_tree_across_a_restart_and_is_removed_with_it(
     node: NodeHarness,
 ) -> None:
-    """The mount's own root names the digest; when no Pod mounts it, nothing of it is left."""
     digest = node.add_artifact()
     node.start()
     mount_view(node, digest)
@@ -98,7 +97,6 @@ def test_a_mounted_view_keeps_its_tree_across_a_restart_and_is_removed_with_it(
 
 
 def test_a_modified_view_is_rebuilt(node: NodeHarness) -> None:
-    """The Pod that mounts the changed one keeps it."""
     digest = node.add_artifact()
     node.start()
     cache = mount_view(node, digest)
@@ -121,24 +119,26 @@ def test_a_view_whose_ref_has_changed_is_rebuilt(node: NodeHarness, change: str)
     if change == "symlink":
         ref.symlink_to(moved)
     else:
-        ref.write_text("d" * 40 if change == "another commit" else "..")
+        text = "d" * 40 if change == "another commit" else ".."
+        ref.write_text(text)
     if change == "no commit":
-        assert view_damage(cache, manifest_of(FILES)) == "its ref names no commit"
+        assert compare_view(cache, manifest_of(FILES)).reason == "its ref names no commit"
     ref = mount_view(node, digest, "u2") / "models--org--name/refs/main"
-    assert (ref.is_symlink(), ref.read_text()) == (False, COMMIT)
+    assert not ref.is_symlink()
+    assert ref.read_text() == COMMIT
 
 
 def test_an_intact_view_is_never_rebuilt(
     node: NodeHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Neither after a read error, nor for a large model, which is checked as part of the build."""
     digest = node.add_artifact()
     node.start()
     before = mount_view(node, digest).stat().st_ino
     with monkeypatch.context() as patch:
         patch.setattr(views, "compare_folder", Mock(side_effect=OSError(errno.EIO, "failed")))
         code, message = node.publish(digest, "u2", layout="HuggingFaceCache")
-    assert (code, "cannot be read: failed" in message) == ("INTERNAL", True)
+    assert code == "INTERNAL"
+    assert "cannot be read: failed" in message
     monkeypatch.setattr("gpustack_delivery.node.csi.mounting.MANY_FILES", 0)
     assert mount_view(node, digest, "u2").stat().st_ino == before
 
@@ -167,5 +167,6 @@ def test_only_safe_revisions_become_refs(node: NodeHarness, revision: str) -> No
     cache = mount_view(node, digest)
     references = set(read_files(cache / "models--org--name/refs"))
     plain = revision in {"v1.0", "refs/pr/1", "main"}
-    assert references == ({"main", revision} if plain else {"main"})
+    expected = {"main", revision} if plain else {"main"}
+    assert references == expected
     assert not node.cache_holds("out")

@@ -15,6 +15,7 @@ import pytest
 
 from gpustack_delivery.errors import DiskFault
 from gpustack_delivery.host.linux import SystemClock
+from gpustack_delivery.store.checks.judging import INTACT
 from gpustack_delivery.store.incoming.buffers import READER_PIECES, Buffers
 from gpustack_delivery.store.incoming.file import IncomingFile
 from gpustack_delivery.store.incoming.writer import AppendOnlyFile
@@ -29,15 +30,14 @@ def workers(tmp_path: Path) -> Workers:
 
 
 def lend(workers: Workers, count: int, size_bytes: int) -> list[weakref.ref[memoryview]]:
-    """Take buffers all at once and return them; the references live while they are kept."""
+    """Take buffers from the pool and give them back; return weak references to them."""
     buffers = [workers.buffers.take(size_bytes) for _ in range(count)]
     for buffer in buffers:
         workers.buffers.give_back(buffer)
     return [weakref.ref(buffer) for buffer in buffers]
 
 
-def test_ranges_ahead_use_the_same_memory_again_while_downloads_run(workers: Workers) -> None:
-    """New pages cost as much as a copy; the last download gives the memory back."""
+def test_buffers_are_reused_while_downloads_run_and_freed_after_the_last(workers: Workers) -> None:
     with workers.used():
         lent = lend(workers, 64, PIECE_BYTES) + lend(workers, 64, PIECE_BYTES)
         assert all(buffer() is not None for buffer in lent)
@@ -45,18 +45,19 @@ def test_ranges_ahead_use_the_same_memory_again_while_downloads_run(workers: Wor
     assert all(buffer() is None for buffer in lent)
 
 
-def test_buffers_of_all_sizes_together_stay_below_the_most_that_was_lent(workers: Workers) -> None:
-    """The stated memory holds when large and small files take turns."""
+def test_spare_buffers_never_exceed_the_peak_memory_in_use(workers: Workers) -> None:
     with workers.used():
         lent = [one for n in (1, 2, 32, 4, 1) for one in lend(workers, 8 * n, PIECE_BYTES // n)]
-        kept = {id(view): len(view) for buffer in lent if (view := buffer())}
+        views = (buffer() for buffer in lent)
+        kept = {id(view): len(view) for view in views if view}
         assert sum(kept.values()) == 8 * PIECE_BYTES
 
 
 def test_many_small_files_wait_for_a_slow_hash(tmp_path, monkeypatch):
-    """None of them is long enough to fill a queue of its own."""
     folder = Folder(tmp_path, {f"f{n}": noise(2 * PIECE, n) for n in range(20)})
-    go_on, hash_next, buffers = threading.Event(), IncomingFile.hash_next, folder.workers.buffers
+    go_on = threading.Event()
+    hash_next = IncomingFile.hash_next
+    buffers = folder.workers.buffers
     monkeypatch.setattr(IncomingFile, "hash_next", lambda file: go_on.wait(20) and hash_next(file))
     with ThreadPoolExecutor(1) as reader:
         files = reader.submit(folder.complete)
@@ -68,16 +69,18 @@ def test_many_small_files_wait_for_a_slow_hash(tmp_path, monkeypatch):
 
 @pytest.mark.parametrize("readers", [1, 8, 64])
 def test_readers_hold_two_buffers_each_while_the_hash_stands_still(readers):
-    """The chart's memory request relies on this. All readers but one are slow to fill theirs."""
+    """The chart's memory request relies on this limit."""
     buffers = Buffers(Mock(monotonic=lambda: 0.0, wait=Mock(side_effect=BlockingIOError)))
-    held, together = [], threading.Barrier(readers, timeout=60)
+    held = []
+    together = threading.Barrier(readers, timeout=60)
 
     def read(number):
         with buffers.reading():
             held.append(buffers.take(1))
             together.wait()
             with suppress(BlockingIOError):
-                for _ in range(0 if number else 10 * readers):
+                pieces = 0 if number else 10 * readers
+                for _ in range(pieces):
                     buffers.note_queued()
                     held.append(buffers.take(1))
             together.wait()
@@ -88,7 +91,6 @@ def test_readers_hold_two_buffers_each_while_the_hash_stands_still(readers):
 
 
 def test_a_failed_download_leaves_no_memory_queued(tmp_path, monkeypatch):
-    """Other downloads would wait for it."""
     folder = Folder(tmp_path, {"f": noise(3 * PIECE)})
     monkeypatch.setattr(AppendOnlyFile, "append", Mock(side_effect=OSError(errno.EIO, "")))
     with folder.open() as ingest:
@@ -97,9 +99,10 @@ def test_a_failed_download_leaves_no_memory_queued(tmp_path, monkeypatch):
         assert folder.workers.buffers._queued == 0
 
 
-def test_downloads_take_turns_at_a_pool():
-    """One with a thousand tasks does not make another wait for them."""
-    pool, go_on, order = Pool("test", 1, SystemClock()), threading.Event(), []
+def test_a_download_with_many_tasks_does_not_starve_another_in_the_thread_pool():
+    pool = Pool("test", 1, SystemClock())
+    go_on = threading.Event()
+    order = []
     pool.submit(go_on.wait)
     for owner in "aaaab":
         pool.submit(partial(order.append, owner), owner)
@@ -110,15 +113,19 @@ def test_downloads_take_turns_at_a_pool():
 
 
 def test_hashing_whole_files_again_holds_up_no_other_download(tmp_path, monkeypatch):
-    """That takes minutes for each, and there may be more of them than hashing threads."""
     slow = Folder(tmp_path / "slow", {f"f{n}": b"x" for n in range(HASHERS + 1)})
-    other, go_on, begun = Folder(tmp_path / "other", {"f": noise(3 * PIECE)}), threading.Event(), []
+    other = Folder(tmp_path / "other", {"f": noise(3 * PIECE)})
+    go_on = threading.Event()
+    begun = []
     other.workers = slow.workers
     slow.complete()
-    monkeypatch.setattr(
-        "gpustack_delivery.store.ingest.compare",
-        lambda *_, **__: begun.append(1) or not go_on.wait(20),
-    )
+
+    def slow_compare(*_, **__):
+        begun.append(1)
+        assert go_on.wait(20)
+        return INTACT
+
+    monkeypatch.setattr("gpustack_delivery.store.ingest.compare", slow_compare)
     with ThreadPoolExecutor(1) as attempt:
         offsets = attempt.submit(slow.offsets)
         eventually(lambda: len(begun) == HASHERS)

@@ -79,8 +79,7 @@ def fields(message: Any) -> set[str]:
     return set(message.DESCRIPTOR.fields_by_name)
 
 
-def test_every_field_has_its_row() -> None:
-    """The tables and the protocol name the same fields."""
+def test_every_field_of_the_protocol_has_test_cases() -> None:
     assert fields(csi_pb2.NodePublishVolumeRequest) == set(PUBLISH)
     assert fields(csi_pb2.NodeUnpublishVolumeRequest) == set(UNPUBLISH)
 
@@ -100,8 +99,10 @@ def digest(node: NodeHarness) -> str:
 
 
 def expand(node: NodeHarness, value: object) -> object:
-    """Replace the placeholders for the node's directories in a string."""
-    return value.format(kubelet=node.kubelet, root=node.root) if isinstance(value, str) else value
+    """Replace the placeholders for the node's folders in a string."""
+    if isinstance(value, str):
+        return value.format(kubelet=node.kubelet, root=node.root)
+    return value
 
 
 def check_response(
@@ -120,8 +121,9 @@ def check_response(
 
 
 @pytest.mark.parametrize("field", [name for name in PUBLISH if PUBLISH[name][0]])
-def test_publish_with_a_wrong_field(node: NodeHarness, digest: str, field: str) -> None:
-    """Each value gets the expected code, and the next valid call succeeds."""
+def test_a_wrong_field_in_a_mount_call_gets_its_code_and_breaks_no_later_call(
+    node: NodeHarness, digest: str, field: str
+) -> None:
     before = sorted(node.root.rglob("*"))
     values, codes = PUBLISH[field]
     for value in values:
@@ -136,8 +138,9 @@ def test_publish_with_a_wrong_field(node: NodeHarness, digest: str, field: str) 
 
 
 @pytest.mark.parametrize("name", ["loop", "file"])
-def test_publish_where_the_filesystem_refuses(node: NodeHarness, digest: str, name: str) -> None:
-    """A loop of links or a file among the directories is reported with its strerror."""
+def test_a_target_below_a_symlink_loop_or_a_file_fails_with_the_system_error(
+    node: NodeHarness, digest: str, name: str
+) -> None:
     response = node.publish(digest, "new", target_path=str(node.pods / name / "mount"))
     check_response(node, response, {"INTERNAL"}, name)
     assert response[1].startswith("the target directory cannot be made: ")
@@ -146,8 +149,9 @@ def test_publish_where_the_filesystem_refuses(node: NodeHarness, digest: str, na
 
 
 @pytest.mark.parametrize("key", KEYS)
-def test_publish_with_a_wrong_attribute(node: NodeHarness, digest: str, key: str) -> None:
-    """Missing, empty, huge or hostile: refused by the rule that it breaks."""
+def test_a_missing_empty_huge_or_hostile_attribute_is_refused(
+    node: NodeHarness, digest: str, key: str
+) -> None:
     good = {
         "artifact": "qwen",
         "artifactUID": "uid-team-a-qwen",
@@ -209,13 +213,17 @@ def test_the_registrar_accepts_any_error_text(node: NodeHarness, digest: str) ->
     registrar.start()
     with grpc.insecure_channel(f"unix:{registry}/model.csi.gpustack.ai-reg.sock") as channel:
         notify = method(channel, f"{REGISTRATION}NotifyRegistrationStatus")
-        for text in TEXTS:
+        for text in (*TEXTS, ""):
             notify(plugins_pb2.RegistrationStatus(error=text), timeout=20)
-            assert registrar.refused == text
+            assert registrar.refused
+            assert registrar.refusal == text
         notify(plugins_pb2.RegistrationStatus(plugin_registered=True, error=ODD), timeout=20)
-        assert registrar.refused == ""
+        assert not registrar.refused
+        assert registrar.refusal == ""
         info = method(channel, f"{REGISTRATION}GetInfo")(plugins_pb2.Empty(), timeout=20)
-        assert (info.type, info.name) == ("CSIPlugin", "model.csi.gpustack.ai")
-        assert (info.endpoint, list(info.supported_versions)) == (str(node.socket), ["1.0.0"])
+        assert info.type == "CSIPlugin"
+        assert info.name == "model.csi.gpustack.ai"
+        assert info.endpoint == str(node.socket)
+        assert list(info.supported_versions) == ["1.0.0"]
     registrar.stop()
     assert list(registry.iterdir()) == []

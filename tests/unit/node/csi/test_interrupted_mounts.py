@@ -1,4 +1,4 @@
-"""A mount call that loses its caller, its tree or its thread halfway mounts nothing."""
+"""A mount call that is cancelled, loses its tree or lacks a thread mounts nothing."""
 
 from __future__ import annotations
 
@@ -34,17 +34,19 @@ def test_a_cancelled_call_mounts_nothing(node, digest, monkeypatch, cancelled):
 
 
 def test_a_target_that_is_a_symlink_is_refused(node, digest):
-    """The kernel would follow it, and mount the tree outside the kubelet directory."""
+    """The kernel would follow the symlink, and mount the tree outside kubelet's folder."""
     (node.root / "outside").mkdir()
     node.target("u2").symlink_to(node.root / "outside")
     code, message = node.publish(digest, "u2")
-    assert (code, "itself a symlink" in message) == ("PERMISSION_DENIED", True)
+    assert code == "PERMISSION_DENIED"
+    assert "itself a symlink" in message
     assert_not_mounted(node)
 
 
 def test_a_tree_that_is_discarded_after_its_check_gets_no_view(node, digest, monkeypatch):
     """The call can be repeated, and then downloads the tree again."""
-    trees, view = node.plugin._cache.trees, Mounter._view
+    trees = node.plugin._cache.trees
+    view = Mounter._view
 
     def discard_first(*arguments):
         trees.discard_damaged(trees.marker(digest), "wrong")
@@ -53,7 +55,8 @@ def test_a_tree_that_is_discarded_after_its_check_gets_no_view(node, digest, mon
     with monkeypatch.context() as patch:
         patch.setattr(Mounter, "_view", discard_first)
         code, message = node.publish(digest, "u2", layout="HuggingFaceCache")
-    assert (code, "was damaged" in message) == ("UNAVAILABLE", True)
+    assert code == "UNAVAILABLE"
+    assert "was damaged" in message
     assert_not_mounted(node)
     node.mount(digest, "u2", layout="HuggingFaceCache")
 
@@ -62,13 +65,14 @@ def test_a_published_tree_that_never_passes_its_check_ends_the_call(node, digest
     """The call does not loop, and kubelet repeats it."""
     monkeypatch.setattr(node.plugin._cache.trees.checker, "check", Mock(return_value=False))
     code, message = node.publish(digest, "u2")
-    assert (code, "was damaged" in message) == ("UNAVAILABLE", True)
+    assert code == "UNAVAILABLE"
+    assert "was damaged" in message
     assert_not_mounted(node)
 
 
 def test_a_call_without_a_spare_thread_answers_with_the_progress(node, monkeypatch, caplog):
-    """The download goes on, so this is no failure."""
-    digest, node.call_seconds = node.start_blocked_download(), 120
+    digest = node.start_blocked_download()
+    node.call_seconds = 120
     monkeypatch.setattr(CallThreads, "extra_thread", Mock(side_effect=HostFault("no thread")))
     assert node.publish(digest)[0] == "ABORTED"
     assert "answered without waiting: no thread" in caplog.text

@@ -68,7 +68,8 @@ def test_another_users_unfinished_pull_is_not_written_to(model, monkeypatch):
     monkeypatch.setattr(os, "access", lambda path, _: path != work_folder(model))
     seen = []
     pull(model, meanwhile=lambda: seen.append(list(work_folder(model).iterdir())))
-    assert (seen, read_files(model.path)) == ([[]], FILES)
+    assert seen == [[]]
+    assert read_files(model.path) == FILES
 
 
 def test_a_filesystem_that_tells_no_usage_is_written(model):
@@ -83,7 +84,8 @@ def test_a_right_file_that_appears_during_the_download_is_accepted(model):
 
 
 def test_another_pull_may_write_the_same_listing_first(model, monkeypatch):
-    write, listing = plain_folders._write, encode_listing(model.manifest)
+    write = plain_folders._write
+    listing = encode_listing(model.manifest)
 
     def write_second(path, *arguments, **options):
         path.write_bytes(listing)

@@ -12,9 +12,9 @@ from gpustack_delivery.__main__ import main
 from gpustack_delivery.cli import import_
 from gpustack_delivery.host.linux import KernelDisk
 from gpustack_delivery.ports import FilesystemUsage
-from gpustack_delivery.store import trees
+from gpustack_delivery.store import trash
 from gpustack_delivery.store.checks import comparing
-from gpustack_delivery.store.files import subdirectories
+from gpustack_delivery.store.files import subfolders
 from gpustack_delivery.store.layout import hex_of
 from spec_tests.waiting import eventually
 from tests.unit.node.fake_hub import manifest_of
@@ -66,14 +66,16 @@ def test_every_kind_of_damage_is_repaired(node, tmp_path, change, plugin):
         node.stop()
     CHANGES[change](node.tree(digest) / "d/large")
     assert run(node, "import", tmp_path) == 0
-    assert not [*node.cache.glob("imported/*"), *subdirectories(node.cache / "trash")]
+    assert not [*node.cache.glob("imported/*"), *subfolders(node.cache / "trash")]
     if plugin == "is down":
         node.start()
     assert_starts_at_once(node, digest)
 
 
 @pytest.mark.parametrize("found_by", ["import", "a mount"])
-def test_only_a_repair_is_called_one(node, tmp_path, capsys, found_by):
+def test_only_an_import_over_a_damaged_copy_is_reported_as_a_repair(
+    node, tmp_path, capsys, found_by
+):
     digest = imported(node, tmp_path)
     DAMAGES["size"](node.tree(digest) / "d/large")
     if found_by == "a mount":
@@ -88,7 +90,8 @@ def test_an_intact_model_is_left_alone(node, tmp_path):
     node.mount(digest)
     before = node.tree(digest).stat()
     assert run(node, "import", tmp_path) == 0
-    assert (node.tree(digest).stat().st_ino, node.metric(DAMAGED)) == (before.st_ino, 0)
+    assert node.tree(digest).stat().st_ino == before.st_ino
+    assert node.metric(DAMAGED) == 0
 
 
 @pytest.mark.parametrize("first", [[], ["verify"], ["verify", "--repair"]], ids=" ".join)
@@ -98,12 +101,15 @@ def test_a_model_that_fills_the_disk_is_repaired(node, tmp_path, monkeypatch, ca
         sizes = {path.stat().st_ino: path.stat().st_size for path in node.cache.rglob("*")}
         return FilesystemUsage(720_000, sum(sizes.values()))
 
-    files = FILES | ({"m.onnx": b"1"} if case == "no hard links" else {})
+    files = dict(FILES)
+    if case == "no hard links":
+        files["m.onnx"] = b"1"
     digest = imported(node, tmp_path, files)
     if case == "mounted":
         node.mount(digest)
         node.stop()  # the command sees no mounts, so the plugin's records must protect the Pod
-    DAMAGES["silent rot"](node.tree(digest) / ("other" if case == "a large file" else "d/small"))
+    damaged = "other" if case == "a large file" else "d/small"
+    DAMAGES["silent rot"](node.tree(digest) / damaged)
     if first:
         assert run(node, *first) == ("--repair" not in first)
     monkeypatch.setattr(KernelDisk, "usage", usage)
@@ -113,9 +119,10 @@ def test_a_model_that_fills_the_disk_is_repaired(node, tmp_path, monkeypatch, ca
 
 
 def test_a_damaged_revision_that_a_pod_mounts_shares_its_intact_files(node, tmp_path, monkeypatch):
-    """It may be the only copy of them, because a full disk loses its unmounted damaged trees."""
-    mounted, files = imported(node, tmp_path / "first"), FILES | {"d/small": b"revised"}
-    digest, export = manifest_of(files).digest, write_export(tmp_path / "second", files)
+    mounted = imported(node, tmp_path / "first")
+    files = FILES | {"d/small": b"revised"}
+    digest = manifest_of(files).digest
+    export = write_export(tmp_path / "second", files)
     assert run(node, "import", export) == 0
     node.mount(mounted)
     for each in (mounted, digest):
@@ -146,7 +153,8 @@ def test_a_model_that_is_removed_before_the_import_ends_fails_it(node, tmp_path,
 
 
 def test_an_unreadable_copy_stays_until_its_replacement_is_complete(node, tmp_path, monkeypatch):
-    digest, read = imported(node, tmp_path), comparing._read
+    digest = imported(node, tmp_path)
+    read = comparing._read
     bad = (node.tree(digest) / "other").stat()
 
     def failing(file, buffer):
@@ -166,8 +174,9 @@ def test_a_copy_that_cannot_be_discarded_fails_the_command(node, tmp_path, monke
     digest = imported(node, tmp_path)
     DAMAGES["content"](node.tree(digest) / "other")
     with monkeypatch.context() as patch:
-        patch.setattr(trees, "move_to_trash", Mock(side_effect=OSError(errno.ENOSPC, "full")))
-        assert (run(node, "import", tmp_path), run(node, "verify", "--repair")) == (1, 1)
+        patch.setattr(trash, "move_to_trash", Mock(side_effect=OSError(errno.ENOSPC, "full")))
+        assert run(node, "import", tmp_path) == 1
+        assert run(node, "verify", "--repair") == 1
     assert "not imported, a tree cannot be moved to the trash: full" in capsys.readouterr().out
     assert run(node, "import", tmp_path) == 0
     assert_starts_at_once(node, digest)
@@ -184,8 +193,9 @@ def test_a_damaged_copy_is_removed_by_its_short_digest(node, tmp_path, capsys):
 
 @pytest.mark.parametrize("damage", ["", "silent rot", "missing file", "marker"])
 @pytest.mark.parametrize("first", ["the plugin", "import"])
-def test_an_import_that_an_earlier_release_left_waiting(node, tmp_path, first, damage):
-    """It is adopted if it is intact. A damaged one is never mounted, and blocks no new import."""
+def test_an_import_that_an_earlier_release_left_is_published_only_if_intact(
+    node, tmp_path, first, damage
+):
     digest = imported(node, tmp_path)
     node.stop()
     waiting = node.tree(digest).parent.rename(node.cache / "imported" / hex_of(digest))
