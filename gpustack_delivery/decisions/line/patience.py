@@ -28,7 +28,7 @@ from itertools import pairwise
 from math import inf
 from typing import Final
 
-from gpustack_delivery.decisions.line.slow_sources import CRAWL_BYTES_PER_SECOND, FASTER
+from gpustack_delivery.decisions.line.slow_sources import CRAWL_BYTES_PER_SECOND, FASTER, is_slow
 
 TICK_SECONDS: Final = 1.0
 WINDOW_SECONDS: Final = 3.0
@@ -242,14 +242,20 @@ def _cause(patience: Patience) -> Cause | None:
         return Cause.CROWDED if _is_crowded(patience) else None
     if not seen.has_source:
         return Cause.NO_SOURCE
-    # On a slow network, a short pause or a second reader is enough to fall below the least speed.
-    # The source is to blame only if it also passes on much less than it receives.
-    passes_enough = 0 < patience.source_speed < FASTER * speed
-    if not (keeps_up or passes_enough):
+    if not (keeps_up or _is_a_dip(patience, speed)):
         return Cause.SOURCE
     if speed == 0 and seen.source_stalled is None:
         return Cause.SOURCE
     return _slow_line_cause(patience, speed)
+
+
+def _is_a_dip(patience: Patience, speed: float) -> bool:
+    """Return whether a source that is itself near the least speed passes on a third or more.
+
+    On so slow a network, a short pause or a second reader would otherwise look like a fault.
+    """
+    usual_speed = max(patience.source_speed, CRAWL_BYTES_PER_SECOND)
+    return patience.source_speed > 0 and not is_slow(speed, usual_speed)
 
 
 def _slow_line_cause(patience: Patience, speed: float) -> Cause | None:
