@@ -33,7 +33,8 @@ from gpustack_delivery.version import build_version
 from tests.clients import BESIDE
 from tests.cluster import registry
 from tests.cluster.config import CONTROL_PLANE, Config
-from tests.gate.inputs import clean_commit
+from tests.gate.inputs import Snapshot, clean_commit
+from tests.gate.parts import BY_NAME
 from tests.performance import buckets, gil
 from tests.performance.bench import sha256_bytes_per_second
 from tests.performance.contenders import CONTENDERS
@@ -41,7 +42,15 @@ from tools import chart, figures
 
 _ROUNDS: Final = 3
 _ON_A_CLUSTER: Final = figures.TABLES["pods"]
-_FOR_A_RELEASE: Final = ("far ", "network faults")
+_FOR_A_RELEASE: Final = (
+    "far ",
+    "network faults",
+    "fleet",
+    "shared hub",
+    "uneven",
+    "cloud fleets",
+    "large nodes, GIL",
+)
 """The beginnings of the names of the measurements whose limits a release has to meet."""
 _UNPUBLISHED: Final = figures.DOCS.parent / "build" / time.strftime("figures-%Y%m%d-%H%M%S.json")
 _PROGRAMS: Final = frozenset(
@@ -60,14 +69,14 @@ _PATH: Final = os.pathsep.join([str(BESIDE), *os.get_exec_path()])
 
 def main(file: Path | None = None) -> int:
     """Measure and publish; return 1 if the run cannot be published, or misses a needed limit."""
-    commit = clean_commit()
-    if os.geteuid() or not commit:
+    if os.geteuid() or not clean_commit():
         sys.exit("run this as root, in a checkout without changes: the figures name their commit")
     if Config.from_environment().pid("api-server", CONTROL_PLANE):
         sys.exit("this starts and removes a cluster of its own: run `make cluster-down` first")
     missing = sorted(name for name in _PROGRAMS if not shutil.which(name, path=_PATH))
     if missing:
         sys.exit(f"the figures need programs that are not on PATH: install {', '.join(missing)}")
+    inputs = Snapshot().hash_of(BY_NAME["figures"])
     run: dict[str, Any] = {"version": build_version(), "machine": _machine()}
     try:
         if _python("tests.cluster", "up").returncode:
@@ -78,7 +87,8 @@ def main(file: Path | None = None) -> int:
     names = [name for table in figures.TABLES.values() for name in table]
     _measure(run, [name for name in names if name not in _ON_A_CLUSTER])
     run["scale"] = _json("tests.performance.scale")
-    return publish(run, changed=clean_commit() != commit, file=file)
+    changed = Snapshot().hash_of(BY_NAME["figures"]) != inputs
+    return publish(run, changed=changed, file=file)
 
 
 def publish(run: dict[str, Any], *, changed: bool, file: Path | None = None) -> int:
