@@ -1,7 +1,7 @@
 """Shares a manual clock between processes over a unix socket.
 
 `ClockService` serves it and `RemoteClock` follows it. The server advances to the earliest deadline
-of any process once all of them are idle. Either side may call `advance`. docs/conformance.md
+of any process once all of them are idle. Either side may call `advance`. docs/go-clock.md
 describes the protocol.
 """
 

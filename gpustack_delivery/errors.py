@@ -164,6 +164,9 @@ class HubFault(Fault):
     path: str = ""
     """The file at which the requests for several files failed."""
 
+    root_error: str = ""
+    """After a network failure, the innermost exception's class name and any errno codes."""
+
     public: str = ""
     """The text for a node's status, which every tenant may read; the message may name files."""
 

@@ -31,7 +31,8 @@ class Parser(argparse.ArgumentParser):
 
     def read(self, arguments: list[str]) -> argparse.Namespace:
         """Parse the arguments; unlike `parse_args`, allow flags between positional values."""
-        has_list = any(action.nargs == "*" for action in self._get_positional_actions())
+        actions = getattr(self, "_actions", ())  # argparse has no public list of them
+        has_list = any(action.nargs == "*" and not action.option_strings for action in actions)
         flags = {argument for argument in arguments if argument.startswith("-")}
         if has_list and flags and "--" not in flags:
             return self.parse_intermixed_args(arguments)

@@ -61,11 +61,11 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     )
     for option, shown, text in (
         ("--manifest", "FILE", "TOML: what is under test, and how --target processes starts it"),
-        ("--expected-failures", "FILE", "TOML: rule = reason; strict, see docs/conformance.md"),
+        ("--expected-failures", "FILE", "TOML: rule = reason; see docs/conformance-reports.md"),
         (
             "--idle-rights",
             "FILE",
-            "TOML: granted right that no test uses = reason; strict, see docs/conformance.md",
+            "TOML: granted right that no test uses = reason; strict, see docs/specification.md",
         ),
         ("--spec-report", "DIR", "write the report here, even of a part of the suite"),
     ):

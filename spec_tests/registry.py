@@ -18,7 +18,7 @@ from typing import Any, Final
 import yaml
 
 BOUNDARIES: Final = frozenset({"api", "csi", "disk", "hub", "http", "log", "render"})
-"""Where a rule can be observed from outside; docs/conformance.md says how each is watched."""
+"""Where a rule can be observed from outside; see docs/conformance-reports.md."""
 
 _ID: Final = re.compile(r"[A-Z]{2}-[A-Z]{2,3}-\d{2}")
 _DOC: Final = re.compile(r"[a-z-]+#[a-z-]+")

@@ -1,6 +1,6 @@
 """The plugin's clock: the system's, or the one that the suite serves on a socket.
 
-docs/conformance.md states the protocol. One thread alone waits.
+docs/go-clock.md states the protocol. One thread alone waits.
 """
 
 from __future__ import annotations

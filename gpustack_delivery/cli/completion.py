@@ -40,7 +40,7 @@ def run(args: argparse.Namespace) -> int:
         parser = commands.add_parser(
             name, help=summary, description=summary, parents=parents, add_help=False
         )
-        for action in parser._actions:
+        for action in getattr(parser, "_actions", ()):  # argparse has no public list of them
             if action.nargs != 0 and not action.choices and _takes_path(action):
                 action.complete = shtab.FILE  # type: ignore[attr-defined]  # shtab's convention
     script = shtab.complete(whole, args.shell)

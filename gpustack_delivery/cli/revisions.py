@@ -294,8 +294,8 @@ def _describe_failure(fault: HubFault, endpoint: str, repository: str) -> str:
     if fault.host not in server:  # a redirect has led to another host
         server = fault.host
     message = f"{server} {repository}: {fault}"
-    if fault.detail:
-        message += f" ({fault.detail.rpartition('>')[2]})"
+    if fault.root_error:
+        message += f" ({fault.root_error})"
     return message
 
 

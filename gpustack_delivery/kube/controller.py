@@ -15,6 +15,7 @@ from __future__ import annotations
 import heapq
 import logging
 import random
+import re
 import threading
 from collections.abc import Callable, Iterable
 from contextlib import suppress
@@ -33,6 +34,18 @@ Reconcile: TypeAlias = Callable[[Key], float | None]
 """Reconciles one object; returns the seconds until it is requeued, or None."""
 
 _log = logging.getLogger(__name__)
+_FAILURE_LINE: Final = re.compile(
+    rf"^(\S+) .* {re.escape(__name__)} (\S+) /?(\S*) failed: (.*)$", re.MULTILINE
+)
+
+
+def read_failures(log: str) -> list[tuple[str, str, str, str]]:
+    """Return the time, controller, key and error of each failure in a Pod's log, oldest first.
+
+    Each line must begin with kubelet's timestamp. No field names a failing object, so `doctor`
+    relies on these lines, and `Controller` must keep the wording that released workers use.
+    """
+    return sorted(_FAILURE_LINE.findall(log))
 
 
 class Observer(Protocol):

@@ -20,11 +20,11 @@ from typing import Final
 
 from gpustack_delivery.decisions.authorization import MountGrant
 from gpustack_delivery.decisions.node.access import audience_of
+from gpustack_delivery.download.retries import pause_message
 from gpustack_delivery.download.reuse import reuse_files
 from gpustack_delivery.download.sampling import Sampler
 from gpustack_delivery.download.scheduler import Scheduler
 from gpustack_delivery.download.source import Source
-from gpustack_delivery.download.transfer import pause_message
 from gpustack_delivery.errors import (
     AttemptFault,
     ConfigurationFault,

@@ -1,6 +1,6 @@
 # Where the configuration comes from, and what an operator may count on.
 # A rule's id never changes. `doc` is the page and section that state it, `seen` the boundaries at which it can be
-# observed from outside (see docs/conformance.md), `clock: true` says that it depends on the passing of time.
+# observed from outside (see docs/conformance-reports.md), `clock: true` says that it depends on the passing of time.
 
 - id: NS-GC-10
   doc: operations#the-capacity-rule

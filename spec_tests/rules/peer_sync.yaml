@@ -1,6 +1,6 @@
 # Node-to-node sync: what a peer serves, to whom, and how a cold node pulls.
 # A rule's id never changes. `doc` is the page and section that state it, `seen` the boundaries at which it can be
-# observed from outside (see docs/conformance.md), `clock: true` says that it depends on the passing of time.
+# observed from outside (see docs/conformance-reports.md), `clock: true` says that it depends on the passing of time.
 
 - id: PS-SRV-01
   doc: peer-sync#what-a-peer-serves

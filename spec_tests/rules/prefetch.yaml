@@ -1,6 +1,6 @@
 # Cache policy of a pool, a namespace's grant, and warming by intent.
 # A rule's id never changes. `doc` is the page and section that state it, `seen` the boundaries at which it can be
-# observed from outside (see docs/conformance.md), `clock: true` says that it depends on the passing of time.
+# observed from outside (see docs/conformance-reports.md), `clock: true` says that it depends on the passing of time.
 
 - id: MP-RES-01
   doc: prefetch#cache-resources

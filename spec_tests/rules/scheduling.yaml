@@ -1,6 +1,6 @@
 # Where Pods that mount node-delivered models would rather run.
 # A rule's id never changes. `doc` is the page and section that state it, `seen` the boundaries at which it can be
-# observed from outside (see docs/conformance.md), `clock: true` says that it depends on the passing of time.
+# observed from outside (see docs/conformance-reports.md), `clock: true` says that it depends on the passing of time.
 
 - id: SC-PRF-01
   doc: scheduling#placement-of-node-delivered-models

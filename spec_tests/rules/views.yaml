@@ -1,6 +1,6 @@
 # The public API: resources, tables and the progress subresource.
 # A rule's id never changes. `doc` is the page and section that state it, `seen` the boundaries at which it can be
-# observed from outside (see docs/conformance.md), `clock: true` says that it depends on the passing of time.
+# observed from outside (see docs/conformance-reports.md), `clock: true` says that it depends on the passing of time.
 
 - id: VW-PRG-01
   doc: views#the-progress-subresource

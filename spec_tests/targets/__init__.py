@@ -1,7 +1,7 @@
 """The targets that the suite runs against, and the protocols of an in-process implementation.
 
 A test asks for a condition, such as a full disk or a killed plugin, and each target creates it in
-its own way. docs/conformance.md describes the targets.
+its own way. docs/specification.md describes the targets.
 """
 
 from __future__ import annotations

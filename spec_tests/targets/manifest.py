@@ -1,6 +1,6 @@
 """The manifest of an implementation: a TOML file that says how its programs are started.
 
-docs/conformance.md describes the format. Unknown keys and placeholders are errors.
+docs/conformance-manifest.md describes the format. Unknown keys and placeholders are errors.
 """
 
 from __future__ import annotations

@@ -117,7 +117,7 @@ def test_doctor_does_not_install_the_chart_without_its_values(tmp_path):
     """The values may hold the signature policy, or restrict the worker's permissions."""
     installation = Installation(EmulatedKube())
     installation.objects = []
-    (script,) = installation.homelessness.commands
+    (script,) = installation.namespace_problem.commands
     assert rehearse(script, tmp_path) == rehearse(f": > values.yaml\n{script}", tmp_path) == ""
     assert "helm upgrade" in rehearse(f"echo 'worker: {{}}' > values.yaml\n{script}", tmp_path)
 

@@ -5,7 +5,6 @@ It reads the worker's log, because the metrics count failures but do not name th
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
 from typing import Final
 
@@ -20,9 +19,6 @@ from gpustack_delivery.terminal import one_line
 from gpustack_delivery.vocabulary.resources import PODS, Json
 from gpustack_delivery.vocabulary.wire import parse_time
 
-_FAILURE: Final = re.compile(
-    rf"^(\S+) .* {re.escape(controller.__name__)} (\S+) /?(\S*) failed: (.*)$", re.MULTILINE
-)
 _RECENT: Final = "container=main&timestamps=true&sinceSeconds=900&tailLines=5000"
 _PERSISTENT_SECONDS: Final = 30.0
 _TIMEOUT_SECONDS: Final = 15.0
@@ -49,7 +45,7 @@ def check_controllers(kube: Kube, worker: Json, now: float) -> Iterator[Problem 
             raise Notice(message, "look for `failed` in it", show_log) from None
     times: dict[tuple[str, str], list[float]] = {}
     errors = {}
-    for time, name, key, error in sorted(_FAILURE.findall(log)):
+    for time, name, key, error in controller.read_failures(log):
         times.setdefault((name, key), []).append(parse_time(time))
         errors[name, key] = error
     failing: dict[str, list[str]] = {}

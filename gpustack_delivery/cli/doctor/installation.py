@@ -132,7 +132,7 @@ class Installation:
         return kind(message, remedy, *first)
 
     @cached_property
-    def homelessness(self) -> Problem | None:
+    def namespace_problem(self) -> Problem | None:
         """Return the problem if the chart is not installed, or its namespace is gone or going."""
         release, name = self.home or ("gpustack-delivery", "gpustack-system")
         install = command(
@@ -168,8 +168,8 @@ class Installation:
 
 def check_namespace(installation: Installation) -> str:
     """Check that the release's namespace exists and is not being deleted."""
-    if installation.homelessness:
-        raise installation.homelessness
+    if installation.namespace_problem:
+        raise installation.namespace_problem
     release, namespace = installation.home or ("", "")
     return f"{namespace}, with the release {release}"
 

@@ -1,6 +1,7 @@
 """Parses the messages of kubelet's FailedMount Events.
 
-These Events have no structured cause, so their text has to be searched. Only this module does so.
+These Events have no structured cause, so their text has to be searched. Only this module reads
+kubelet's wording. Our own refusals are recognized by the modules that write them.
 """
 
 from __future__ import annotations
@@ -8,7 +9,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Self
 
-from gpustack_delivery.decisions.node.access import REFUSAL_REMEDY
+from gpustack_delivery.decisions.authorization import is_about_artifact
+from gpustack_delivery.decisions.node.access import is_access_refusal
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,12 +28,12 @@ class MountEvent:
     def of(cls, message: str) -> Self:
         """Read a message; `volume` is "" if it names none."""
         why = message.rpartition("desc = ")[2].rpartition('" : ')[2]
-        about_artifact = why.startswith(("the ModelArtifact", "a ModelArtifact"))
+        about_artifact = is_about_artifact(why)
         return cls(
             volume=message.partition('volume "')[2].partition('"')[0],
             why=why,
             is_progress="code = Aborted" in message,
             lacks_secret="rpc error" not in message and "secret" in message.lower(),
-            lacks_access=REFUSAL_REMEDY in message,
+            lacks_access=is_access_refusal(message),
             refuses_artifact="code = PermissionDenied" in message and about_artifact,
         )

@@ -12,7 +12,7 @@ import re
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from gpustack_delivery.errors import ResolutionReason
+from gpustack_delivery.errors import Refused, ResolutionReason
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.vocabulary.artifact import ArtifactStatus
 from gpustack_delivery.vocabulary.resources import GROUP
@@ -41,20 +41,23 @@ _CLOUD_LOGINS: Final = {
 }
 
 
-def purpose_problem(
+def check_purpose(
     secret: Mapping[str, Any], source: HubSource, token: Token, server_url: Callable[[], str]
-) -> str:
-    """Return why a Secret must not be sent to a source, and what to do; "" if it may be.
+) -> None:
+    """Check that a Secret may be sent to a source.
 
     Args:
         secret: the Secret as the API server holds it.
         source: the artifact's source.
         token: the credential that the source would read from it.
         server_url: returns the URL of a bucket's endpoint or a registry; called only if needed.
+
+    Raises:
+        Refused: it must not be sent; the message says why, and what to do.
     """
     metadata = secret["metadata"]
     if secret.get("type") in _CLUSTER_TOKENS:
-        return (
+        raise Refused(
             f"the Secret {metadata['name']} is a login to this cluster, which is never sent to a "
             "source; create an artifact that names a Secret with the source's own credential"
         )
@@ -71,8 +74,8 @@ def purpose_problem(
     else:
         allowed = _shows_its_server(secret, source, token, server_url)
     if allowed:
-        return ""
-    return (
+        return
+    raise Refused(
         f"the Secret {metadata['name']} was not sent, because nothing shows that it is meant for "
         f"{server}; if it is, add {server} to the Secret's annotation {SEND_TO}"
     )
@@ -81,7 +84,7 @@ def purpose_problem(
 def was_already_sent(secret: Mapping[str, Any], status: ArtifactStatus) -> bool:
     """Return whether the source already received this unchanged Secret when the artifact resolved.
 
-    Release 0.2.0 sent any Secret without `purpose_problem`. Sending the same value again reveals
+    Release 0.2.0 sent any Secret without `check_purpose`. Sending the same value again reveals
     nothing new, so artifacts from that release keep working after an upgrade.
 
     The only evidence that the Secret is unchanged is the times in its `managedFields`, which do not

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 import pytest
 
 from gpustack_delivery.errors import Conflict, DeliveryError, NotFound, Unreachable
-from gpustack_delivery.kube.controller import Controller, Reconcile
+from gpustack_delivery.kube.controller import Controller, Reconcile, read_failures
 from gpustack_delivery.kube.informer import Key
 from spec_tests.waiting import eventually
 from tests.unit.fakes import ManualClock, SteppedClock
@@ -211,3 +211,17 @@ def test_stop_waits_for_running_reconciles() -> None:
 
 def test_stop_is_safe_before_start() -> None:
     Controller("test", lambda _key: None, ManualClock(), RecordingObserver()).stop()
+
+
+@pytest.mark.parametrize("error", [Unreachable("no response"), RuntimeError("a defect")])
+def test_a_logged_failure_is_read_back(error: Exception, caplog: pytest.LogCaptureFixture) -> None:
+    def reconcile(_key: Key) -> None:
+        raise error
+
+    with running(reconcile, ManualClock()) as controller:
+        controller.enqueue(A)
+        eventually(lambda: bool(caplog.records))
+    record = caplog.records[0]
+    line = f"2027-01-02T03:04:05Z {record.levelname} {record.name} {record.getMessage()}"
+    (failure,) = read_failures(line)
+    assert failure[:3] == ("2027-01-02T03:04:05Z", "test", "ns/a")

@@ -28,7 +28,7 @@ from tests.unit.net.test_body_reader import connect
 from tests.unit.origin import Origin, tls_context_and_ca
 
 OF_URLLIB3 = {"_new_conn", "_dns_host", "_fp"}
-OF_CPYTHON = {"_ssl", "_SSLSocket", "_sslobj", "_hashlib", "_actions", "_get_positional_actions"}
+OF_CPYTHON = {"_ssl", "_SSLSocket", "_sslobj", "_hashlib", "_actions"}
 DOCUMENTED = {"_replace", "_asdict", "_fields", "_exit"}
 
 with_shared_openssl = pytest.mark.skipif(

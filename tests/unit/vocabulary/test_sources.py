@@ -9,8 +9,10 @@ import pytest
 
 from gpustack_delivery.decisions.admission import default_revision, validate_artifact
 from gpustack_delivery.decisions.settings import hub_parser
-from gpustack_delivery.redaction import redact
+from gpustack_delivery.errors import Refused
+from gpustack_delivery.redaction import Token, redact
 from gpustack_delivery.vocabulary.sources import HubKind, HubSource
+from gpustack_delivery.vocabulary.sources.purposes import SEND_TO, check_purpose
 
 DIGEST = "sha256:" + "0" * 64
 BUCKET = {"endpoint": "lake", "bucket": "models"}
@@ -130,3 +132,13 @@ def test_a_token_is_stripped_of_a_pasted_prefix(text: str) -> None:
     token = HubSource(HubKind.HUGGING_FACE, "a/b").credential({"token": text})
     assert token is not None
     assert token.reveal() == "hf_a"
+
+
+@pytest.mark.parametrize("send_to", ["", "modelScope"])
+def test_a_secret_whose_annotation_does_not_name_the_hub_is_refused(send_to: str) -> None:
+    """An empty annotation names no server, whereas a missing one leaves the default rules."""
+    source = HubSource(HubKind.HUGGING_FACE, "org/name")
+    check_purpose({"metadata": {"name": "s"}}, source, Token("t"), lambda: "")
+    secret = {"metadata": {"name": "s", "annotations": {SEND_TO: send_to}}}
+    with pytest.raises(Refused, match="was not sent"):
+        check_purpose(secret, source, Token("t"), lambda: "")
