@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Self
 
-from gpustack_delivery.decisions.addresses import is_repository, unserved_problem
+from gpustack_delivery.decisions.addresses import is_repository, unserved_kind
 from gpustack_delivery.decisions.admission import validate_artifact
 from gpustack_delivery.decisions.artifacts.needed_files import describe_patterns
 from gpustack_delivery.decisions.pasted_addresses import read_pasted
@@ -165,8 +165,9 @@ def open_folder(path: Path, patterns: Patterns) -> Model:
 
 
 def _advice(text: str) -> str:
-    if problem := unserved_problem(text):
-        return f"it {problem.partition(': ')[0]}"
+    kind = unserved_kind(text)
+    if kind:
+        return f"it {kind}"
     pasted = read_pasted(text)
     if pasted and (pasted.server or pasted.hub not in {None, _KIND}):
         return "name one at Hugging Face, or at the mirror that HF_ENDPOINT names"

@@ -169,6 +169,11 @@ def unserved_problem(text: str, source: str = "") -> str:
     return ""
 
 
+def unserved_kind(text: str) -> str:
+    """Return `unserved_problem` without its advice, which applies only to an artifact."""
+    return unserved_problem(text).partition(": ")[0]
+
+
 def is_image(reference: str, *, pinned: bool = False) -> bool:
     """Return whether a text is an image reference; `pinned` requires a digest."""
     if len(reference) > _MAX_LENGTH:

@@ -20,6 +20,8 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePublicKey
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat, load_pem_public_key
 
+from gpustack_delivery.vocabulary.artifact import signer_label
+
 CURVE_HASHES: Final = {
     "secp256r1": hashes.SHA256(),
     "secp384r1": hashes.SHA384(),
@@ -169,7 +171,7 @@ def _signer(entry: Any) -> TrustedSigner:
         identity = b"".join([*issuers, trust.subject.public_bytes()])
     else:
         raise ValueError("must have either a publicKey, or an authority and a subject")
-    label = f"{entry['name']} ({hashlib.sha256(identity).hexdigest()[:16]})"
+    label = signer_label(entry["name"], hashlib.sha256(identity).hexdigest()[:16])
     return TrustedSigner(label, trust, _namespaces(entry.get("namespaces", [_EVERY])))
 
 

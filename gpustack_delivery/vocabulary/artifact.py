@@ -256,6 +256,16 @@ def signed_condition(signers: Sequence[str]) -> Condition:
     return Condition(SIGNED, TRUE, "Verified", _SIGNER_SEPARATOR.join(signers))
 
 
+def signer_label(name: str, fingerprint: str) -> str:
+    """Return a signer as `status.signers` lists it."""
+    return f"{name} ({fingerprint})"
+
+
+def signer_name(label: str) -> str:
+    """Return the name in a `signer_label`."""
+    return label.partition(" ")[0]
+
+
 def read_signers(status: Mapping[str, Any]) -> tuple[str, ...]:
     """Read `status.signers`, or else the Signed condition, where older releases stored them."""
     signers = status.get("signers")

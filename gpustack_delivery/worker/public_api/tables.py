@@ -12,7 +12,7 @@ from functools import partial
 from typing import Any, Final
 
 from gpustack_delivery.decisions.node.reporting import format_size
-from gpustack_delivery.vocabulary.artifact import read_signers
+from gpustack_delivery.vocabulary.artifact import read_signers, signer_name
 from gpustack_delivery.vocabulary.conditions import find, read_conditions
 from gpustack_delivery.vocabulary.resources import Json
 from gpustack_delivery.vocabulary.sources import HubKind, HubSource
@@ -157,7 +157,7 @@ def _artifact(body: Mapping[str, Any]) -> list[Any]:
 
 def _signed_by(status: Mapping[str, Any]) -> str:
     """Return the signers as a suffix for the Source cell, since the contract fixes the columns."""
-    names = " and ".join(label.partition(" ")[0] for label in read_signers(status))
+    names = " and ".join(signer_name(label) for label in read_signers(status))
     return f", signed by {names}" if names else ""
 
 
