@@ -2,7 +2,7 @@
 
 Nodes that start together agree, because all of them sort the nodes in the same `order`. Each
 follows the nearest node that precedes it, and the first finds none and becomes the head. Progress
-counts for more than that order, so a node that starts late joins the end of the line.
+usually counts for more than that order, so a node that starts late joins the end of the line.
 
 Outdated information can produce two heads. That only costs extra bytes from the hub, until one of
 the heads sees the other and steps down.
@@ -158,10 +158,10 @@ def _leader(state: LineState, view: View) -> Neighbour | None:
     # after one period they fall back to the order of places, which breaks the cycle.
     if source and (source.has_new_bytes or view.now - state.moved_at < PERIOD_SECONDS):
         return source
-    if source and state.sources.branch and _leads(source, view):
+    if source and state.sources.branch and _leads(source, state, view):
         return source
     for other in _others(state, view):
-        if not _leads(other, view):
+        if not _leads(other, state, view):
             continue
         # A former helper further down has new bytes too, but following it would close a cycle.
         if other.precedes or not _is_in_own_line(other, state, view):
@@ -225,11 +225,11 @@ def _further_down(source: Neighbour, first: Neighbour, state: LineState, view: V
     return first
 
 
-def _leads(other: Neighbour, view: View) -> bool:
+def _leads(other: Neighbour, state: LineState, view: View) -> bool:
     """Return whether this node should follow, or wait for, another downloading node."""
     if other.whole_only and other.held_bytes > view.held_bytes:
         return True
-    if _goes_by_order(view) and not other.whole_only:
+    if _goes_by_order(state, view) and not other.whole_only:
         if other.precedes:
             return True
         if not other.head:
@@ -254,14 +254,15 @@ def _leads_by_progress(other: Neighbour, view: View) -> bool:
     return _keeps_up(other, view) and (other.head or (able and goes_first))
 
 
-def _goes_by_order(view: View) -> bool:
+def _goes_by_order(state: LineState, view: View) -> bool:
     """Return whether the node is taking its first place, and must ignore the others' progress.
 
     While the nodes gather, each gets a different amount from ready nodes. A line that was sorted
     by those amounts would go back and forth between the zones.
     """
-    has_just_gathered = view.now - view.began_at < PERIOD_SECONDS / 2
-    return has_just_gathered and view.node in view.zones and bool(view.ready)
+    if state.sources != Sources() or not view.ready:
+        return False
+    return len(view.in_zone(view.others)) < len(view.others)
 
 
 def _displaces(other: Neighbour, view: View) -> bool:

@@ -250,16 +250,20 @@ def _cause(patience: Patience) -> Cause | None:
 
 
 def _is_a_dip(patience: Patience, speed: float) -> bool:
-    """Return whether a source that is itself near the least speed passes on a third or more.
+    """Return whether a downloading source has slowed too little, and too briefly, to be blamed.
 
-    On so slow a network, a short pause or a second reader would otherwise look like a fault.
+    On a slow network, a short pause or a second reader would otherwise look like a fault. The
+    source must still send over a third of what it receives, and of the crawling speed. A dip that
+    lasts lets the backlog grow, which ends the excuse.
     """
+    if patience.window[-1].backlog_bytes > speed * SOURCE_SECONDS:
+        return False
     usual_speed = max(patience.source_speed, CRAWL_BYTES_PER_SECOND)
     return patience.source_speed > 0 and not is_slow(speed, usual_speed)
 
 
 def _slow_line_cause(patience: Patience, speed: float) -> Cause | None:
-    """Return `SLOW_LINE` if a node that keeps up with a slow line should try the hub.
+    """Return `SLOW_LINE` if a slow node whose source is not to blame should try the hub.
 
     Either the hub is slow, or the nodes ahead all have bad links to it. Only a detour can tell. The
     first few nodes make one, which costs the hub about 3 % of a copy if it is slow for everyone.

@@ -180,17 +180,23 @@ class Sources:
 
 @dataclass(frozen=True, slots=True)
 class ByteCounts:
-    """How many bytes this node has received, and another node holds, at one time."""
+    """How many bytes this node has received, and another node holds, at one time.
+
+    Args:
+        has_helpers: whether the other node was a head with helpers at that time.
+    """
 
     at: float
     own: int
     theirs: int
+    has_helpers: bool = False
 
     @classmethod
     def of(cls, view: View, other: Neighbour | None) -> ByteCounts:
         """Return the present counts. A node that cannot be seen holds nothing."""
-        theirs = other.held_bytes if other else 0
-        return cls(view.now, view.received_bytes, theirs)
+        if other is None:
+            return cls(view.now, view.received_bytes, 0)
+        return cls(view.now, view.received_bytes, other.held_bytes, other.has_helpers)
 
 
 @dataclass(frozen=True, slots=True)

@@ -235,7 +235,10 @@ def _judge_trial(state: LineState, view: View, before: _Speeds, during: _Speeds)
     # if the tried source is another downloading node. Otherwise a head with a fast link to the hub
     # would lose its followers to the hub, one after the other.
     passes_little = behind and bool(state.trial.followed)
-    clear = passes_little or (beside_head and gets_little)
+    # A head's new helpers speed up this node before they speed up the head.
+    helpers_are_new = state.counts[-1].has_helpers and not state.counts[0].has_helpers
+    outran_head = beside_head and gets_little
+    clear = passes_little or (outran_head and not helpers_are_new)
     # `kept_back`: the followed node received much faster than this one before the trial, and did
     # not merely begin to speed up then, as it does with a trial of its own. A helper cannot tell
     # that, because its trial lifts the limit on its own share.
@@ -249,6 +252,8 @@ def _judge_trial(state: LineState, view: View, before: _Speeds, during: _Speeds)
         state = with_sources(state, state.trial)
     elif behind:
         state = as_slow(state, view)
+    elif outran_head and helpers_are_new:
+        state = replace(state, steps=0)  # the trial is repeated
     return replace(without_trial(state), counts=state.counts[-1:])
 
 

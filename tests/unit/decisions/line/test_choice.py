@@ -270,6 +270,17 @@ def test_a_head_is_replaced_for_its_speed_and_not_for_a_burst(own_bytes, heads_b
     assert state.sources.hub == replaced
 
 
+@pytest.mark.parametrize(("trial_bytes", "replaced"), [(11, False), (30, True)])
+def test_a_head_is_not_blamed_for_helpers_that_have_just_begun(trial_bytes, replaced):
+    """A trial adds the second node's new share to what the head sends, and doubles its speed."""
+    state = LineState(0, sources=Sources("head"))
+    for now, own in zip((0, 2, 4, 6), (0, 6, 12, 12 + trial_bytes), strict=True):
+        head = Neighbour("head", precedes=True, held_bytes=3 * now, head=True, has_helpers=now > 2)
+        seen = view(head, now=now, held_bytes=own, received_bytes=own, share=0)
+        state = find_bottleneck(state, seen)
+    assert state.sources.hub == replaced
+
+
 @pytest.mark.parametrize(("its_source", "stays"), [("own", True), ("", False)])
 def test_a_former_helper_that_is_ahead_does_not_displace_its_head(its_source, stays):
     """If the head followed one of its own followers, no node would download from the hub."""

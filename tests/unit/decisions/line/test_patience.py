@@ -62,3 +62,7 @@ def test_a_new_source_is_not_blamed_for_what_the_previous_one_offered():
     received = [0, 12, 24, 36, 36, 36, 36, 48]
     offered = [24, 36, 48, 60, 12, 24, 36, 48]
     assert _causes(received, offered) == set()
+
+
+def test_a_source_that_keeps_passing_on_half_is_blamed_in_the_end():
+    assert _causes(range(0, 90, 6), range(0, 180, 12)) == {Cause.SOURCE}
