@@ -42,7 +42,7 @@ def run(args: argparse.Namespace) -> int:
         )
         for action in getattr(parser, "_actions", ()):  # argparse has no public list of them
             if action.nargs != 0 and not action.choices and _takes_path(action):
-                action.complete = shtab.FILE  # type: ignore[attr-defined]  # shtab's convention
+                action.complete = shtab.FILE  # shtab's convention
     script = shtab.complete(whole, args.shell)
     if args.shell == "zsh":
         script = _ZSH + shlex.quote(script)

@@ -24,6 +24,7 @@ from gpustack_delivery.vocabulary.node_store import (
 )
 from gpustack_delivery.vocabulary.plugin_pods import PluginPod
 
+# These reasons are stored in an annotation and compared as a whole, so their wording must stay.
 UNREPORTED: Final = "its plugin has not reported yet"
 NODE_DOWN: Final = "the node is not ready"
 PLUGIN_UNREADY: Final = "the plugin's Pod is not ready"

@@ -22,7 +22,7 @@ from gpustack_delivery.node.csi.mounting import Mounter
 from gpustack_delivery.sources import huggingface
 from gpustack_delivery.sources.huggingface import HuggingFace
 from gpustack_delivery.store import markers, trees
-from gpustack_delivery.store.checks import tree_check
+from gpustack_delivery.store.checks import judging, tree_check
 from gpustack_delivery.store.ingest import Ingest
 from gpustack_delivery.vocabulary.manifest import Manifest
 from tests.mutants.seams import (
@@ -76,8 +76,8 @@ def ignores_markers(patch: Patch) -> None:
         return read_marker(directory, digest) or markers.Marker(digest, 0, 0, 0.0)
 
     patch.setattr(trees, "read_marker", read)
-    patch.setattr(tree_check.TreeCheck, "files", lambda _: "")
-    patch.setattr(tree_check.TreeCheck, "records", lambda _: "")
+    patch.setattr(tree_check.TreeCheck, "files", lambda _: judging.INTACT)
+    patch.setattr(tree_check.TreeCheck, "records", lambda _: judging.INTACT)
 
 
 @breaks("NS-DL-01")

@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Any
 
 from gpustack_delivery.decisions import admission
-from gpustack_delivery.decisions.admission import validate_bound_pod, validate_store_status
+from gpustack_delivery.decisions.admission import bound_pod_denials, store_status_denials
 from gpustack_delivery.errors import ConfigurationFault
 from gpustack_delivery.vocabulary.metadata import OwnerReference
 from gpustack_delivery.vocabulary.resources import CSI_DRIVERS, CSI_NODES, DRIVER_NAME
@@ -85,7 +85,7 @@ def clears_up_after_the_driver(original: Any, self: Any, key: Any) -> Any:
 @breaks("NS-OWN-13")
 def lets_anybody_write_a_status(patch: Patch) -> None:
     """Accept every write of a node's status."""
-    patch.setattr(webhooks, "validate_store_status", lambda *_: ())
+    patch.setattr(webhooks, "store_status_denials", lambda *_: ())
 
 
 @breaks("NS-OWN-14")
@@ -95,13 +95,13 @@ def accepts_a_token_without_a_pod_uid(patch: Patch) -> None:
 
 @breaks("NS-OWN-15")
 def skips_the_pod_lookup(patch: Patch) -> None:
-    patch.setattr(webhooks, "validate_bound_pod", lambda *_: ())
+    patch.setattr(webhooks, "bound_pod_denials", lambda *_: ())
 
 
 @breaks("NS-OWN-16")
-@replacing(webhooks, "validate_bound_pod")
+@replacing(webhooks, "bound_pod_denials")
 def ignores_the_pods_node(bound: Any, found: Any, name: str) -> Any:
-    return validate_bound_pod(bound, found and replace(found, node_name=name), name)
+    return bound_pod_denials(bound, found and replace(found, node_name=name), name)
 
 
 @breaks("NS-OWN-17")
@@ -132,6 +132,6 @@ def _change_extras(patch: Patch, change: Any) -> None:
     """Change the token extras that the status webhook sees."""
 
     def patched(requester: Any, *given: Any) -> Any:
-        return validate_store_status(replace(requester, extra=change(requester.extra)), *given)
+        return store_status_denials(replace(requester, extra=change(requester.extra)), *given)
 
-    patch.setattr(webhooks, "validate_store_status", patched)
+    patch.setattr(webhooks, "store_status_denials", patched)

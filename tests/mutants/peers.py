@@ -125,7 +125,7 @@ def ignores_the_setting(self: Any) -> Any:
 
 @breaks("NS-REQ-01")
 def requires_the_node_name_in_tokens(patch: Patch) -> None:
-    original = admission.validate_store_status
+    original = admission.store_status_denials
 
     def patched(requester: Any, store_name: str, plugin: str) -> Any:
         found = original(requester, store_name, plugin)
@@ -133,7 +133,7 @@ def requires_the_node_name_in_tokens(patch: Patch) -> None:
             return admission._deny_status(admission.OWN_NODE)
         return found
 
-    patch.setattr(webhooks, "validate_store_status", patched)
+    patch.setattr(webhooks, "store_status_denials", patched)
 
 
 @breaks("NS-REQ-05")

@@ -66,9 +66,9 @@ def check_purpose(
         server = source.hub.value
     else:
         server = source.repository.partition("/")[0]
-    named = (metadata.get("annotations") or {}).get(SEND_TO)
-    if named is not None:
-        allowed = server in map(str.strip, named.split(","))
+    annotations = metadata.get("annotations") or {}
+    if SEND_TO in annotations:
+        allowed = server in map(str.strip, annotations[SEND_TO].split(","))
     elif is_model_hub:
         allowed = secret.get("type", "Opaque") == "Opaque" and not _is_foreign(source.hub, token)
     else:

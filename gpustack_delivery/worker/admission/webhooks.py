@@ -23,13 +23,13 @@ from gpustack_delivery.decisions.admission import (
     BoundPod,
     Denial,
     PodFacts,
+    bound_pod_denials,
     default_revision,
     mounts_images,
+    store_status_denials,
     validate_artifact,
     validate_artifact_status,
     validate_artifact_update,
-    validate_bound_pod,
-    validate_store_status,
 )
 from gpustack_delivery.decisions.pods.completing import (
     IncompleteVolume,
@@ -108,7 +108,7 @@ class Webhooks:
             ("modelartifacts/status", "UPDATE"): lambda review, _: validate_artifact_status(
                 review.requester, worker_username
             ),
-            ("nodemodelstores/status", "UPDATE"): self._validate_store_status,
+            ("nodemodelstores/status", "UPDATE"): self._store_status_denials,
             ("modelstorebindings", "CREATE"): prefetch_admission.validate_new_binding,
             ("modelstorebindings", "UPDATE"): lambda review, _: (
                 prefetch_admission.validate_binding_update(review.old_spec, review.new_spec)
@@ -226,7 +226,7 @@ class Webhooks:
             image_volumes = result()
         return validate_artifact(spec, image_volumes=image_volumes)
 
-    def _validate_store_status(self, review: Review, lookups: LookupGroup) -> tuple[Denial, ...]:
+    def _store_status_denials(self, review: Review, lookups: LookupGroup) -> tuple[Denial, ...]:
         """Validate an update of a NodeModelStore's status.
 
         The token's Pod is looked up only if the request does not name the node, as on Kubernetes
@@ -234,11 +234,11 @@ class Webhooks:
 
         Rules: NS-OWN-17, NS-OWN-15.
         """
-        verdict = validate_store_status(review.requester, review.name, self._plugin_username)
+        verdict = store_status_denials(review.requester, review.name, self._plugin_username)
         if not isinstance(verdict, BoundPod):
             return verdict
         pod = lookups.submit(lambda kube: _find_pod(kube, verdict.name, self._namespace))()
-        return validate_bound_pod(verdict, pod, review.name)
+        return bound_pod_denials(verdict, pod, review.name)
 
 
 def _start_completion(

@@ -94,7 +94,7 @@ class FrontProxy:
 
     def _is_proxy(self, certificate: Mapping[str, Any] | None) -> bool:
         """Return whether the client has a verified certificate with an allowed common name."""
-        if certificate is None:
+        if not certificate:  # `getpeercert` returns an empty one if it was not verified
             return False
         return not self.names or _common_name(certificate) in self.names
 

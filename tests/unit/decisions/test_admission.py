@@ -14,12 +14,12 @@ from gpustack_delivery.decisions.admission import (
     BoundPod,
     PodFacts,
     Requester,
+    bound_pod_denials,
     default_revision,
+    store_status_denials,
     validate_artifact,
     validate_artifact_status,
     validate_artifact_update,
-    validate_bound_pod,
-    validate_store_status,
 )
 
 PLUGIN = "system:serviceaccount:gpustack-system:model-manager"
@@ -182,11 +182,11 @@ def test_only_the_worker_writes_artifact_status() -> None:
 
 def test_a_token_without_a_node_name_requires_a_pod_lookup() -> None:
     """Kubernetes 1.29 does not name the node. Several names count as none."""
-    assert validate_store_status(Requester(PLUGIN, POD), "node-a", PLUGIN) == BoundPod(
+    assert store_status_denials(Requester(PLUGIN, POD), "node-a", PLUGIN) == BoundPod(
         "plugin-x", "uid-1"
     )
     twice = POD | {"authentication.kubernetes.io/node-name": ("node-a", "node-b")}
-    assert isinstance(validate_store_status(Requester(PLUGIN, twice), "node-a", PLUGIN), BoundPod)
+    assert isinstance(store_status_denials(Requester(PLUGIN, twice), "node-a", PLUGIN), BoundPod)
 
 
 @pytest.mark.parametrize(
@@ -206,7 +206,7 @@ def test_a_token_without_a_node_name_requires_a_pod_lookup() -> None:
 )
 def test_other_users_and_unbound_tokens_are_denied(requester: Requester, begins: str) -> None:
     """The username comes first, then the binding to a Pod, whatever the node says."""
-    verdict = validate_store_status(requester, "node-a", PLUGIN)
+    verdict = store_status_denials(requester, "node-a", PLUGIN)
     assert isinstance(verdict, tuple)
     (denial,) = verdict
     assert denial.field == "status"
@@ -226,11 +226,11 @@ def test_other_users_and_unbound_tokens_are_denied(requester: Requester, begins:
 def test_the_tokens_pod_must_exist_with_its_uid_on_the_same_node(
     found: PodFacts | None, *, allowed: bool
 ) -> None:
-    denials = validate_bound_pod(BoundPod("plugin-x", "uid-1"), found, "node-a")
+    denials = bound_pod_denials(BoundPod("plugin-x", "uid-1"), found, "node-a")
     assert (denials == ()) is allowed
     assert all(denial.message.startswith(OWN_NODE) for denial in denials)
 
 
 def test_a_verdict_that_awaits_the_pod_lookup_is_truthy_like_a_denial() -> None:
     """A caller that only tests `if denials:` must refuse the write, not skip the lookup."""
-    assert validate_store_status(Requester(PLUGIN, POD), "node-a", PLUGIN)
+    assert store_status_denials(Requester(PLUGIN, POD), "node-a", PLUGIN)
