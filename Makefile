@@ -16,7 +16,7 @@ unexport PYTHONDONTWRITEBYTECODE
 # Under sudo these variables may name the folders of another user, which are then closed, and Helm refuses every command.
 UNPRIVILEGED := env -u XDG_CONFIG_HOME -u XDG_CACHE_HOME -u XDG_DATA_HOME -u XDG_RUNTIME_DIR unshare --user --map-user=1000 --map-group=1000
 AS_USER = $(shell [ "$$(id -u)" != 0 ] || ! $(UNPRIVILEGED) true 2>/dev/null || echo $(UNPRIVILEGED))
-SUITES   := tests/unit tests/house tests/emulator
+SUITES   := tests/unit tests/repository tests/emulator
 # Narrows `quick` and `slow` by an expression of markers.
 AND_ONLY  = $(if $(ONLY), and ($(ONLY)))
 PARALLEL  = -q -n $(WORKERS) --dist loadfile
@@ -93,7 +93,7 @@ manual: $(READY)
 	@$(call both_users,$(SUITES),manual and not online)
 
 unit: $(READY)
-	@$(call both_users,tests/unit tests/house,not online)
+	@$(call both_users,tests/unit tests/repository,not online)
 
 emulator: $(READY)
 	@$(call both_users,tests/emulator,not online)

@@ -20,7 +20,7 @@ from tests.cluster.cluster import Cluster
 from tests.cluster.config import CONTROL_PLANE
 from tests.cluster.pods import hashes, named_pod, pod
 from tests.cluster.waiting import eventually
-from tests.house.tree import ROOT
+from tests.repository.tree import ROOT
 from tests.signing import Key, policy
 
 pytestmark = pytest.mark.needs("minio", "model-signing")

@@ -20,7 +20,7 @@ import yaml
 
 from spec_tests.targets.loopback import free_port
 from tests.clients import helm
-from tests.house.tree import ROOT
+from tests.repository.tree import ROOT
 from tests.servers import basic_registry, environment, write_files
 from tests.signing import offline_cosign
 

@@ -12,7 +12,7 @@ import pytest
 
 from emulator import Cluster
 from tests.clients import helm
-from tests.house.tree import ROOT
+from tests.repository.tree import ROOT
 
 CHART = ROOT / "chart"
 RELEASE = "gpustack-delivery"

@@ -127,7 +127,7 @@ GATE: Final = (
         needs=("kernel-mounts", "go", "ptrace", "commit"),
         background=True,
     ),
-    Part("lowest", code("tests/unit/*", "tests/house/*")),
+    Part("lowest", code("tests/unit/*", "tests/repository/*")),
     Part("newest", ALL_BUT_THE_MANUAL),
     Part("huggingface", code("tests/unit/demo/*")),
     Part("engines", code("tests/engines/*"), needs=("kernel-mounts", "huggingface.co")),

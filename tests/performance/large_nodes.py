@@ -22,7 +22,6 @@ from gpustack_delivery.vocabulary.settings import DOWNLOAD_CONCURRENCY
 from spec_tests.targets.loopback import free_port
 from tests import servers
 from tests.cluster.releases import released
-from tests.house.charts import DEFAULTS, LARGE_NODES
 from tests.performance import buckets, gil
 from tests.performance.bench import OURS, Bench
 from tests.performance.fleet import deliver
@@ -30,6 +29,7 @@ from tests.performance.paced import limit_connections
 from tests.performance.rows import MeasuredRow, Row
 from tests.performance.scenarios import SMALL, Scenario, serve_scenario
 from tests.performance.testbed import MIB, Testbed, start_testbed
+from tests.repository.charts import DEFAULTS, LARGE_NODES
 
 _ROOT: Final = Path(__file__).parents[2]
 _RELEASE, _RELEASE_COMMIT = "0.3.0", "d8739b4"

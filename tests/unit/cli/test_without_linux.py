@@ -13,7 +13,7 @@ from emulator.hubs import Flip, HuggingFaceHub, Status
 from gpustack_delivery.__main__ import main
 from gpustack_delivery.cli.commands import COMMANDS, PORTABLE
 from gpustack_delivery.host import platforms
-from tests.house.tree import ROOT
+from tests.repository.tree import ROOT
 from tests.unit.cli.doctor.test_cluster import pod, set_daemon_set_status
 from tests.unit.download.harness import pattern
 from tests.unit.installed.installation import installed

@@ -13,7 +13,7 @@ from gpustack_delivery.net.http import Http, HttpResponse
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.sources.oci import Registries
 from gpustack_delivery.vocabulary.manifest import ManifestEntry
-from tests.house.tree import ROOT
+from tests.repository.tree import ROOT
 from tests.unit.origin import Origin
 
 DENIED = ResolutionReason.ACCESS_DENIED

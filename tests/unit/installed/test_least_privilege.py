@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.house.charts import LEAST_PRIVILEGE, ours
+from tests.repository.charts import LEAST_PRIVILEGE, ours
 from tests.unit.cli.doctor.test_cluster import run_doctor
 from tests.unit.fakes import secret_data
 from tests.unit.installed.installation import API, FILES, NAMESPACE, installed

@@ -17,7 +17,7 @@ from gpustack_delivery.vocabulary.sources.credentials import secret_data as read
 from gpustack_delivery.vocabulary.sources.expiry import claims_of
 from gpustack_delivery.vocabulary.sources.purposes import SEND_TO
 from gpustack_delivery.vocabulary.wire import format_time
-from tests.house.tree import ROOT
+from tests.repository.tree import ROOT
 from tests.unit.fakes import secret_data
 from tests.unit.installed.installation import API, FILES, NAMESPACE, installed
 from tests.unit.origin import Origin

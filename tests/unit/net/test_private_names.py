@@ -22,7 +22,7 @@ from gpustack_delivery.net import connections, tls_records
 from gpustack_delivery.net.http import Http
 from gpustack_delivery.net.tls_records import TlsRecords
 from gpustack_delivery.terminal import Parser
-from tests.house.tree import ROOT, sources
+from tests.repository.tree import ROOT, sources
 from tests.unit.net.helpers import call_and_stream, get, read_all
 from tests.unit.net.test_body_reader import connect
 from tests.unit.origin import Origin, tls_context_and_ca

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import pytest
 
-from tests.house.charts import ours
+from tests.repository.charts import ours
 
 _SCALARS: Final = {"string", "integer", "boolean", "number"}
 # https://kubernetes.io/docs/tasks/extend-kubernetes/custom-resources/custom-resource-definitions

@@ -17,7 +17,7 @@ from gpustack_delivery.vocabulary.settings import S3_ENDPOINTS
 from gpustack_delivery.vocabulary.sources import HubKind
 from spec_tests.targets.loopback import free_port
 from tests import servers
-from tests.house.tree import ROOT
+from tests.repository.tree import ROOT
 from tests.signing import offline_cosign, policy
 from tests.unit.sources.real.tenants import tenants_with
 

@@ -1,0 +1,49 @@
+"""Nothing leads to a repository, package or image of this project: none is published."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+from functools import cache
+
+import pytest
+
+from tests.repository.tree import ROOT
+
+pytestmark = [pytest.mark.manual, pytest.mark.needs("git")]
+
+
+@cache
+def texts() -> dict[str, str]:
+    """Return the tracked files that mention the project, by path."""
+    command = ["git", "grep", "-lIz", "gpustack.delivery"]
+    found = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True)  # noqa: S603 - fixed words
+    return {name: (ROOT / name).read_text("utf-8") for name in found.stdout.split("\0") if name}
+
+
+def having(pattern: str) -> set[str]:
+    return {name for name, text in texts().items() if re.search(pattern, text)}
+
+
+def test_no_repository_is_named() -> None:
+    """Links are paths in the checkout, or addresses that the user sets."""
+    assert (
+        having(r"(github(usercontent)?\.com|ghcr\.io|quay\.io)[/:]gpustack/gpustack-deliv") == set()
+    )
+
+
+def test_nothing_installs_the_package_by_its_name() -> None:
+    """Anybody could publish under that name; an install line gives a path or a URL."""
+    command = r"(pip[x3]? install|uv add|uv tool install|uvx)( -\S+)* ['\"]?"
+    assert having(command + r"gpustack[-_]delivery(?![\w\[\],.-]*( @|\.whl))") == set()
+
+
+def test_only_the_released_default_names_an_image() -> None:
+    """Users load their own build under that name, so it stays although nothing is published."""
+    found = having(r"docker\.io/gpustack/gpustack-delivery")
+    shown = {name for name in found if not name.startswith(("tests/", ".ci/"))}
+    assert shown == {
+        "chart/values.yaml",
+        "chart/templates/NOTES.txt",
+        "docs/reference/chart-values.md",
+    }

@@ -1,0 +1,70 @@
+"""The GitOps page's objects for Flux and Argo CD avoid what stops or misleads those tools."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+
+import pytest
+import yaml
+
+from tests.clients import helm
+from tests.repository.charts import CHART, NAMESPACE, RELEASE, VALUES, ours
+from tests.repository.test_recipes import examples, page
+
+pytestmark = pytest.mark.manual
+
+
+def test_argo_cd_retries_without_limit_and_with_the_newest_commit() -> None:
+    """Argo CD abandons a commit after the last retry, which may precede the worker's start."""
+    _, models = examples("gitops", "kind: Application")
+    retry = models["spec"]["syncPolicy"]["retry"]
+    assert retry["limit"] < 0
+    assert retry["refresh"] is True
+
+
+def test_flux_keeps_the_namespace_for_the_post_delete_job() -> None:
+    """The Job would be refused if Flux deleted the namespace together with the release."""
+    (namespace,) = examples("gitops", "kind: Namespace")
+    (release,) = examples("gitops", "kind: HelmRelease")
+    assert namespace["metadata"]["name"] == release["metadata"]["namespace"]
+    assert namespace["metadata"]["annotations"]["kustomize.toolkit.fluxcd.io/prune"] == "disabled"
+
+
+def test_both_tools_install_the_worker_that_a_role_is_granted_to() -> None:
+    """Both tools name the release after their object, but Flux prefixes a `targetNamespace`."""
+    (flux,) = examples("gitops", "kind: HelmRelease")
+    argo, _ = examples("gitops", "kind: Application")
+    (binding,) = (one for one in examples("short-lived-logins") if one["kind"] == "RoleBinding")
+    (subject,) = binding["subjects"]
+    assert "targetNamespace" not in flux["spec"]
+    assert flux["metadata"]["namespace"] == subject["namespace"]
+    assert argo["spec"]["destination"]["namespace"] == subject["namespace"]
+    for tool, values in (
+        (flux, flux["spec"]["values"]),
+        (argo, argo["spec"]["source"]["helm"]["valuesObject"]),
+    ):
+        assert f"ServiceAccount {subject['name']}" in ours(values, release=tool["metadata"]["name"])
+
+
+def test_git_holds_no_field_that_the_worker_writes() -> None:
+    """Both tools would put back even an empty CA bundle or key."""
+    (secret,) = (one for one in examples("short-lived-logins") if one["kind"] == "Secret")
+    assert secret.keys().isdisjoint({"data", "stringData"})
+    for body in ours(VALUES["volumes completed"]).values():
+        places = [body.get("spec", {}), *(one["clientConfig"] for one in body.get("webhooks", ()))]
+        assert not any("caBundle" in place for place in places)
+
+
+@pytest.mark.needs("helm-4")
+def test_the_page_deletes_every_hook_that_argo_cd_may_leave() -> None:
+    """A leftover hook would keep the right to patch every artifact."""
+    command = [helm("4"), "template", RELEASE, str(CHART), "-n", NAMESPACE]
+    rendered = subprocess.check_output(command, text=True)  # noqa: S603 - helm and our own chart
+    hooks = {
+        (body["kind"].lower(), body["metadata"]["name"])
+        for body in yaml.safe_load_all(rendered)
+        if body and "helm.sh/hook" in body["metadata"].get("annotations", {})
+    }
+    ((kinds, name),) = re.findall(rf"kubectl delete (\S+) (\S+) -n {NAMESPACE}", page("gitops"))
+    assert {(kind, name) for kind in kinds.split(",")} == hooks

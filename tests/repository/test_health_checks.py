@@ -1,0 +1,154 @@
+"""The GitOps page's health checks, run as Argo CD and Flux run them, on statuses of our own."""
+
+from __future__ import annotations
+
+import json
+import re
+import subprocess
+from functools import cache
+from itertools import combinations_with_replacement, product
+
+import celpy
+import pytest
+import yaml
+
+from gpustack_delivery.decisions.artifacts.artifact_conditions import with_resolved
+from gpustack_delivery.decisions.prefetches.availability import (
+    TargetState,
+    TargetSummary,
+    describe,
+)
+from gpustack_delivery.errors import ResolutionReason
+from gpustack_delivery.vocabulary.artifact import ArtifactStatus, ModelArtifact
+from gpustack_delivery.vocabulary.node_store import ModelEntry
+from gpustack_delivery.vocabulary.prefetch import ModelPrefetch
+from tests.repository.tree import ROOT
+
+pytestmark = pytest.mark.manual
+
+(PATH,) = (ROOT / "docs").rglob("gitops.md")
+PAGE = PATH.read_text("utf-8")
+BLOCKS = re.findall(r"```yaml\n(.*?)```", PAGE, re.DOTALL)
+(EXAMPLE,) = (block for block in BLOCKS if "kind: Deployment" in block)
+MANIFESTS = {body["kind"]: body for body in yaml.safe_load_all(EXAMPLE)}
+WAIT = "Progressing"
+GO_ON = "Healthy"
+FAIL = "Degraded"
+READY = TargetState.READY
+WAITING = TargetState.WAITING
+FAILED = TargetState.FAILED
+
+
+def block(word):
+    (text,) = (one for one in BLOCKS if word in one)
+    return yaml.safe_load(text)
+
+
+def in_lua(value):
+    if isinstance(value, dict):
+        return "{" + ",".join(f"[{json.dumps(k)}]={in_lua(v)}" for k, v in value.items()) + "}"
+    if isinstance(value, list):
+        return "{" + ",".join(map(in_lua, value)) + "}"
+    return json.dumps(value)
+
+
+def argo_cd(bodies):
+    """Run the scripts without the standard libraries, which Argo CD withholds."""
+    scripts = block("resource.customizations")
+    program = ""
+    for body in bodies:
+        script = scripts[f"resource.customizations.health.worker.gpustack.ai_{body['kind']}"]
+        scope = f"{{obj={in_lua(body)}, ipairs=ipairs}}"
+        program += f"print(setfenv(function() {script} end, {scope})().status);\n"
+    return subprocess.check_output(["lua5.1", "-"], input=program, text=True).split()  # noqa: S607
+
+
+@cache
+def expressions(kind):
+    (found,) = (
+        one for one in block("healthCheckE")["spec"]["healthCheckExprs"] if one["kind"] == kind
+    )
+    cel = celpy.Environment()
+    order = {"inProgress": WAIT, "failed": FAIL, "current": GO_ON}
+    return [(cel.program(cel.compile(found[key])), order[key]) for key in order if key in found]
+
+
+def flux(bodies):
+    def verdict(body):
+        generation = body["metadata"]["generation"]
+        if (
+            "status" not in body
+            or body["status"].get("observedGeneration", generation) != generation
+        ):
+            return WAIT
+        variables = {"status": celpy.json_to_cel(body["status"])}
+        held = (said for program, said in expressions(body["kind"]) if program.evaluate(variables))
+        return next(held, WAIT)
+
+    return list(map(verdict, bodies))
+
+
+@pytest.fixture(params=[pytest.param(argo_cd, marks=pytest.mark.needs("lua")), flux])
+def tool(request):
+    return request.param
+
+
+def new(kind, generation=1):
+    return MANIFESTS[kind] | {"metadata": {"name": "x", "generation": generation}}
+
+
+def artifact(value, reason):
+    status = with_resolved(ArtifactStatus(), value, reason, "why", 0)
+    return new("ModelArtifact") | {"status": status.to_wire()}
+
+
+def prefetch(*states, missing=False, fault="", bound=True, **spec):
+    body = new("ModelPrefetch")
+    body["spec"] = body["spec"] | spec
+    nodes = {f"node-{number}": state for number, state in enumerate(states)}
+    entries = dict.fromkeys(nodes, ModelEntry.from_wire({"digest": "x", "state": "Failed"}))
+    of = None if missing else ModelArtifact.from_wire(artifact("True", "Resolved"))
+    summary = TargetSummary(of, nodes, entries, fault, has_binding=bound)
+    status = describe(ModelPrefetch.from_wire(body), summary, 0)
+    return body | {"status": status.to_wire()}
+
+
+def test_an_artifact_is_waited_for_only_while_it_resolves(tool):
+    """Every refusal ends the sync, so that the commit with the correction is applied."""
+    bodies = [new("ModelArtifact"), artifact("Unknown", "Resolving"), artifact("True", "Resolved")]
+    refused = [artifact("False", str(reason)) for reason in ResolutionReason]
+    assert tool(bodies + refused) == [WAIT, WAIT, GO_ON] + [FAIL] * len(refused)
+
+
+def test_an_empty_pool_or_one_bad_node_does_not_block_a_rollout(tool):
+    assert tool([prefetch(), prefetch(READY, WAITING), prefetch(READY, FAILED)]) == [GO_ON] * 3
+
+
+def test_a_prefetch_is_waited_for_only_while_nodes_are_downloading(tool):
+    """This tries all states of up to three nodes, with and without minReady."""
+    bodies = [new("ModelPrefetch"), prefetch(READY) | new("ModelPrefetch", generation=2)]
+    bodies += [prefetch(WAITING, missing=True), prefetch(missing=True), prefetch(fault="invalid")]
+    bodies.append(prefetch(WAITING, bound=False))
+    wanted = [WAIT, WAIT, FAIL, FAIL, FAIL, FAIL]
+    for size, min_ready in product(range(4), range(3)):
+        for states in combinations_with_replacement(TargetState, size):
+            bodies.append(prefetch(*states, minReady=min_ready))
+            if WAITING in states and not 0 < min_ready <= states.count(READY):
+                wanted.append(WAIT)
+            else:
+                wanted.append(FAIL if FAILED in states and READY not in states else GO_ON)
+    assert tool(bodies) == wanted
+
+
+def test_flux_waits_for_no_other_kind():
+    """Flux waits for the Ready condition of any kind that has no expression."""
+    unready = {"status": {"conditions": [{"type": "Ready", "status": "False"}]}}
+    others = MANIFESTS.keys() - {"ModelArtifact", "ModelPrefetch", "Deployment"}
+    assert flux([new(kind) | unready for kind in others]) == [GO_ON] * 2
+
+
+def test_a_secret_comes_before_its_artifact():
+    """A Secret in a later wave would never be applied, because its artifact needs it."""
+    (wave,) = re.findall(r"^\| \d \| .*\bSecret\b.* \| `(-\d)` \| `models` \|$", PAGE, re.MULTILINE)
+    annotations = MANIFESTS["ModelArtifact"]["metadata"]["annotations"]
+    assert int(wave) < int(annotations["argocd.argoproj.io/sync-wave"])

@@ -1,0 +1,82 @@
+"""docs/python.md lists the public Python names, each with all of its arguments."""
+
+from __future__ import annotations
+
+import functools
+import inspect
+import pkgutil
+import re
+from collections.abc import Iterator
+from typing import Any, Final
+
+import pytest
+
+from conformance.embedded import Embedded
+from emulator import Cluster
+from emulator.clock import ManualClock
+from emulator.clock_service import ClockService, RemoteClock
+from tests.repository.tree import ROOT
+
+pytestmark = pytest.mark.manual
+
+_ROW: Final = re.compile(r"^\| `([\w.]+)` \| (`.*) \|$", re.MULTILINE)
+LISTED: Final = {
+    f"{owner}.{written.partition('(')[0]}": f"{owner}.{written}"
+    for owner, cell in _ROW.findall((ROOT / "docs" / "python.md").read_text(encoding="utf-8"))
+    for written in re.findall(r"`([^`]+)`", cell)
+}
+"""What the page writes, such as `node.disk.fill(percent, path)`, by name."""
+
+
+@pytest.fixture(scope="module")
+def objects() -> Iterator[dict[str, Any]]:
+    """Give the objects that the page names; a class stands for those that only have methods."""
+    with Cluster() as cluster:
+        hub = cluster.add_hub()
+        yield {
+            "cluster": cluster,
+            "node": cluster.add_node("node-a"),
+            "hub": hub,
+            "relay": cluster.add_relay("link", ("127.0.0.1", int(hub.url.rpartition(":")[2]))),
+            "clock": ManualClock,
+            "service": ClockService,
+            "remote": RemoteClock,
+            "embedded": Embedded,
+        }
+
+
+def today(name: str, objects: dict[str, Any]) -> str:
+    """Return a name as the page should write it."""
+    first, *rest = name.split(".")
+    found = (
+        functools.reduce(getattr, rest, objects[first])
+        if first in objects
+        else pkgutil.resolve_name(name)
+    )
+    if not callable(found):
+        return name
+    words: list[str] = []
+    for one in inspect.signature(found).parameters.values():
+        if one.kind is one.KEYWORD_ONLY and not any(word[0] == "*" for word in words):
+            words.append("*")
+        if one.name != "self":
+            words.append(str(one.replace(annotation=one.empty, default=one.empty)))
+    return f"{name}({', '.join(words)})"
+
+
+def test_listed_names_match_their_signatures(objects: dict[str, Any]) -> None:
+    """Each name exists with exactly these arguments: add a new one to the page, and remove none."""
+    assert LISTED
+    assert {name: today(name, objects) for name in LISTED} == LISTED
+
+
+def test_what_the_manual_calls_is_listed() -> None:
+    """A call that a page shows is one that readers will rely on."""
+    shown = {
+        name
+        for page in (ROOT / "docs").glob("*.md")
+        for name in re.findall(
+            r"(?<![\w.])((?:cluster|node|hub|relay)\.[\w.]+)\(", page.read_text(encoding="utf-8")
+        )
+    }
+    assert {name.replace("cluster.clock.", "clock.") for name in shown} <= LISTED.keys()

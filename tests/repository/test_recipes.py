@@ -1,0 +1,109 @@
+"""The manual's recipes for other tools avoid what those tools are known to refuse."""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+import pytest
+import yaml
+
+from gpustack_delivery.decisions.authorization import HUB_CACHE
+from gpustack_delivery.decisions.pods.claims import claimed
+from gpustack_delivery.decisions.pods.client_home import suspects
+from gpustack_delivery.decisions.pods.consuming import CONSUMER_LABEL
+from gpustack_delivery.decisions.pods.pulling import PULL_POD_LABEL
+from gpustack_delivery.vocabulary.prefetch import LABEL_PREFETCH
+from gpustack_delivery.vocabulary.resources import DRIVER_NAME
+from gpustack_delivery.vocabulary.sources.expiry import expiry_of
+from tests.repository.tree import ROOT
+
+pytestmark = pytest.mark.manual
+
+
+def page(name: str) -> str:
+    return (ROOT / "docs" / f"{name}.md").read_text("utf-8")
+
+
+def examples(name: str, word: str = "") -> list[Any]:
+    """Return the objects of a page's YAML blocks that have a word."""
+    blocks = re.findall(r"```yaml\n(.*?)```", page(name), re.DOTALL)
+    return [body for block in blocks if word in block for body in yaml.safe_load_all(block)]
+
+
+def test_vllm_finds_its_model_by_name() -> None:
+    """The volume has the cache's layout, is where the client looks, and no hub is asked."""
+    (spec,) = examples("stacks", "HF_HUB_CACHE")
+    (engine,) = spec["containers"]
+    (volume,) = spec["volumes"]
+    wanted = claimed(volume)
+    assert wanted is not None
+    assert wanted.layout == HUB_CACHE
+    assert {one["name"]: one["value"] for one in engine["env"]} == {
+        "HF_HUB_CACHE": engine["volumeMounts"][0]["mountPath"],
+        "HF_HUB_OFFLINE": "1",
+    }
+    assert list(suspects(spec, replaced=[0])) == []
+
+
+def test_the_scheduler_of_a_released_kserve_gets_no_weights() -> None:
+    """KServe 0.20 has no `scheduler.tokenizer`, but keeps a volume named `kserve-pvc-source`."""
+    (service,) = examples("stacks", "kind: LLMInferenceService")
+    scheduler = service["spec"]["router"]["scheduler"]
+    assert list(scheduler) == ["template"]
+    (volume,) = scheduler["template"]["volumes"]
+    assert volume["name"] == "kserve-pvc-source"
+    assert (
+        f"pvc://{volume['persistentVolumeClaim']['claimName']}" != service["spec"]["model"]["uri"]
+    )
+    wanted = claimed(volume)
+    assert wanted is not None
+    (artifact,) = examples("stacks", "allowPatterns")
+    assert wanted.artifact == artifact["metadata"]["name"]
+
+
+def test_kserves_scheduler_has_a_route() -> None:
+    """KServe waits for a gateway to accept the scheduler's pool, which only a route leads to."""
+    (service,) = examples("stacks", "kind: LLMInferenceService")
+    assert service["spec"]["router"].keys() == {"gateway", "route", "scheduler"}
+
+
+def test_what_renews_a_login_is_synced_before_the_artifact() -> None:
+    """An artifact without its credential fails the sync, and later waves are never applied."""
+    rows = re.findall(r"^\| \d \| ([^|]*) \|[^|]*\| `(-?\d)` \|", page("gitops"), re.MULTILINE)
+    waves = {word: int(wave) for objects, wave in rows for word in re.findall(r"\w+", objects)}
+    kinds = {body["kind"] for body in examples("short-lived-logins")}
+    assert {kind for kind in kinds if waves.get(kind, 0) >= waves["ModelArtifact"]} == set()
+    assert waves["ECRAuthorizationToken"] < waves["ExternalSecret"]
+
+
+@pytest.mark.parametrize(
+    "annotation",
+    [
+        "eks.amazonaws.com/role-arn",
+        "azure.workload.identity/client-id",
+        "azure.workload.identity/tenant-id",
+    ],
+)
+def test_the_generators_get_their_annotations(annotation: str) -> None:
+    """External Secrets writes no login unless the ServiceAccount has these annotations."""
+    assert annotation in page("short-lived-logins")
+
+
+def test_the_zero_expiry_of_googles_generator_is_unknown() -> None:
+    """The generator writes Go's zero time, which must not count as an expired credential."""
+    assert expiry_of({"expiry": "-62135596800"}, None) is None
+
+
+def test_a_backup_leaves_out_models_and_the_workers_pods() -> None:
+    (config,) = examples("backup", "volumePolicies")
+    (text,) = config["data"].values()
+    (policy,) = yaml.safe_load(text)["volumePolicies"]
+    assert policy == {"conditions": {"csi": {"driver": DRIVER_NAME}}, "action": {"type": "skip"}}
+    left_out = set(re.findall(r"!(worker[\w./-]+)", page("backup")))
+    assert left_out == {LABEL_PREFETCH, CONSUMER_LABEL, PULL_POD_LABEL}
+
+
+def test_the_cron_job_has_its_own_field_manager() -> None:
+    """Flux removes the fields of every manager whose name starts with `kubectl`."""
+    assert re.search(r"\[patch, secret, .*--field-manager=(?!kubectl)", page("short-lived-logins"))
