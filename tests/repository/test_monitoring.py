@@ -94,7 +94,7 @@ def test_a_disabled_worker_has_no_alerts() -> None:
 
 @pytest.mark.needs("promtool")
 def test_alerts_fire_only_when_they_should() -> None:
-    command = ["promtool", "test", "rules", str(ROOT / "tests" / "house" / "alerts.yaml")]
+    command = ["promtool", "test", "rules", str(ROOT / "tests/repository/alerts.yaml")]
     done = subprocess.run(command, capture_output=True, text=True, check=False)  # noqa: S603
     assert done.returncode == 0, done.stdout + done.stderr
 
