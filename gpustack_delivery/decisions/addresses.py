@@ -147,7 +147,7 @@ def is_repository(name: str) -> bool:
 
 
 def unserved_problem(text: str, source: str = "") -> str:
-    """Return an error that says what a text refers to, if that is not a model at a model hub.
+    """Return an error if a text names something other than a model at a model hub.
 
     Examples are a dataset, a bucket and a Git host. The result is "" if the text is not recognized,
     or if it is a URL for the member of `spec.source` that `source` names.
@@ -170,7 +170,7 @@ def unserved_problem(text: str, source: str = "") -> str:
 
 
 def unserved_kind(text: str) -> str:
-    """Return `unserved_problem` without its advice, which applies only to an artifact."""
+    """Return the first part of `unserved_problem`, such as "names an S3 bucket", without advice."""
     return unserved_problem(text).partition(": ")[0]
 
 

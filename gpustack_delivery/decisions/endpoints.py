@@ -35,7 +35,7 @@ class NamedEndpoint:
 
 
 def read_endpoints(text: str, options: Mapping[str, str]) -> dict[str, NamedEndpoint]:
-    """Return the entries by name.
+    """Parse a list of `[NAME=]URL [OPTION=VALUE ...]` entries, and return them by name.
 
     Args:
         options: the allowed options, each with a regular expression for its value.

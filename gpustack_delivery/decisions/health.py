@@ -114,7 +114,7 @@ class NodeEvidence:
 
 @dataclass(frozen=True, slots=True)
 class ClusterHealth:
-    """The counts that the leading worker exports."""
+    """Counts of nodes by state and of problems, which the leading worker exports as metrics."""
 
     nodes: Mapping[NodeState, int]
     stranded_artifacts: int = 0
@@ -222,7 +222,11 @@ def _outage(evidence: NodeEvidence) -> str:
 
 
 def _stored_outage(store: NodeModelStore, *, sees_all: bool) -> str:
-    """Return the outage that the plugin has reported, or that only the leader could see."""
+    """Return the outage that a NodeModelStore shows, or "".
+
+    That is a failed cache, or else the outage that the leading worker has recorded there. The
+    record is ignored if the caller reads Nodes, CSINodes and Pods itself (`sees_all`).
+    """
     if reports_cache_failure(store.status):
         return CACHE_FAILED
     if sees_all or store.outage.counts_until is None:
@@ -231,9 +235,10 @@ def _stored_outage(store: NodeModelStore, *, sees_all: bool) -> str:
 
 
 def _end_of_grace(evidence: NodeEvidence, outage: str, now: float) -> float:
-    """Return when the grace period ends: the earliest deadline in the evidence, or else `now`.
+    """Return when the models of a node with an outage stop counting as available.
 
-    The leader's record is one of them, so a Pod that is replaced again and again gains no time.
+    That is the earliest deadline in the evidence, or else `now`. The leading worker's record is one
+    of them, so a Pod that is replaced again and again gains no time.
     """
     store = evidence.store
     joining_until = (evidence.joined_at or -inf) + RESTART_SECONDS

@@ -51,7 +51,7 @@ class NodeCopy:
 
     @property
     def state(self) -> str:
-        """Return the state that the node has reported, unless that report is stale."""
+        """Return the state that the node has reported, or "Unknown" if that report is stale."""
         if self.stale:
             return "Unknown"
         return self.entry.state.value
@@ -153,10 +153,10 @@ def by_model(
     whole_cluster: bool,
     out_of_service: Collection[str] = (),
 ) -> list[ListedModel]:
-    """Return every artifact, then the digests without one that a Pod uses or a node holds.
+    """Return a row for each artifact, then for each other digest that a Pod uses or a node holds.
 
     Args:
-        out_of_service: the nodes that do not count.
+        out_of_service: the nodes whose reports are stale, because they or their plugins are down.
     """
     copies = _copies_by_digest(stores or (), out_of_service)
 
@@ -249,7 +249,7 @@ def _key(artifact: ModelArtifact) -> tuple[str, str]:
 
 
 def _is_consumer(pod: Mapping[str, Any]) -> bool:
-    """Return False for a Pod that has ended, and for a warm-up Pod."""
+    """Return whether a Pod counts as a model's user: it has not ended and is not a prefetch's."""
     ended = (pod.get("status") or {}).get("phase") in {"Succeeded", "Failed"}
     return not ended and LABEL_PREFETCH not in (pod["metadata"].get("labels") or {})
 

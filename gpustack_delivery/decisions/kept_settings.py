@@ -1,9 +1,9 @@
 """Decides which Settings are in force. The worker, the public API and `doctor` all ask `in_force`.
 
-If the Secret were deleted by accident and every Setting fell back to its default, the signature
-policy would be switched off, and traffic would bypass the mirror or the proxy. The worker therefore
-saves a copy of the stored Settings in annotations of its ValidatingWebhookConfiguration. That
-object survives the deletion of the Secret and of its namespace, and an uninstall removes it.
+If the Settings' Secret were deleted by accident and every Setting fell back to its default, the
+signature policy would be switched off, and traffic would bypass the mirror or the proxy. The worker
+therefore saves a copy of the stored Settings in annotations of its ValidatingWebhookConfiguration.
+That object survives the deletion of the Secret and of its namespace, and an uninstall removes it.
 
 A Setting is *lost* if the Secret lacks it and the saved value stays in effect. When the whole
 Secret is deleted or replaced, that applies to every Setting. When one key is removed, it applies
@@ -150,11 +150,11 @@ class KeptSettings:
 
 @dataclass(frozen=True, slots=True)
 class SettingsInForce:
-    """The result of `in_force`.
+    """The Settings' effective values, with what is wrong with the stored ones.
 
     Attributes:
         values: every Setting's value. All are valid, except perhaps the signature policy.
-        kept: the copy to save.
+        kept: the backup of the Settings that the worker must save.
         invalid: for each invalid Setting, a sentence that says why, and what applies instead.
         implausible: such a sentence for each value that applies although it looks like a mistake.
         blocked: such a sentence for each kind of source that the worker must not contact. Its
@@ -179,7 +179,8 @@ def in_force(
 
     Rule: NS-OWN-05.
     """
-    # A new seed can cross a saved watermark, and 0.2.0 saved a placeholder for a bad policy.
+    # The saved values may be invalid too. A new seed for one watermark can conflict with the saved
+    # other one, and 0.2.0 saved a placeholder for an invalid signature policy.
     last_valid = _rolled_back(copy.values, check(effective(copy.values, environment)), {})
     lost = {}
     if copy.exists:
@@ -211,7 +212,7 @@ def in_force(
 
 
 def group_of(name: str) -> tuple[str, ...]:
-    """Return the Settings that are checked against each other, so they must be reset at once."""
+    """Return the Settings to reset together with this one: both watermarks, or else itself."""
     if name in _WATERMARKS:
         return _WATERMARKS
     return (name,)
@@ -270,7 +271,7 @@ def _lost(
 def _rolled_back(
     values: Mapping[str, str], invalid: Iterable[str], earlier: Mapping[str, str]
 ) -> dict[str, str]:
-    """Give each invalid Setting and its partner their `earlier` values, or else drop them.
+    """Give each invalid Setting, and any paired with it, its `earlier` value, or else drop it.
 
     An invalid value must never be saved in an annotation, because it may contain a password.
     """
@@ -286,7 +287,7 @@ def reset_notes(names: Iterable[str], *, noted: bool) -> dict[str, str | None]:
 
 
 def loss_message(names: Iterable[str]) -> str:
-    """Return the warning that names the lost Settings."""
+    """Return the warning that these Settings vanished from the Secret but keep their values."""
     return (
         f"the Secret {settings.SECRET_NAME} or its key has vanished, and the last valid value "
         f"stays in force for {', '.join(sorted(names))}"

@@ -54,14 +54,14 @@ _QUANTIZATION: Final = re.compile(r"(?:ud-)?(?:[it]?q\d|b?f(?:16|32)|mxfp4)\w*",
 
 @dataclass(slots=True)
 class PastedAddress:
-    """The parts of an address; those that it does not have are empty.
+    """The parts of a model's URL or download command that a user pasted; absent ones are empty.
 
     Attributes:
         hub: the public hub that it names.
         server: the URL of any other server that it names.
         pattern: the pattern that selects the file, the folder or the quantization that it names.
         selected: which of those it names.
-        left_out: descriptions of the parts that have no place here.
+        left_out: descriptions of the parts that the advice cannot express, such as a login.
     """
 
     repository: str = ""
@@ -73,7 +73,7 @@ class PastedAddress:
     left_out: list[str] = field(default_factory=list)
 
     def for_artifact(self, written_in: HubKind) -> str:
-        """Say what to write in an artifact whose source is now of the kind `written_in`."""
+        """Return advice on writing this address in an artifact whose source is now `written_in`."""
         advice = f"write {self.repository}"
         if self.revision:
             advice += f" and the revision {self.revision}"
@@ -88,7 +88,7 @@ class PastedAddress:
         return advice + _describe_left_out(left_out)
 
     def for_command(self, written_in: HubKind) -> str:
-        """Say what to write on a command line that now names a hub of the kind `written_in`."""
+        """Return advice on writing this address on a command line whose hub is now `written_in`."""
         source = self.repository
         if self.revision:
             source += f"@{self.revision}"
@@ -248,7 +248,10 @@ def _set_revision(address: PastedAddress, revision: str) -> None:
 
 
 def _select_path(address: PastedAddress, path: str, page: str = "") -> None:
-    """Select a file or a folder; if the kind of web page does not say which, the name does."""
+    """Set the address's allow pattern to a file or a folder.
+
+    `page` is the URL's segment, such as `blob` or `tree`. If it does not say which, the name does.
+    """
     if not path:
         return
     if page in _FILE_PAGES or (page != "tree" and _FILE_NAME.fullmatch(path)):

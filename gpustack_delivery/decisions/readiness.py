@@ -45,7 +45,7 @@ class Stage(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Readiness:
-    """A stage, and the reason for it in words."""
+    """Whether an object is waiting, ready or failed, with an explanation for the user."""
 
     stage: Stage
     text: str

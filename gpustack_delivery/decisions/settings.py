@@ -50,21 +50,21 @@ _BOOLEANS: Final = {"true": True, "false": False}
 
 
 def parse_mode(text: str) -> str:
-    """Return the delivery mode."""
+    """Parse the delivery mode, `Engine` or `Node`."""
     if text not in {ENGINE_DELIVERY, NODE_DELIVERY}:
         raise ValueError("must be Engine or Node")
     return text
 
 
 def parse_refused_source(text: str) -> bool:
-    """Return whether nodes keep a public model that its hub now denies."""
+    """Parse `Revoke` or `Keep`; True means that nodes keep a public model that its hub denies."""
     if text not in {"Revoke", "Keep"}:
         raise ValueError("must be Revoke or Keep")
     return text == "Keep"
 
 
 def parse_endpoint(text: str) -> str:
-    """Return a hub's endpoint."""
+    """Validate a hub's base URL, and return it unchanged."""
     return _checked(text, endpoint_problem)
 
 
@@ -97,7 +97,7 @@ def parse_config_map(text: str) -> str:
 
 
 def parse_interval(text: str) -> float:
-    """Return an interval in seconds."""
+    """Parse a duration of at least one minute, such as `24h`, into seconds."""
     try:
         seconds = parse_duration(text)
     except ValueError:
@@ -171,7 +171,7 @@ _PARSERS: Final[Mapping[settings.Setting, Callable[[str], object]]] = {
 
 
 def check_bandwidth(text: str) -> str:
-    """Return why a valid limit is too low to be intended, or ""."""
+    """Return why a valid bandwidth limit is too low to be intended, or ""."""
     speed = parse_bandwidth(text)
     if not 0 < speed < MIN_PLAUSIBLE_BANDWIDTH:
         return ""
@@ -272,7 +272,7 @@ def check(values: Mapping[str, str]) -> dict[str, str]:
 
 
 def implausible_values(values: Mapping[str, str]) -> dict[str, str]:
-    """Return a message for each valid but implausible value, by name."""
+    """Return a message for each Setting whose value is valid but looks like a mistake, by name."""
     faults = check(values)
     found = {
         setting.name: check_one(values[setting.name])

@@ -14,7 +14,7 @@ transfer      tracks one download's sources, and handles timeouts, retries and f
 choosing      picks the range and the source of the next request, and finds slow requests
 following     paces the requests for files that a peer is still downloading
 retries       chooses the pause before a retry, and reports long waits
-pacing        renews a request that is far slower than its source's others
+pacing        restarts a request that is far slower than its source's others
 plan          records which ranges of a file are missing and which are in flight
 reading       runs one request, and passes its body to the store
 limits        limits memory and bandwidth

@@ -23,7 +23,7 @@ from gpustack_delivery.download.plan import FilePlan, SourceStats
 
 TOP_UPS: Final = 8
 WINDOW_SECONDS: Final = 0.1
-"""The ration is `TOP_UPS` in each window, which delays nothing with up to eight files."""
+"""Each window allows `TOP_UPS` small requests, which delays nothing with up to eight files."""
 _TOP_UP_BUFFERS: Final = 4
 """A request that fills this many buffers is worth its cost, and is not rationed."""
 _OVERDUE_SECONDS: Final = 1.5
@@ -36,23 +36,23 @@ CATCH_UP_SECONDS: Final = 0.25
 
 @dataclass(slots=True)
 class Ration:
-    """The top-ups that one transfer may still send in the current window."""
+    """A rate limit on *top-ups*, the small requests for bytes that a peer has just received."""
 
     left: int = TOP_UPS
     window_ends_at: float = -inf
 
     @property
     def is_used_up(self) -> bool:
-        """Return whether further top-ups must wait for the end of the window."""
+        """Return whether further small requests must wait for the end of the time window."""
         return self.left <= 0
 
     def allows(self, plan: FilePlan, now: float) -> bool:
-        """Return whether a file may get a top-up now."""
+        """Return whether a small request for a file is within the rate limit, or is overdue."""
         overdue = now >= plan.asked_at + _OVERDUE_SECONDS
         return not self.is_used_up or now >= self.window_ends_at or overdue
 
     def spend(self, now: float) -> None:
-        """Count a top-up."""
+        """Count one small request against the rate limit."""
         if now >= self.window_ends_at:
             self.left = TOP_UPS
             self.window_ends_at = now + WINDOW_SECONDS
@@ -65,12 +65,12 @@ def is_growing(stats: SourceStats, plan: FilePlan) -> bool:
 
 
 def is_top_up(stats: SourceStats, plan: FilePlan, buffer_bytes: int) -> bool:
-    """Return whether a growing file has so few new bytes that a request for them is rationed."""
+    """Return whether a peer still downloads a file, and has only a few new bytes of it to offer."""
     return is_growing(stats, plan) and _unrequested(stats, plan) < _TOP_UP_BUFFERS * buffer_bytes
 
 
 def is_behind(stats: SourceStats, plan: FilePlan, now: float) -> bool:
-    """Return whether one connection would need too long for a growing file's new bytes.
+    """Return whether one connection cannot keep up with a file that a peer is still downloading.
 
     A peer that reads ahead announces its bytes in bursts. A connection that keeps up on average
     therefore gets more time, since further ones would only pass those bursts down the line.

@@ -44,10 +44,10 @@ class Requests(Protocol):
         """Return the handle through which another thread can abort these requests."""
 
     def locate(self, url: str, *, trusted: bool) -> HttpResponse:
-        """Call `Http.locate`."""
+        """Request a file without a range to learn where it redirects; see `Http.locate`."""
 
     def stream(self, url: str, headers: Mapping[str, str], *, trusted: bool) -> ResponseStream:
-        """Call `Http.stream`."""
+        """Send a GET and return the response with its body unread; see `Http.stream`."""
 
     def now(self) -> float:
         """Return the seconds since the epoch."""
@@ -175,7 +175,7 @@ class FileLocation:
         )
 
     def _expired(self, address: _Address, stream: ResponseStream) -> bool:
-        """Return whether a URL from a redirect was refused, and drop it if so."""
+        """Return whether a cached URL from an earlier redirect was refused, and forget it if so."""
         expired = address.url != self._url and _refuses(stream.status)
         if expired:
             self._forget(address)

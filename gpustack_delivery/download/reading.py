@@ -27,7 +27,7 @@ from gpustack_delivery.net.http import TransportFault
 from gpustack_delivery.ports import Clock
 
 PIECE_SECONDS: Final = 0.5
-"""After this time a leading piece is handed over even if it is not full, so peers can read it."""
+"""After this time an in-order piece is stored even if it is not full, so peers can read it."""
 _MEASURED_BYTES: Final = 64 << 10
 """A smaller piece may have arrived together with the headers, and is no measure of speed."""
 _SKIP_BYTES: Final = 256 << 10
@@ -35,7 +35,7 @@ _SKIP_BYTES: Final = 256 << 10
 
 @dataclass(slots=True)
 class Reading:
-    """The execution of one request, on one of the scheduler's threads."""
+    """Sends one range request and passes its body to the store, on a thread of the scheduler."""
 
     transfer: Transfer
     request: RunningRequest
@@ -73,7 +73,11 @@ class Reading:
             size_bytes -= self._read(body, scratch[:size_bytes])
 
     def _read_piece(self, body: Body) -> None:
-        """Fill one of the store's buffers, so that a full one ends where a piece ends."""
+        """Read the next part of the body into one of the store's buffers, and hand it over.
+
+        A full buffer ends at a piece boundary. One that can be hashed at once is handed over after
+        `PIECE_SECONDS`, even if it is not full.
+        """
         request = self.request
         transfer = self.transfer
         clock = self.clock

@@ -58,7 +58,7 @@ Sample = Callable[[ManifestEntry, int, int], bytes]
 
 @dataclass(slots=True)
 class AccessProofs:
-    """Fetches samples from a hub, and stops asking once the hub has failed.
+    """Fetches small random ranges of files as proof of access, until the hub first fails.
 
     The failure is not reported here. The files are downloaded instead, and the download reports the
     failure if it meets it too. A file of another size fails only its own sample.
@@ -92,7 +92,7 @@ def reuse_files(
     hashed: Callable[[int], None] = lambda _: None,
     cancelled: Callable[[], bool] = lambda: False,
 ) -> None:
-    """Give an ingest those of its missing files that published trees have.
+    """Link or copy a download's missing files from the node's published trees that have them.
 
     Args:
         sample: fetches the proof of access. If it is None, no other digest's tree is used.
@@ -104,7 +104,7 @@ def reuse_files(
         AttemptFault: `Canceled`, a failure of the disk, or whatever `reserve` raises.
         HostFault: a damaged tree cannot be removed.
     """
-    # Cached, because the seal calls it for every reused file, and each call reads every tree.
+    # Cached, because it is called for every reused file before publishing, and reads every tree.
     saw_damage = cache(trees.watch_damage())
     reuse = _Reuse(ingest, trees, hashed, saw_damage)
     digest = ingest.manifest.digest
@@ -129,11 +129,11 @@ def reuse_files(
 
 @dataclass(slots=True)
 class _Reuse:
-    """The steps of `reuse_files` for single files.
+    """Links or copies single files from published trees into a download.
 
     Args:
         saw_damage: returns whether any tree has been found damaged since the reuse began. That tree
-            may share blocks with a reused file, so the seal then hashes the file again.
+            may share blocks with a reused file, which is then hashed again before publishing.
         unshared: the files that may be reused but could not be shared, and are to be copied.
     """
 
@@ -144,13 +144,16 @@ class _Reuse:
     unshared: list[tuple[ManifestEntry, Copy]] = field(default_factory=list)
 
     def salvage(self, entry: ManifestEntry, copy: Copy) -> None:
-        """Share a file of the damaged tree that is being replaced, if the file is intact."""
+        """Link an intact file from the damaged tree being replaced, or queue it for copying."""
         with suppress(DamagedCopy):
             if not self.ingest.reuse(entry, copy, self.hashed, self.saw_damage):
                 self.unshared.append((entry, copy))
 
     def share(self, entries: list[ManifestEntry], copies: list[Copy], proofs: AccessProofs) -> None:
-        """Share files that all have the same content, if one sample proves access to it."""
+        """Link files of identical content from other trees, if one hub sample proves access.
+
+        A file that cannot be hard-linked or reflinked is queued for copying.
+        """
         proof = proofs.of(entries[0])
         if proof is None:
             return
@@ -163,7 +166,7 @@ class _Reuse:
                     self.unshared.append((entry, intact[0]))
 
     def copy(self, entry: ManifestEntry, copy: Copy) -> None:
-        """Copy a file that could not be shared, and discard its tree if the file is damaged."""
+        """Copy a file that could not be linked, and discard its source tree if it is damaged."""
         marker = self.trees.marker(copy.tree)
         try:
             with os.fdopen(open_nofollow(copy.path), "rb", buffering=0) as file:

@@ -37,7 +37,7 @@ _IMPATIENT_SECONDS: Final = 4.0
 
 @dataclass(frozen=True, slots=True)
 class Sampler:
-    """Fetches the samples of one attempt. It has no mutable state, and is thread-safe.
+    """Fetches small ranges of files from the hub, as one attempt's proof of access. Thread-safe.
 
     Args:
         has_peers: returns whether other nodes could send the tree. The pauses between retries then
@@ -77,7 +77,7 @@ class Sampler:
                 self.cancellation.sleep(self.clock, pause)
 
     def _request(self, user: StreamUser, wanted: Wanted) -> bytes | None:
-        """Wait for a stream and fetch the range. Return None if the stream was taken back."""
+        """Wait for a stream and fetch the range; None if the scheduler preempted the request."""
         cancellation = self.cancellation
         open_request = wanted.open_request
         try:
@@ -106,7 +106,7 @@ class Sampler:
 
 
 def sends_content(origin: Source, ingest: Ingest, cancellation: Cancellation) -> bool:
-    """Return whether the origin answers one request for a byte that the ingest lacks.
+    """Check that the hub works: return whether it sends one byte that the download lacks.
 
     This takes none of the node's streams, because all of them may be waiting for broken peers.
     """

@@ -77,11 +77,11 @@ class StreamUser:
     first_byte_seconds: float = 0.0
 
     def kept(self) -> list[StreamRequest]:
-        """Return the running requests that have not been taken back."""
+        """Return the running requests that have not been aborted in favour of others."""
         return [one for one in self.held if not one.taken_back]
 
     def turn_seconds(self, request: StreamRequest) -> float:
-        """Return `TURN_SECONDS` plus twice the request's wait for its first byte.
+        """Return how long a request may keep its stream: `TURN_SECONDS` plus twice its latency.
 
         A request thus has more time to receive than it spent waiting. Until its first byte arrives,
         `first_byte_seconds` stands in for the wait.
@@ -92,21 +92,21 @@ class StreamUser:
 
 
 class Turns:
-    """The queue of all users that have or want a stream."""
+    """The queue that shares the node's streams fairly among tenants and their downloads."""
 
     def __init__(self) -> None:
         self._queue: list[StreamUser] = []
 
     def join(self, user: StreamUser) -> None:
-        """Add a download or a sample."""
+        """Add a download or a sample request to the queue."""
         self._queue.insert(0, user)
 
     def leave(self, user: StreamUser) -> None:
-        """Remove a user that has no running request."""
+        """Remove a download or a sample from the queue; it must have no running request."""
         self._queue.remove(user)
 
     def release(self, user: StreamUser, request: StreamRequest, now: float) -> None:
-        """Record that a request has ended, and move its user back in the queue if its turn is over.
+        """Record a request's end, and move its download back in the queue if its turn is over.
 
         Short requests add up to one turn, so a model of many small files does not queue for each.
         """
@@ -124,7 +124,7 @@ class Turns:
         user.held.remove(request)
 
     def in_order(self) -> list[StreamUser]:
-        """Return the users in the order in which a free stream is offered to them.
+        """Return the downloads and samples in the order in which they are offered a free stream.
 
         The tenant with the fewest streams comes first, then the download with the fewest, and then
         the one whose turn is earliest.
@@ -135,7 +135,7 @@ class Turns:
         )
 
     def may_repeat(self, tenant: Hashable, streams: int) -> bool:
-        """Return whether a tenant may start a `repeated` request.
+        """Return whether a tenant may restart an aborted file at a source that ignores ranges.
 
         Such a request may have to run to its end. Every tenant may have one, and more only while
         less than half of the streams run such requests.
@@ -144,7 +144,7 @@ class Turns:
         return tenant not in repeating or len(repeating) < streams // 2
 
     def take_back_streams(self, has_work: Callable[[StreamUser], bool], now: float) -> None:
-        """Take back at most one request for each user that has work and is owed a stream."""
+        """Abort at most one running request for each waiting download that is owed a stream."""
         tenants = Counter(user.tenant for user in self._queue for _ in user.kept())
         extended = self._extended_turns(now)
         for user in filter(has_work, self.in_order()):
@@ -156,9 +156,10 @@ class Turns:
                 tenants[user.tenant] += 1
 
     def _extended_turns(self, now: float) -> list[StreamRequest]:
-        """Return the requests that an extended turn protects from being taken back.
+        """Return the requests that may outlast `TURN_SECONDS` because their first byte is slow.
 
-        If the node has several streams, one is always left unprotected, for short turns.
+        They are not aborted just to take turns. If the node has several streams, one is always left
+        unprotected, for short turns.
         """
         held = [(user, one) for user in self._queue for one in user.held]
         extended = [
@@ -171,7 +172,7 @@ class Turns:
     def _owed(
         self, to: StreamUser, tenants: Counter[Hashable], extended: list[StreamRequest], now: float
     ) -> Iterator[_Owed]:
-        """Yield the requests that may be taken back in favour of the user `to`.
+        """Yield the requests that may be aborted to give their stream to the download `to`.
 
         Shares are compared between tenants, or between downloads if the tenant is the same. A
         holder with at least two streams more must give one up, unless the request is `repeated` and
@@ -198,7 +199,7 @@ class Turns:
 
 @dataclass(frozen=True, slots=True)
 class _Owed:
-    """A request that may be taken back."""
+    """A request that may be aborted to give its stream to a waiting download."""
 
     user: StreamUser
     request: StreamRequest
@@ -206,7 +207,7 @@ class _Owed:
 
 
 def _least_loss(owed: _Owed) -> tuple[int, int, bool, float]:
-    """Return a sort key that puts the best request to take back first.
+    """Return a sort key that puts first the request to abort for a waiting download.
 
     It belongs to the tenant and the download with the most streams. Among their requests it is the
     oldest that can be resumed, or else the youngest, which wastes the fewest bytes.

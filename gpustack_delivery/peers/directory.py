@@ -69,7 +69,7 @@ class _Store(NamedTuple):
 
 
 class _Fleet:
-    """The result of one list: each node's URL, and the nodes that have or download each digest.
+    """A snapshot of each plugin's URL, and of the nodes that have or download each digest.
 
     It keeps none of the listed objects. After construction only `_encoded` changes, a cache that
     `_lock` guards so that each roster is encoded once, however many nodes ask for it.
@@ -113,7 +113,10 @@ class _Fleet:
             return self._encoded[key]
 
     def _add(self, node: str, models: list[Json]) -> None:
-        """Add one node's entries. Most are not fully parsed: a large fleet has 255,000 of them."""
+        """Index the models in one node's status by digest.
+
+        Most entries are not fully parsed, because a large fleet has 255,000 of them.
+        """
         trees = self.trees
         ready = ModelState.READY.value
         self.entries += len(models)
@@ -136,10 +139,11 @@ class _Fleet:
 
 
 class _NextList:
-    """A future for a list that has not begun yet. The first thread that needs it makes the list.
+    """A future for the next list of plugin Pods and NodeModelStores, shared by waiting requests.
 
-    `_changed` guards the result. `end` notifies no thread: the thread that made the list calls
-    `wait` next, and starts the chain in which each waiter wakes one other.
+    The first thread that needs the list makes it. `_changed` guards the result. `end` notifies no
+    thread: the thread that made the list calls `wait` next, and starts the chain in which each
+    waiter wakes one other.
     """
 
     def __init__(self) -> None:
@@ -161,7 +165,7 @@ class _NextList:
 
 
 class Directory:
-    """Looks up rosters for this node and for its peers, and remembers which peers have failed.
+    """Finds the nodes that have or download a digest, and remembers which peers have failed.
 
     Thread-safe. `_changed` guards `_next_list`, `_next_list_at` and updates of `_cooldowns`, and is
     not held during a request. `_cooldowns` is immutable and is read without the lock.
@@ -191,13 +195,13 @@ class Directory:
         self._next_list_at = -inf  # infinite while a list runs
 
     def look_up(self, digest: str) -> Roster:
-        """Return a digest's roster, from a list that began after this call.
+        """Return the nodes that have or download a digest, from a list begun after this call.
 
         The roster is empty if the plugin is not permitted to list Pods or NodeModelStores.
 
         Raises:
-            AttemptFault: the API server has failed, the listers are overloaded, or the request to
-                a lister was aborted (`Canceled`).
+            AttemptFault: the API server has failed, the peers that list for this node are
+                overloaded, or the request to one of them was aborted (`Canceled`).
         """
         try:
             return self._look_up(digest)
@@ -219,7 +223,10 @@ class Directory:
         return True
 
     def look_up_for_peer(self, digest: str) -> bytes | None:
-        """Wait for the next list and return a digest's roster as JSON; None if the list fails."""
+        """Return as JSON which nodes have or download a digest; None if that cannot be listed.
+
+        This waits for the next list from the API server, which concurrent callers share.
+        """
         with self._changed:
             joined = self._next_list
             awaited = self._next_list = joined or _NextList()
@@ -278,7 +285,7 @@ class Directory:
         return self._fleet(self._all_urls()).roster(digest)
 
     def _list_for_peers(self, awaited: _NextList) -> None:
-        """Wait until the previous list has ended and the interval has passed, and then list."""
+        """List the plugin Pods and NodeModelStores for waiting peers, within the rate limit."""
         clock = self._clock
         fleet = None
         with self._changed:

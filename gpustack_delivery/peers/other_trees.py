@@ -38,7 +38,7 @@ _log = logging.getLogger(__name__)
 
 
 class OtherTrees:
-    """One attempt's files from other trees.
+    """Finds an attempt's missing files in peers' trees of other digests, to download them there.
 
     Not thread-safe: only the attempt's thread changes it. `find` and `prove` may raise `Canceled`.
     """
@@ -98,7 +98,7 @@ class OtherTrees:
             _log.info("files come from another tree: tree=%s files=%d", digest, len(entries))
 
     def sources(self, passed: Cooldowns[str], now: float) -> list[PeerSource]:
-        """Return the sources that are usable, are not passed over, and have a missing file."""
+        """Return the peers' other trees with a missing file, except on failed or slow nodes."""
         by_path = self._ingest.manifest.by_path
         verified = self._ingest.is_verified
         return [

@@ -29,7 +29,7 @@ Outcome = PeerProgress | AttemptFault
 
 
 class Reports:
-    """One attempt's requests for progress. Only the attempt's thread may call it.
+    """Asks peers for their download progress. Only the attempt's thread may call it.
 
     Args:
         url_of: returns a node's base URL, or raises `AttemptFault`. Any thread may call it.
@@ -56,7 +56,9 @@ class Reports:
     def ask(
         self, nodes: Sequence[str], wanted: ProgressRequest, dispensable: Container[str] = ()
     ) -> dict[str, Outcome]:
-        """Ask nodes in parallel, and return the outcome of each that is not silent.
+        """Ask nodes for their progress in parallel, and return each report or failure.
+
+        A node whose response is overdue is left out, and is added to `silent`.
 
         Raises:
             AttemptFault: `Canceled`.
@@ -79,7 +81,7 @@ class Reports:
         return outcomes
 
     def ended_silences(self) -> dict[str, Outcome]:
-        """Return the outcome of each silent node that has responded or failed meanwhile."""
+        """Return the report or failure of each overdue node whose request has ended meanwhile."""
         outcomes = {}
         while not self._late_outcomes.empty():
             node, outcome = self._late_outcomes.get()
@@ -95,7 +97,7 @@ class Reports:
         return outcome
 
     def _ask_again(self, node: str, wanted: ProgressRequest) -> None:
-        """Mark a node as silent, and give it the rest of its time on another thread."""
+        """Mark a node as overdue, and repeat the request for its progress in the background."""
         client = self._client
         spent_seconds = wanted.wait_seconds + client.overdue_seconds
         seconds = max(client.progress_seconds - spent_seconds, client.overdue_seconds)

@@ -9,7 +9,7 @@ from gpustack_delivery.store.ingest import Ingest
 
 
 class SharedFiles:
-    """The share of each file. Only the attempt's thread may call it."""
+    """Divides a download's files into shares for helpers. Only the attempt's thread may call it."""
 
     def __init__(self, ingest: Ingest) -> None:
         entries = ingest.manifest.entries
@@ -26,7 +26,7 @@ class SharedFiles:
         return missing
 
     def lease(self, share: int | None) -> Lease | None:
-        """Return what a head sends to the helper that has this share."""
+        """Return a head's request that a helper download this share, or None without a share."""
         if share is None:
             return None
         return Lease(share, self.missing()[share])

@@ -25,7 +25,7 @@ from gpustack_delivery.store.trees import Trees
 
 
 class PeerSync:
-    """Both sides of peer sync. Thread-safe: its fields do not change after construction.
+    """Serves this node's trees to peers, and lets its attempts download from them. Thread-safe.
 
     Args:
         options: the flags, with a port other than 0.

@@ -77,7 +77,7 @@ def not_signed(message: str) -> HubFault:
 
 
 def verify_bundle(content: bytes, signers: Iterable[TrustedSigner], now: float) -> Statement:
-    """Return a bundle's statement.
+    """Verify a Sigstore bundle against the trusted signers, and return what it signs.
 
     Raises:
         HubFault: `NotSigned` unless one of the signers has made it.

@@ -189,8 +189,8 @@ class NodeCounts:
 class ArtifactStatus:
     """An artifact's status.
 
-    `signers` has the labels of the signers whose signatures were verified. `accepted_role` is the
-    last `RoleRequest`, as text, whose keys the bucket accepted.
+    `signers` has the labels of the signers whose signatures were verified. `accepted_role` names
+    the ServiceAccount, endpoint and cloud role whose temporary keys the bucket last accepted.
     """
 
     observed_generation: int = 0

@@ -15,7 +15,7 @@ from gpustack_delivery.vocabulary.resources import Json
 
 
 class Scope(StrEnum):
-    """How a tree was obtained."""
+    """Who may use a tree by its digest alone, which follows from how the tree was obtained."""
 
     EVERYONE = "Everyone"  # without a credential, or from an administrator's import
     NAMESPACES = "Namespaces"  # with the credentials of some namespaces

@@ -102,7 +102,7 @@ class Instance:
 
 @dataclass(frozen=True, slots=True)
 class InstanceType:
-    """A kind of node: accelerated ones by accelerator group, others by general group."""
+    """A class of nodes, selected by an accelerator group or else a general (CPU) group."""
 
     metadata: Metadata
     acceleratable: bool = False

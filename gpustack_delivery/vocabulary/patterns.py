@@ -92,7 +92,7 @@ def _may_match(pattern: str, below: str) -> bool:
 
 
 class Omission(Enum):
-    """A part of a source that cannot be mounted, although the patterns may want it."""
+    """The kinds of content in a bucket or a registry that a mount cannot include."""
 
     EMPTY_FOLDER = auto()
     FOLDER_WITH_DATA = auto()

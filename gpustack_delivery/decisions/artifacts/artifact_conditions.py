@@ -42,7 +42,7 @@ def held_seconds(
 
 
 def resolved_message(status: ArtifactStatus) -> str:
-    """Return the message of the Resolved condition if it is True."""
+    """Return the message of the Resolved condition if it is True, or else ""."""
     condition = find(status.conditions, RESOLVED)
     if condition is not None and condition.status == TRUE:
         return condition.message
@@ -104,7 +104,7 @@ def with_revocation(status: ArtifactStatus, refusal: StepFailure, now: float) ->
 
 
 def with_local_failure(status: ArtifactStatus, refusal: StepFailure, now: float) -> ArtifactStatus:
-    """Return the status for a failure that happened before any request to the source.
+    """Return the status with Degraded=True, for a failure before any request to the source.
 
     While Resolved is Unknown, that condition gets the message too, since most users look there.
     """

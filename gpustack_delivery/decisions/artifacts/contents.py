@@ -42,7 +42,7 @@ def describe_contents(files: Sequence[ManifestEntry], unlisted: Iterable[str]) -
 
 
 def describe_omitted(omitted: Mapping[str, Omission]) -> str:
-    """Name the parts of a source that no mount can have; "" if there are none."""
+    """Return a warning that names what a source holds but a mount will lack, or ""."""
     warnings = []
     for omission, text in _OMISSIONS.items():
         names = [name for name, why in omitted.items() if why is omission]
@@ -53,7 +53,7 @@ def describe_omitted(omitted: Mapping[str, Omission]) -> str:
 
 
 def name_some(paths: Iterable[str]) -> str:
-    """List the first few paths for a message; a tool's folder is named instead of its files."""
+    """List the first few paths for a message; a folder such as `.git/` stands for its files."""
     names = set()
     for path in paths:
         leftover = _LEFTOVER.match(path)

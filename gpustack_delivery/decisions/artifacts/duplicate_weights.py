@@ -87,7 +87,7 @@ _LIBRARIES: Final = (
         ),
     ),
 )
-# The folders in which publishers put an export of the model at the top, with all its companions.
+# The subfolders in which publishers put the root folder's model in another format.
 _EXPORTS: Final = {
     "onnx/": _Format("ONNX", r"(encoder_|decoder_)?model\.onnx([._]data)?"),
     "openvino/": _Format("OpenVINO", r"openvino_model\.bin"),
@@ -107,7 +107,10 @@ _USUAL_QUANTIZATION: Final = "Q4_K_M"  # what llama.cpp and Ollama download if n
 
 @dataclass(frozen=True, slots=True)
 class _Copy:
-    """Weights that can be left out, with their companions, because `original` holds the same."""
+    """Duplicate weights in another format, and the ignore patterns that leave them out.
+
+    `original` is a pattern for the weights that are kept.
+    """
 
     loader: str
     original: str
@@ -122,12 +125,12 @@ def describe_weights(
     *,
     as_flags: bool = False,
 ) -> str:
-    """Name missing shards, or else say which patterns leave out copies; "" if there are neither.
+    """Warn of missing shards, or else of duplicate weights and how to omit them; or return "".
 
     Args:
         files: the selected files.
         written: the patterns that selected them.
-        read: returns the content of a selected index.
+        read: returns the content of a selected index file, such as `model.safetensors.index.json`.
         as_flags: write the patterns for a command line instead of an artifact.
     """
     missing = describe_missing_shards(files, written, read)
@@ -187,7 +190,7 @@ def _find_copies(sizes: _Sizes) -> Iterator[_Copy]:
 
 
 def _files_of_copy(other: _Format, weights: _Sizes, files: _Sizes) -> _Sizes:
-    """Return the files of another format in the folder of `weights`, if they can be left out."""
+    """Return the files that duplicate `weights` in the format `other`, if they can be left out."""
     if not _have_similar_sizes(weights, _matching(other.weights, files)):
         return {}
     # Some of Mistral's models have no tokenizer but Mistral's own, which needs its format.

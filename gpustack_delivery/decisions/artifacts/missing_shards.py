@@ -35,7 +35,7 @@ _REMEDY: Final = "check that its upload has finished"
 def describe_missing_shards(
     files: Sequence[ManifestEntry], patterns: Patterns, read: Callable[[ManifestEntry], bytes]
 ) -> str:
-    """Name the files that a selected index needs and the source lacks; "" if there are none.
+    """Warn of shards that a selected `*.index.json` names and the source lacks, or return "".
 
     Args:
         files: the selected files.
@@ -122,7 +122,7 @@ def first_gap(paths: Iterable[str]) -> str:
 
 
 def _named_by(index: str, content: bytes) -> Set[str]:
-    """Return the paths that an index names, except those that are written with JSON's escapes.
+    """Return the shard paths in an index file's `weight_map`, except those with JSON escapes.
 
     The index is searched and not parsed, because parsed JSON can take over thirty times its size,
     which is more memory than the worker has.

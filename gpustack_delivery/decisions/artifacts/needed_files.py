@@ -54,7 +54,7 @@ def describe_patterns(patterns: Patterns, paths: Sequence[str]) -> str:
 
 
 def describe_left_out(patterns: Patterns, paths: Sequence[str]) -> str:
-    """Name the files that the kept weights need and that are not kept; "" if there are none."""
+    """Warn if the patterns drop all weights, or files that kept weights need; or return ""."""
     kept = set(filter(patterns.keeps, paths))
     dropped = [path for path in paths if path not in kept]
     weights = set(filter(_is_weights, kept))
@@ -120,7 +120,7 @@ def _parts(weights: Set[str], dropped: Iterable[str]) -> Iterator[str]:
 
 
 def _beside(folders: Set[str], kept: Set[str], dropped: Sequence[str]) -> Iterator[str]:
-    """Yield the configuration, tokenizer, templates and code in or above the weights' folders."""
+    """Yield dropped configuration, tokenizer, template and code files beside or above weights."""
     split = [path.rpartition("/") for path in (*kept, *dropped)]
     with_code = {folder for folder, _, name in split if _MODEL_CODE.fullmatch(name)}
     kept_names = (path.rpartition("/") for path in kept)
@@ -136,7 +136,10 @@ def _beside(folders: Set[str], kept: Set[str], dropped: Sequence[str]) -> Iterat
 
 
 def _is_read(path: str, kept: Set[str]) -> bool:
-    """Return whether a loader reads this file; the files of Transformers replace some others."""
+    """Return whether a loader would read this supporting file, given the files that are kept.
+
+    `config.json` replaces `params.json`, and `tokenizer.json` replaces the older tokenizer files.
+    """
     folder, slash, name = path.rpartition("/")
     if name == "params.json":
         return f"{folder}{slash}config.json" not in kept

@@ -16,7 +16,7 @@ STEP_PERCENT: Final = 5
 
 
 def count(entries: Iterable[ModelEntry]) -> NodeCounts:
-    """Count one digest's entries by state, and average the progress of the downloading nodes.
+    """Count the nodes' status entries for one digest by state, and average their progress.
 
     Rule: AR-RES-07.
     """
@@ -37,7 +37,7 @@ def count(entries: Iterable[ModelEntry]) -> NodeCounts:
 
 
 def progress_step(entry: ModelEntry) -> tuple[ModelState, int]:
-    """Return what the counts depend on: the entry's state and its progress step."""
+    """Return a status entry's state and its progress in 5 % steps, to detect relevant changes."""
     if entry.state is not ModelState.DOWNLOADING:
         return entry.state, 0
     return entry.state, int(_percent(entry)) // STEP_PERCENT

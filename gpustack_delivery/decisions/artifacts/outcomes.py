@@ -45,7 +45,7 @@ class ResolvedRevision:
 
 @dataclass(frozen=True, slots=True)
 class StepSuccess:
-    """The step succeeded and has nothing to add: a probe passed, a claim exists."""
+    """A step succeeded without data, as when an access check passes or a claim exists."""
 
 
 Outcome: TypeAlias = StepFailure | ResolvedRevision | StepSuccess
@@ -58,7 +58,7 @@ class SecretLookup:
     Attributes:
         version: the Secret's resourceVersion, or "" if the artifact has no Secret.
         refusal: why there is no usable token.
-        pending: True while the worker is about to write a role's keys into the Secret.
+        pending: True while the worker is about to write a cloud role's temporary keys into it.
     """
 
     version: str = ""

@@ -24,7 +24,7 @@ ALWAYS_READ: Final = 8
 def files_to_prove(
     files: Sequence[ManifestEntry], status: ArtifactStatus, now: float, interval_seconds: float
 ) -> list[ManifestEntry]:
-    """Return the files to read, the largest first.
+    """Return the files to test-read now as proof of access to the source, the largest first.
 
     Args:
         interval_seconds: the revalidation interval, or 0 if one permission covers all files.

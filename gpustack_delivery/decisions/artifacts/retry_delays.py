@@ -20,7 +20,7 @@ REFUSED_SECONDS: Final = 600.0
 
 
 def retry_delay(failure: StepFailure, lasted_seconds: float = 0.0) -> float:
-    """Return one to ten minutes: a tenth of the failure's age, or the pause that it asks for.
+    """Return a tenth of the failure's age, or its own pause if longer, within 1 to 10 minutes.
 
     Rule: AR-REV-03.
     """
@@ -29,7 +29,7 @@ def retry_delay(failure: StepFailure, lasted_seconds: float = 0.0) -> float:
 
 
 def refusal_delay(status: ArtifactStatus, refusal: StepFailure, now: float) -> float:
-    """Return the delay for a status that a refusal has revoked, or has left resolved but Degraded.
+    """Return the seconds until a source that has refused an artifact is asked again.
 
     The age comes from the status, so a restart of the worker does not reset it.
 

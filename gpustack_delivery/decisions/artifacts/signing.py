@@ -55,7 +55,7 @@ def plan(
     *,
     new_settings: bool = False,
 ) -> Step:
-    """Return the step to take in place of `step`, which `resolution.plan` returned.
+    """Adjust the `step` that `resolution.plan` returned to the namespace's signature policy.
 
     A resolved artifact that no longer meets the policy is revoked without a request, and an invalid
     policy refuses every artifact. After a change of the Settings (`new_settings`), an artifact that
@@ -120,7 +120,10 @@ def _signers_to_record(verified: list[str], requirement: SignatureRequirement | 
 def _delay(
     artifact: ModelArtifact, requirement: SignatureRequirement | None, refusal: StepFailure
 ) -> float | None:
-    """Return the requeue delay after a revocation; 0 if the source has yet to be searched."""
+    """Return the requeue delay for an artifact that is revoked for lack of a trusted signature.
+
+    It is 0 if the source has yet to be searched for one, and None for a claim or an image.
+    """
     if not isinstance(artifact.spec.source, HubSource):
         return None
     if refusal.reason is ResolutionReason.SOURCE_UNAVAILABLE:

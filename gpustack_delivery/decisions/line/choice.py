@@ -43,7 +43,7 @@ the number of downloading nodes that precede it, if there are any.
 
 
 def first_follower(known: Follower | None, wanted: Follower, size_bytes: int) -> Follower:
-    """Return which of two nodes is the first follower of this one.
+    """Return which of two nodes that read from this one may stay as its direct follower.
 
     A second follower would halve the uplink, so only the first follower stays, and the other node
     moves on (see `_choose_upstream`). The new node, `wanted`, replaces the `known` follower if
@@ -63,7 +63,7 @@ def first_follower(known: Follower | None, wanted: Follower, size_bytes: int) ->
 
 
 def begin(view: View) -> LineState:
-    """Return the state for the first period: ready nodes only, as the line is not yet known."""
+    """Return a download's initial state, which reads only from nodes that have the whole tree."""
     state = LineState(view.now)
     return with_sources(state, Sources(ready=nearest_ready(state, view)[:READY_SOURCES]))
 
@@ -110,7 +110,7 @@ def _in_line(state: LineState, view: View) -> LineState:
 
 
 def _on_detour(state: LineState, view: View, detour: Detour) -> LineState:
-    """Read from the hub, and pass over the abandoned sources once they are known to be at fault."""
+    """Read from the hub, and give the previous peers a cooldown once they prove to be at fault."""
     state = replace(state, abandoned=state.sources.nodes or state.abandoned)
     if detour.faster and detour.cause is Cause.SOURCE:
         passed = state.passed.plus(state.abandoned, view.now, BOTTLENECK_COOLDOWN_SECONDS)
@@ -139,7 +139,7 @@ def _is_in_own_line(other: Neighbour, state: LineState, view: View) -> bool:
 
 
 def _has_waited_enough(state: LineState, view: View) -> bool:
-    """Return whether the wait for progress is over. Nodes further back wait longer.
+    """Return whether a stuck node may now become a head. Nodes further back wait longer.
 
     The nodes of a stuck line thus turn to the hub one after the other, and not all at once. Only
     the first two wait equally long.
@@ -148,7 +148,7 @@ def _has_waited_enough(state: LineState, view: View) -> bool:
 
 
 def _leader(state: LineState, view: View) -> Neighbour | None:
-    """Return the node that leads this one, or None if no node does.
+    """Return the downloading node that this one should follow or wait for, or None.
 
     The followed node remains the leader while it has new bytes, or while this node has made
     progress within the last period. Otherwise the first of the others that `_leads` is chosen.
@@ -195,7 +195,7 @@ def _choose_upstream(source: Neighbour, state: LineState, view: View) -> LineSta
 
 
 def _goes_before(other: Neighbour, state: LineState, view: View) -> bool:
-    """Return whether this node's place is in front of another node, wherever that one stands."""
+    """Return whether this node belongs in front of another, which is unresponsive or slower."""
     if other.silent:
         return True
     if not other.slow:
@@ -238,7 +238,7 @@ def _leads(other: Neighbour, state: LineState, view: View) -> bool:
 
 
 def _leads_by_progress(other: Neighbour, view: View) -> bool:
-    """Return whether another node is far enough to lead this one.
+    """Return whether another node has downloaded enough for this one to follow it.
 
     A node that has new bytes leads if it is clearly ahead, or if no node is ready. Otherwise it
     must be level with this one or still be preparing. It must also be a head, or precede this node
@@ -255,10 +255,11 @@ def _leads_by_progress(other: Neighbour, view: View) -> bool:
 
 
 def _goes_by_order(state: LineState, view: View) -> bool:
-    """Return whether the node is taking its first place, and must ignore the others' progress.
+    """Return whether this node must pick whom to follow by the line's order, ignoring progress.
 
-    While the nodes gather, each gets a different amount from ready nodes. A line that was sorted
-    by those amounts would go back and forth between the zones.
+    That is so while it has no source, some nodes are ready, and the line spans zones. While the
+    nodes gather, each gets a different amount from ready nodes. A line that was sorted by those
+    amounts would go back and forth between the zones.
     """
     if state.sources != Sources() or not view.ready:
         return False
@@ -280,7 +281,7 @@ def _displaces(other: Neighbour, view: View) -> bool:
 
 
 def _keeps_up(other: Neighbour, view: View) -> bool:
-    """Return whether another node is not clearly behind this one, or cannot tell yet."""
+    """Return whether another node is not clearly behind this one, or has yet to count its bytes."""
     return other.preparing or not is_behind(other.held_bytes, view.held_bytes, view.size_bytes)
 
 
@@ -321,7 +322,7 @@ def _at_hub(state: LineState, view: View) -> LineState:
 
 
 def _others(state: LineState, view: View) -> Iterator[Neighbour]:
-    """Yield the nodes that might lead this one.
+    """Yield the reports of the downloading nodes that this one might follow.
 
     A helper further down the line always has new bytes, but following it would close a cycle.
     """

@@ -26,7 +26,7 @@ class Place(NamedTuple):
 
 
 def rank(digest: str, node: str) -> bytes:
-    """Return a node's rank for a digest. Every release must compute the same result."""
+    """Return the hash that orders a node in a digest's line. All releases must agree on it."""
     return hashlib.sha256(f"{digest} {node}".encode()).digest()
 
 
@@ -51,7 +51,7 @@ def search_order(
 
 
 def reading_order(own_node: str, nodes: Iterable[str], zones: Zones) -> list[str]:
-    """Return ready nodes in the order to read from them, those of this node's zone first.
+    """Sort the nodes that have the whole tree in the order to read from, this node's zone first.
 
     The order differs for each reader, which spreads the load.
     """

@@ -34,7 +34,7 @@ TICK_SECONDS: Final = 1.0
 WINDOW_SECONDS: Final = 3.0
 """Speeds are measured over this time, so a shorter pause is no stall."""
 ALLOWANCE_SECONDS: Final = 15.0
-"""What all stalls of a download may cost before its first detour.
+"""How long all stalls of a download may last together before its first detour.
 
 The rest of the 30 seconds that the manual promises is left for two returns to broken peers.
 """
@@ -135,13 +135,13 @@ class Detour:
 
 @dataclass(frozen=True, slots=True)
 class Patience:
-    """What a download has lost to its peers, and what follows from that.
+    """The time that a download has lost to its peers, and its current stall or detour.
 
     Args:
         window: the observations of the last `WINDOW_SECONDS`, oldest first.
         lost_seconds: the cost of the stalls that have ended.
         hub_speed: what the latest detour has measured, in bytes per second, or 0.
-        hub_slow_until: for how long a hub that was as slow as the peers is assumed to remain so.
+        hub_slow_until: until when a hub that was as slow as the peers is assumed to remain so.
         source_speed: the highest speed at which the peers' offer has grown, or 0.
         relies_on_source: whether the node reads from a peer, and has no stall of its own.
     """
@@ -157,7 +157,7 @@ class Patience:
 
 
 def observe(patience: Patience, seen: Observation) -> Patience:
-    """Count the time since the previous observation, and begin or end a detour."""
+    """Add an observation: count the time lost to peers, and begin or end a detour if it is due."""
     if patience.detour:
         return _measure_hub(patience, patience.detour, seen)
     if seen.at_hub:
@@ -210,7 +210,7 @@ def confirms(patience: Patience, began_at: float, now: float) -> bool:
 
 
 def _forget_slow_hub(patience: Patience) -> Patience:
-    """Stop excusing crawling peers by an old measurement, because the hub may have recovered.
+    """Forget an old measurement of a slow hub, so that very slow peers can cause a detour again.
 
     If the whole line crawls, the hub may have recovered for all but the head. It is enough that
     the first nodes find that out, and only a long download is worth the traffic.
@@ -230,7 +230,7 @@ def _forget_slow_hub(patience: Patience) -> Patience:
 
 
 def _cause(patience: Patience) -> Cause | None:
-    """Return why the download was stalled during the window, or None if it was not."""
+    """Return why the download was stalled in the last `WINDOW_SECONDS`, or None if it was not."""
     first = patience.window[0]
     seen = patience.window[-1]
     speed = _speed(first, seen)
@@ -283,7 +283,7 @@ def _is_slow_line(stall: Stall | None) -> bool:
 
 
 def _least_speed(patience: Patience) -> float:
-    """Return the speed below which a download crawls."""
+    """Return the bytes per second below which a download from peers may count as stalled."""
     if patience.hub_speed:
         return patience.hub_speed / FASTER
     return max(CRAWL_BYTES_PER_SECOND, patience.source_speed * _THROTTLED_PART)
@@ -301,7 +301,11 @@ def _is_crowded(patience: Patience) -> bool:
 
 
 def _source_speed(patience: Patience) -> float:
-    """Return how fast the peers' offer grows, leaving out its jump after a change of source."""
+    """Return how many new bytes per second the peers have to offer.
+
+    This is the lowest rate between recent observations, which ignores a jump after a change of
+    peer.
+    """
     return min(
         (earlier.unoffered_bytes - later.unoffered_bytes) / (later.now - earlier.now)
         for earlier, later in pairwise(patience.window)
@@ -309,7 +313,7 @@ def _source_speed(patience: Patience) -> float:
 
 
 def _count_stall(patience: Patience, cause: Cause) -> Patience:
-    """Add the latest tick to a stall, and begin a detour if the allowance is used up."""
+    """Begin or extend a stall, and begin a detour if the download has lost too much time."""
     window = patience.window
     seen = patience.window[-1]
     if patience.stall:

@@ -24,7 +24,7 @@ from gpustack_delivery.decisions.line.state import (
 )
 
 BRANCH_NODES: Final = 8
-_UNBRANCHED_NODES: Final = 32  # such a line is through before its nodes could decide to branch
+_UNBRANCHED_NODES: Final = 32  # such a line finishes before its nodes could decide to branch
 
 
 def position_in_line(state: LineState, view: View) -> tuple[int, int]:
@@ -51,7 +51,7 @@ def position_in_line(state: LineState, view: View) -> tuple[int, int]:
 
 
 def branch(state: LineState, view: View, position: int, length: int) -> LineState:
-    """Let every eighth node of a line that is too long begin a branch.
+    """Fork a line that is too long: every eighth node follows a node nearer to the head.
 
     A fork may halve the speed of the whole line, which pays only if the line's delays exceed the
     time of the download. The node therefore first watches the head for one period. Two branches

@@ -53,7 +53,10 @@ class Lease:
 
 
 def may_fetch(lease: Lease, missing: Sequence[int], size_bytes: int) -> bool:
-    """Return whether a helper that lacks `missing` of each share may request more from the hub."""
+    """Return whether a helper may download more, or is too far ahead of what its head has read.
+
+    `missing` is how many bytes of each share the helper lacks.
+    """
     longest_lead = min(max(size_bytes * LEVEL_PART, SMALLEST_SHARE_BYTES), _LONGEST_LEAD_BYTES)
     if lease.share not in range(SHARES):
         return False
@@ -61,7 +64,10 @@ def may_fetch(lease: Lease, missing: Sequence[int], size_bytes: int) -> bool:
 
 
 def split(sizes: Sequence[int]) -> list[int]:
-    """Return the share of each file. Every release must compute the same result."""
+    """Divide files into shares of similar size, and return the number of each file's share.
+
+    Every release must compute the same result.
+    """
     shares = [0] * len(sizes)
     totals = [0] * SHARES
     for index in sorted(range(len(sizes)), key=lambda index: -sizes[index]):
@@ -103,7 +109,10 @@ def _has_failed(helper: Neighbour | None, sharing: Sharing) -> bool:
 
 
 def _pause_once(state: LineState, view: View, sharing: Sharing) -> Sharing:
-    """Take all shares back if a long download's line takes longer than its length explains."""
+    """Take all shares back from the helpers if the end of the line lags far behind.
+
+    This happens once, in a long download, so that the head can measure its speed without helpers.
+    """
     seconds = view.now - state.sharing.reviewed_at
     if sharing.shared_speed or not sharing.helpers or seconds < PERIOD_SECONDS / 2:
         return sharing
@@ -125,14 +134,14 @@ def _pause_once(state: LineState, view: View, sharing: Sharing) -> Sharing:
 
 
 def _is_paused(sharing: Sharing) -> bool:
-    """Return whether a pause goes on. It lasts for as long as the head is about as fast alone."""
+    """Return whether a head that took its shares back stays alone, as it is not clearly slower."""
     if not sharing.shared_speed:
         return False
     return not 0 < sharing.own_speed < sharing.shared_speed / CLEARLY_FASTER
 
 
 def _count_arrears(sharing: Sharing, now: float, missing: Sequence[int]) -> Sharing:
-    """Compare what has arrived of each helper's share with what the head has got by itself."""
+    """Update the head's own speed, and by how many bytes each helper is behind schedule."""
     before = sharing.missing
     seconds = now - sharing.reviewed_at
     sharing = replace(sharing, reviewed_at=now, missing=missing)
@@ -160,7 +169,8 @@ def _spare_shares(state: LineState, sharing: Sharing, missing: Sequence[int]) ->
     """Return the shares that are worth giving away. The head keeps the largest one.
 
     Where all nodes share one link to the hub, helpers gain nothing, and their unfinished requests
-    delay the line. That shows only in a small tree, so the head first measures itself with one.
+    delay the line. That shows only in a small tree, so the head measures its own speed before it
+    gives a small share away.
     """
     if len(sharing.dismissed.until) >= _MOST_DISMISSED or _is_paused(sharing):
         return []
@@ -176,7 +186,7 @@ def _spare_shares(state: LineState, sharing: Sharing, missing: Sequence[int]) ->
 
 
 def _candidates(state: LineState, view: View, sharing: Sharing) -> Iterator[str]:
-    """Yield the idle nodes that have all that the head had a moment ago.
+    """Yield the nodes that could become helpers: they are idle, and keep up with the head.
 
     A head's search begins at the end of the line, where the uplinks have room for a second reader.
     Another head's helpers are not idle, unless this node has passed that head over. It then takes

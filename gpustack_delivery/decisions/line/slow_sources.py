@@ -26,14 +26,14 @@ FASTER: Final = 3
 CRAWL_BYTES_PER_SECOND: Final = 10e6
 """A speed so low that no healthy cluster network would explain it."""
 LATE_COOLDOWN_SECONDS: Final = 15.0
-"""How long a source of late requests gets only the ranges that no other source has."""
+"""How long a source that has held up a file's hashing gets only ranges that no other has."""
 FAILED_COOLDOWN_SECONDS: Final = 60.0
 """How long all downloads of a node skip a failed peer: the minute of PS-CLI-01.
 
 A helper that has failed gets no share for as long.
 """
 BOTTLENECK_COOLDOWN_SECONDS: Final = 300.0
-"""How long a bottleneck is passed over, or stays at the end of the line."""
+"""How long a node that slows its line down is ignored, or stays at the end of the line."""
 Key = TypeVar("Key", bound=Hashable)
 
 

@@ -32,11 +32,11 @@ SLOW_HOP_SECONDS: Final = 3 * HOP_SECONDS
 LEVEL_PART: Final = 1 / 32
 """The part of the tree by which two nodes may differ and still count as level."""
 READY_SOURCES: Final = 4
-"""The largest number of ready nodes that one node reads from at once."""
+"""The largest number of peers with the whole tree that one node reads from at once."""
 READY_PER_LINE: Final = 2
-"""The ready nodes that a line needs. Heads choose theirs at random, and do not load them evenly."""
+"""How many nodes with the whole tree feed one line. Heads do not load them evenly."""
 STEPS: Final = 3
-"""How many steps a trial may go up the line, and how many moves a node makes down it at once."""
+"""The most steps that a node goes up the line to try a source, or down it to find its place."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,7 +105,7 @@ class Follower:
 
 @dataclass(frozen=True, slots=True)
 class View:
-    """What a node knows at one moment.
+    """What a node knows about its download and its peers when it chooses its sources.
 
     Args:
         size_bytes: the size of the tree.
@@ -193,7 +193,7 @@ class ByteCounts:
 
     @classmethod
     def of(cls, view: View, other: Neighbour | None) -> ByteCounts:
-        """Return the present counts. A node that cannot be seen holds nothing."""
+        """Return the current byte counts of this node and of `other` (0 if that is None)."""
         if other is None:
             return cls(view.now, view.received_bytes, 0)
         return cls(view.now, view.received_bytes, other.held_bytes, other.has_helpers)
@@ -259,7 +259,7 @@ class LineState:
         speed_before_trial: its speed before the latest trial, or during it if that one succeeded.
         loss: how far it has fallen behind the followed node in consecutive periods.
         abandoned: the nodes that it read from before its current detour.
-        head_counts: the two looks at its line's head by which it decides whether to branch.
+        head_counts: up to two samples of its head's progress, to decide whether to branch.
     """
 
     moved_at: float
@@ -292,7 +292,7 @@ class LineState:
 
 
 def is_behind(held_bytes: int, other_bytes: int, size_bytes: int) -> bool:
-    """Return whether a node with `held_bytes` is clearly behind one with `other_bytes`."""
+    """Return whether `held_bytes` trails `other_bytes` by more than `LEVEL_PART` of the tree."""
     return other_bytes - held_bytes > size_bytes * LEVEL_PART
 
 
@@ -304,7 +304,7 @@ def with_sources(state: LineState, sources: Sources) -> LineState:
 
 
 def without_trial(state: LineState) -> LineState:
-    """End a node's trial, if it runs one."""
+    """Return the state without the additional source whose speed the node was testing."""
     return replace(state, trial=Sources(), trial_skips=(), trial_share=None)
 
 
@@ -314,12 +314,12 @@ def as_slow(state: LineState, view: View) -> LineState:
 
 
 def usable_ready(state: LineState, view: View) -> tuple[str, ...]:
-    """Return the ready nodes that this node does not pass over."""
+    """Return the nodes that have the whole tree and are not in a cooldown for being slow."""
     return tuple(node for node in view.ready if not state.passed.has(node, view.now))
 
 
 def nearest_ready(state: LineState, view: View) -> tuple[str, ...]:
-    """Return the usable ready nodes of this node's zone if they can feed a line, or else all."""
+    """Return the usable nodes with the whole tree; only this zone's, if it has `READY_PER_LINE`."""
     ready = usable_ready(state, view)
     near = view.in_zone(ready)
     if len(near) >= READY_PER_LINE:
@@ -328,7 +328,7 @@ def nearest_ready(state: LineState, view: View) -> tuple[str, ...]:
 
 
 def visible(state: LineState, view: View, node: str) -> Neighbour | None:
-    """Return another node's report; None for "", this node, or a node that it passes over."""
+    """Return a peer's progress report; None for "", this node, or a skipped or failed peer."""
     if node in {"", view.node} or state.passed.has(node, view.now):
         return None
     return view.see(node)

@@ -49,7 +49,7 @@ from gpustack_delivery.decisions.line.state import (
 )
 
 LONG_SECONDS: Final = 60.0
-"""The least remaining download time for which a trial is worthwhile."""
+"""How many seconds of a download must remain for a trial of another source to be worthwhile."""
 SHORT_SECONDS: Final = 22.0
 """Replaces `LONG_SECONDS` for the first trial of a node that may be next to a bottleneck."""
 CLEARLY_FASTER: Final = 1.25
@@ -57,7 +57,7 @@ CLEARLY_FASTER: Final = 1.25
 
 
 def begin_counting(state: LineState, view: View) -> LineState:
-    """Take the first byte counts with new sources. Call this after `choice.choose`."""
+    """Start measuring speed if the node's sources are new. Call this after `choice.choose`."""
     if state.counts:
         return state
     source = visible(state, view, state.sources.followed)
@@ -65,7 +65,7 @@ def begin_counting(state: LineState, view: View) -> LineState:
 
 
 def find_bottleneck(state: LineState, view: View) -> LineState:
-    """Measure the period that has ended, and judge its trial or start a new one.
+    """Measure the node's recent speed, and judge or start a trial of a source further up.
 
     Call this at the end of each period, before `choice.choose`. It needs the speeds of two periods
     with the same sources, so it does nothing for a while after the sources have changed.
@@ -94,7 +94,10 @@ def find_bottleneck(state: LineState, view: View) -> LineState:
 
 
 def _has_new_count(state: LineState, view: View) -> bool:
-    """Return False for a period that is merged into the next, as it was short or had no bytes."""
+    """Return whether to record a new byte count: enough time has passed, and bytes have arrived.
+
+    The first count, and the one that ends a trial, are always recorded.
+    """
     if not state.counts or state.trial_skips:
         return True
     last = state.counts[-1]
@@ -123,7 +126,7 @@ class _Speeds:
 
 
 def _count_loss(state: LineState, periods: Sequence[_Speeds]) -> LineState:
-    """Add up the loss, for as long as the followed node is a quarter faster in each period."""
+    """Add up how far this node falls behind its source; reset unless that is 25 % faster."""
     if not periods or not all(is_slow(one.own, one.theirs, CLEARLY_FASTER) for one in periods):
         return replace(state, loss=Loss())
     last = periods[-1]
@@ -138,8 +141,8 @@ def _falls_behind(state: LineState, view: View) -> bool:
     Only the loss in consecutive periods counts, and not a lead that the other node began with. It
     must amount to a whole period, because the followed node's bytes become readable in bursts.
 
-    A helper whose source crawls cannot tell who is to blame, as a trial adds nothing to its share.
-    It leaves that to `patience`.
+    A helper with a very slow source cannot tell who is to blame, because a trial does not speed up
+    its share. It leaves that to `patience`.
     """
     if state.slow or (view.share is not None and view.stalled):
         return False
@@ -148,7 +151,7 @@ def _falls_behind(state: LineState, view: View) -> bool:
 
 
 def _begin_trial(state: LineState, view: View, speed: float) -> LineState:
-    """Start the next trial, if the download will take long enough and there is a source to try."""
+    """Start trying a source further up the line, if there is one and the download is long."""
     source = visible(state, view, state.sources.followed)
     behind = _falls_behind(state, view)
     slowed = is_slow(speed, state.speed_before_trial, CLEARLY_FASTER**2)
@@ -182,7 +185,7 @@ def _begin_trial(state: LineState, view: View, speed: float) -> LineState:
 
 
 def _least_seconds(steps: int, source: Neighbour | None, speed: float, *, behind: bool) -> float:
-    """Return how much of a download must be left for a trial to be worth its traffic."""
+    """Return how many seconds of a download must remain to justify trying another source."""
     if steps > 1:
         return LONG_SECONDS * 2.0 ** (steps - 1)
     if behind or (source and source.has_helpers):

@@ -67,7 +67,7 @@ def may_have(
 
 
 def audience_of(grants: Iterable[MountGrant], of_peers: Iterable[Audience]) -> Audience:
-    """Return the audience of a new tree. A grant whose digest is not proved never widens it.
+    """Return who may mount a new tree. Only a grant whose digest the hub confirmed adds to that.
 
     Args:
         grants: the artifacts that asked for the download.

@@ -1,4 +1,4 @@
-"""Decides what a collection may remove, and in which order.
+"""Decides what garbage collection may remove from the cache, and in which order.
 
 Trees are removed least recently used first. Partial downloads and failure records expire by age,
 regardless of disk usage. How much to remove is not decided here: the collector removes one
@@ -19,7 +19,7 @@ STALE_SECONDS: Final = 24 * 3600.0
 
 @dataclass(frozen=True, slots=True)
 class StoredTree:
-    """A published tree, with the size from its marker and the time that `last_use` returns."""
+    """A published tree's digest, size and time of last use."""
 
     digest: str
     size_bytes: int

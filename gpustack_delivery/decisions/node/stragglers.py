@@ -4,7 +4,7 @@ Its connection is then the likely cause, and a new one the cure. A source that i
 must get no extra requests, so a request is compared with what the source does now, never with its
 best. That is the median speed of the latest request of each stream, whether it runs or has ended.
 If most connections are bad, the median is slow too, but a request that was sent later and has
-overtaken them still shows what the source can do.
+finished sooner still shows what the source can do.
 
 A request that has no byte yet is also compared with how long the others have waited for theirs.
 Once its body has begun, that wait no longer counts against it.
@@ -73,7 +73,10 @@ class Pace:
         self._steps.appendleft((gained, max(waited, 0.0)))
 
     def overtaken(self, speed: float, read_bytes: int, seconds: float) -> None:
-        """Record that a later request has ended at `speed`. The totals are this request's own."""
+        """Remember the `speed` of a later request that has ended, if this one is far slower.
+
+        `read_bytes` and `seconds` are this request's own totals.
+        """
         if self._steps:
             own = self.speed
         else:
@@ -94,7 +97,7 @@ class Pace:
 
 @dataclass(frozen=True, slots=True)
 class Ended:
-    """A request that has ended, and how many others were then running at its source."""
+    """A finished request's speed and latency, and how many others then ran at its source."""
 
     speed: float
     latency_seconds: float
@@ -113,7 +116,7 @@ class Baseline:
         return median_low([one.latency_seconds for one in self.ended] or [0.0])
 
     def usual_speed(self, running: Sequence[float]) -> float:
-        """Return the median speed of the other requests, given those that run; 0 without any.
+        """Return the median speed of a source's other requests, or 0; `running` has the open ones'.
 
         Ended requests stand in for the streams that have become idle. A request that has always
         been alone is compared with the one before it.
@@ -123,14 +126,14 @@ class Baseline:
         return median_low([*running, *(one.speed for one in idle)] or [0.0])
 
     def window_seconds(self, renewals: int, waits: Sequence[float] = ()) -> float:
-        """Return how long a request must be slow, after `renewals` of its file did not help.
+        """Return how long a request must be slow before it is sent again on a new connection.
 
-        The time doubles with each, because one file can be slow on every connection, for example
-        while a mirror fetches it.
+        The time doubles with each of the file's `renewals`, the earlier such restarts. One file can
+        be slow on every connection, for example while a mirror fetches it.
 
         Args:
             waits: for a request without a byte, the source's recent waits for a first byte. The
-                longest counts, because a renewed request never shows how late its response was.
+                longest counts, because a restarted request never shows how late its response was.
         """
         latency = max([self.latency_seconds, *waits])
         return max(WINDOW_SECONDS, WINDOW_LATENCIES * latency) * 2.0**renewals

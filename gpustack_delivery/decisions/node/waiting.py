@@ -53,7 +53,7 @@ class WaitingCall:
         return self.deadline_seconds >= CALL_SECONDS / 2
 
     def after(self, seconds: float) -> WaitingCall:
-        """Return what remains of the call once it has waited for something else."""
+        """Return this mount call with its timeout reduced by `seconds` that have already passed."""
         return replace(self, deadline_seconds=min(self.deadline_seconds, CALL_SECONDS) - seconds)
 
     def seconds_left(self, waited: float, needed: float | None) -> float:

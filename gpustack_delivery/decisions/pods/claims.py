@@ -23,7 +23,7 @@ from gpustack_delivery.vocabulary.sources import HubSource
 from gpustack_delivery.vocabulary.wire import present
 
 PREFIXES: Final = {"model-artifact.": "", "model-artifact-hf.": HUB_CACHE}
-"""The layout for each prefix. The chart's webhook matches the same ones."""
+"""The volume layout that each prefix of a claim name selects. The chart's webhook matches them."""
 
 
 def claim_name(volume: Mapping[str, Any]) -> str:

@@ -37,7 +37,11 @@ Higher exit codes come from a signal, as when the container ran out of memory.
 
 @dataclass(frozen=True, slots=True)
 class SuspectPod:
-    """A Pod that may mount a model at the client's home. It has `advice` once that has failed."""
+    """A Pod that may mount a model over the Hugging Face client's home folder.
+
+    `advice` says what to change once the container with that mount has failed, and is "" until
+    then.
+    """
 
     metadata: Metadata
     advice: str
@@ -60,7 +64,7 @@ class SuspectPod:
 
 
 def suspects(spec: Mapping[str, Any], replaced: Collection[int] = ()) -> Iterator[tuple[str, str]]:
-    """Yield the name of each container with a model at the client's home, and what to change.
+    """Yield name and advice for each container that mounts a model over Hugging Face's home.
 
     Args:
         spec: a Pod's spec, which the API server may not have validated yet.
@@ -81,7 +85,7 @@ def suspects(spec: Mapping[str, Any], replaced: Collection[int] = ()) -> Iterato
 
 
 def _hides_home(container: Mapping[str, Any], path: str) -> bool:
-    """Say whether a path is the client's home, or a folder above it."""
+    """Say whether a path is the Hugging Face client's home in a container, or a folder above it."""
     variables = _variables(container)
     for name, below in _HOME_BELOW.items():
         if name in variables:
@@ -92,9 +96,10 @@ def _hides_home(container: Mapping[str, Any], path: str) -> bool:
 
 
 def _is_named(container: Mapping[str, Any], path: str) -> bool:
-    """Say whether a container is told a mount's path, so that it may find the model there.
+    """Say whether a container's command, variables or working folder mention a mount's path.
 
-    The client's own folder `hub` below the path does not count, because no model is in it.
+    The program may then find the model there. A mention of the Hugging Face client's folder `hub`
+    below the path does not count, because no model is in it.
     """
     words = [*(container.get("command") or ()), *(container.get("args") or ())]
     words += [value for name, value in _variables(container).items() if name not in _HOME_BELOW]

@@ -57,7 +57,7 @@ class IncompleteVolume:
 
 
 def incomplete_volumes(pod: Mapping[str, Any]) -> tuple[IncompleteVolume, ...]:
-    """Return a Pod's incomplete volumes; one without an artifact is left for the node to refuse."""
+    """Return a Pod's model volumes that have `artifact` but lack its UID or its digest."""
     found = []
     for index, volume in enumerate((pod.get("spec") or {}).get("volumes") or ()):
         source = volume.get("csi") or {}
@@ -76,7 +76,7 @@ def incomplete_volumes(pod: Mapping[str, Any]) -> tuple[IncompleteVolume, ...]:
 
 
 def name_denial(volume: IncompleteVolume) -> Denial | None:
-    """Return a denial if the volume's artifact name is invalid, or is given in both forms."""
+    """Return a denial if the artifact's name is invalid, or the volume also has `artifactName`."""
     if volume.fault:
         return Denial(volume.field, volume.fault)
     problem = object_name_problem(volume.artifact)
@@ -89,7 +89,7 @@ def name_denial(volume: IncompleteVolume) -> Denial | None:
 def complete(
     volume: IncompleteVolume, artifact: ModelArtifact | None, namespace: str
 ) -> list[Json] | Denial:
-    """Return the JSON patch that completes a volume, or why there is none.
+    """Return the JSON patch that adds a volume's missing UID, digest and Secret, or a denial.
 
     Args:
         volume: the volume; its artifact name is valid.

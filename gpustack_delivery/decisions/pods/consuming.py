@@ -4,8 +4,8 @@ A hub artifact becomes the same inline volume that a user could write by hand, t
 preference for the nodes that hold the model. A claim or an image is mounted directly, without the
 node plugin.
 
-A Pod with a hub artifact is labelled to get a pull Pod (see `pulling`), unless its template sets
-that label itself. The rest of the template is left unchanged.
+A Pod with a hub artifact is labelled to have its images pulled during the download (see `pulling`),
+unless its template sets that label itself. The rest of the template is left unchanged.
 """
 
 from __future__ import annotations

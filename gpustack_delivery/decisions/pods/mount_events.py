@@ -15,7 +15,7 @@ from gpustack_delivery.decisions.node.access import is_access_refusal
 
 @dataclass(frozen=True, slots=True)
 class MountEvent:
-    """A parsed message; `why` is the cause without the prefixes that kubelet and gRPC add."""
+    """A parsed FailedMount message; `why` is its cause without kubelet's and gRPC's prefixes."""
 
     volume: str
     why: str

@@ -22,7 +22,7 @@ from gpustack_delivery.vocabulary.resources import PODS, Json
 from gpustack_delivery.vocabulary.wire import present
 
 PULL_EARLY_LABEL: Final = "worker.gpustack.ai/pull-early"
-"""With the value `true`, a Pod asks for a pull Pod."""
+"""With the value `true`, a Pod asks to have its images pulled while its model downloads."""
 PULL_POD_LABEL: Final = "worker.gpustack.ai/pull-pod"
 _CONTAINER_PREFIX: Final = "image-"
 _NOBODY: Final = 65534
@@ -46,7 +46,7 @@ _PAST_THE_PULL: Final = ("CreateContainer", "RunContainer")
 
 @dataclass(frozen=True, slots=True)
 class StartingPod:
-    """A pending Pod that asks for a pull Pod.
+    """A pending Pod that asks for a *pull Pod*, which pulls its images during the model download.
 
     `pull_spec` is the pull Pod's spec. It is None if a pull Pod would not help, for example because
     the Pod is not scheduled yet or its volumes are already mounted.
@@ -70,7 +70,7 @@ class StartingPod:
         return cls(metadata, node, tuple(used_model_volumes(body)), pull_spec)
 
     def pull_pod(self) -> Json:
-        """Return the pull Pod. Its name derives from the UID, so there is at most one."""
+        """Return the Pod that pre-pulls this Pod's images. Its fixed name prevents a second one."""
         own = self.metadata
         owner = OwnerReference(PODS.api_version, PODS.kind, own.name, own.uid, controller=True)
         return {
@@ -89,7 +89,7 @@ class StartingPod:
 
 @dataclass(frozen=True, slots=True)
 class PullPod:
-    """An existing pull Pod; once it is `done`, `failure` says why an image is missing."""
+    """A Pod that pre-pulls another's images; once `done`, `failure` says why one is missing."""
 
     metadata: Metadata
     owner: OwnerReference | None
@@ -98,7 +98,7 @@ class PullPod:
 
     @classmethod
     def from_wire(cls, body: Mapping[str, Any]) -> Self:
-        """Read a Pod that has our label."""
+        """Read from a Pod's status whether its image pulls have ended, and why one has failed."""
         metadata = Metadata.from_wire(body)
         status = body.get("status") or {}
         owner = next((one for one in metadata.owners if one.kind == PODS.kind), None)
@@ -132,7 +132,10 @@ def _containers(spec: Mapping[str, Any]) -> list[Json]:
 
 
 def _user_id(spec: Mapping[str, Any], containers: list[Json]) -> int:
-    """Return the waiting Pod's non-root user if it has one, as a namespace may allow only some."""
+    """Return the UID to pre-pull images as: the waiting Pod's non-root user, or else `nobody`.
+
+    A namespace may allow only certain UIDs.
+    """
     for part in (*containers, spec):
         user: int | None = (part.get("securityContext") or {}).get("runAsUser")
         if user:

@@ -65,7 +65,7 @@ class Folder:
         return path
 
     def faults(self) -> Iterator[tuple[str, str]]:
-        """Yield each field that is wrong, and what it must be."""
+        """Yield the name and the error message of each invalid field."""
         if not ENDPOINT_NAME.fullmatch(self.endpoint):
             yield "endpoint", "must be the name that an administrator gave an endpoint, not a URL"
         if not _BUCKET.fullmatch(self.bucket):

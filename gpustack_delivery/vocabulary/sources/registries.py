@@ -36,7 +36,7 @@ def read_address(member: Mapping[str, Any]) -> tuple[str, str | None]:
 
 
 def address_problems(member: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
-    """Yield the reference if it is wrong, and what it must be."""
+    """Yield the field name `reference` and an error message if the OCI reference is invalid."""
     repository, revision = read_address(member)
     if not (
         REPOSITORY.fullmatch(repository) and (revision is None or REVISION.fullmatch(revision))

@@ -45,7 +45,7 @@ class RoleRequest:
 
 @dataclass(frozen=True, slots=True)
 class RoleSecret:
-    """A Secret that asks for a role's keys, without the keys themselves.
+    """A Secret that asks the worker for a cloud role's temporary S3 keys; omits the keys.
 
     Both times are 0 unless the Secret holds keys that were issued for its current request.
     """
