@@ -18,7 +18,10 @@ from gpustack_delivery.version import build_version
 
 
 def main(argv: Sequence[str] | None = None, program: str = PROGRAM) -> int:
-    """Run one command; return 0, or 1 for a failure while running, or 2 for wrong input."""
+    """Run one command; return 0, or 1 for a failure while running, or 2 for wrong input.
+
+    Ctrl-C returns 130, and a closed output pipe 141.
+    """
     guard_streams()
     if argv is None:
         argv = sys.argv[1:]

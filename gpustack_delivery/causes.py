@@ -1,4 +1,4 @@
-"""Why a request to a source failed, and what each kind of reader can do about it.
+"""The causes of failed requests to a model's source, and the remedy that is shown for each.
 
 An error carries a `Cause` in its `cause` attribute. The text of a cause names no host, file or
 tenant. The remedy is appended only when the message is shown, because it depends on the reader. A
@@ -49,7 +49,10 @@ class Cause(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Reader:
-    """The names that a remedy uses for one kind of reader, such as a flag or a Setting."""
+    """What a remedy calls the endpoint, proxy, CA and credential in the place where it is shown.
+
+    A command's message names flags, for example, where a ModelArtifact's condition names Settings.
+    """
 
     host: str = "that host"
     endpoint: str = "the endpoint Setting"
@@ -115,7 +118,7 @@ REPLACE_DAMAGED: Final = (
 
 
 def cause_of_status(status: int) -> Cause | None:
-    """Return the cause that a status code stands for, whoever sent it."""
+    """Return the cause that an HTTP status from a server or proxy implies, or None."""
     if status == 407:
         return Cause.PROXY_LOGIN
     if status in _STATUS_CAUSES:
@@ -154,7 +157,7 @@ def denial(
 
 
 def remedy(cause: Cause | None, reader: Reader) -> str:
-    """Return what to do about a cause; "" without one."""
+    """Return the advice for a cause, in the reader's terms; "" if the cause is None."""
     if cause is None:
         return ""
     return _REMEDIES[cause].format_map(asdict(reader))

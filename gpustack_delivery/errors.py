@@ -104,11 +104,15 @@ class UnknownArtifact(Refused):
 
 
 class Pending(ExpectedError):
-    """The content is being materialized; the message shows the progress."""
+    """The volume is not mounted yet, usually because of a download whose progress is shown."""
 
 
 class NotReady(ExpectedError):
-    """The plugin is starting or cut off, or the digest is backing off."""
+    """The plugin cannot serve the request now, and the caller should retry.
+
+    For example, the plugin is starting, stopping or cut off from the API server, or a failed
+    download is backing off.
+    """
 
 
 class Fault(DeliveryError):
@@ -140,7 +144,7 @@ class AttemptFault(Fault):
         self.pause_seconds = pause_seconds
 
     def of_file(self, path: str) -> Self:
-        """Name the file, for the log and the source's owner, and return the fault."""
+        """Record which file failed, outside the public message, and return the fault."""
         self.path = path
         self.detail = f"path={path!r} {self.detail}".rstrip()
         return self
@@ -162,7 +166,7 @@ class HubFault(Fault):
     """The host that failed or refused. Not in the message, since a bucket's may name a tenant."""
 
     path: str = ""
-    """The file at which the requests for several files failed."""
+    """The file whose request failed, if the operation requested several files."""
 
     root_error: str = ""
     """After a network failure, the innermost exception's class name and any errno codes."""
@@ -176,12 +180,12 @@ class HubFault(Fault):
         return self
 
     def at(self, host: str) -> HubFault:
-        """Name the host, and return the fault."""
+        """Record which host failed, and return the fault."""
         self.host = host
         return self
 
     def with_host(self) -> str:
-        """Return the message with the host, for a reader who owns the source."""
+        """Return the message prefixed with the failed host, which other tenants must not see."""
         if self.host:
             return f"asking {self.host}: {self}"
         return str(self)

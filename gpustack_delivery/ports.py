@@ -207,7 +207,7 @@ class Signer(Protocol):
         """Return whether a redirect to this URL is followed."""
 
     def out_of_bounds(self, url: str) -> str:
-        """Return why a redirect is not followed, in words that every tenant may read."""
+        """Return the error message for a refused redirect to this URL; it names no tenant."""
 
 
 class Hub(Protocol):
@@ -227,7 +227,7 @@ class Hub(Protocol):
         token: Token | None,
         selection: FileSelection | None = None,
     ) -> tuple[ManifestEntry, ...]:
-        """Return the files at a commit that a selection takes, or all, in no promised order."""
+        """Return the files at a commit that match `selection`, or all files, in any order."""
 
     def list_present(
         self, repository: str, token: Token | None, patterns: Patterns
@@ -253,7 +253,7 @@ class Hub(Protocol):
         """Return a listed file that fits in memory, unverified."""
 
     def signatures(self, repository: str, commit: str, token: Token | None) -> Iterable[bytes]:
-        """Return the Sigstore bundles that are kept outside a commit's listing, unverified."""
+        """Return a commit's Sigstore bundles that are not among its files, unverified."""
         return ()
 
     def probe(

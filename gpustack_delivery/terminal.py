@@ -158,7 +158,7 @@ class Progress:
         self._write("")
 
     def show(self, done_bytes: int, total_bytes: int) -> None:
-        """Update the line."""
+        """Redraw the progress line with the percentage done and the total size."""
         if total_bytes:
             percent = 100 * done_bytes / total_bytes
         else:

@@ -40,7 +40,10 @@ def commit_suffix(package: Path, release: str) -> str:
 
 
 def _resolve(git: Path, reference: str) -> str:
-    """Return a reference's commit; for a packed annotated tag, the line `^COMMIT` has it."""
+    """Return the object ID of a loose or packed git ref, or "" if there is no such ref.
+
+    For an annotated tag in `packed-refs`, return its commit, from the following line `^COMMIT`.
+    """
     loose = _read(git / reference)
     if loose:
         return loose

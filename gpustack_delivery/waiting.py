@@ -13,7 +13,7 @@ from gpustack_delivery.ports import Clock
 def wait_until(
     clock: Clock, condition: threading.Condition, ready: Callable[[], bool], deadline: float = inf
 ) -> bool:
-    """Wait on a condition that the caller holds; False if the monotonic deadline came first."""
+    """Wait on a held condition until `ready()`; False if the monotonic deadline came first."""
     while not ready():
         left = deadline - clock.monotonic()
         if left <= 0:

@@ -199,7 +199,7 @@ def _mount(source: Path, target: Path, flags: int) -> None:
 
 
 def _call(name: str, *arguments: object) -> None:
-    """Call a function that some C libraries lack, such as that of macOS; they give ENOSYS."""
+    """Call a libc function by name; raise OSError if it fails, with ENOSYS if libc lacks it."""
     function = getattr(_libc, name, None)
     if function is None:
         raise OSError(errno.ENOSYS, os.strerror(errno.ENOSYS))

@@ -1,4 +1,4 @@
-"""Asks what is at a path, and never mistakes an error for a missing file.
+"""Tests and globs paths like `pathlib`, but never mistakes an I/O error for a missing file.
 
 `os.path.exists` and its relatives answer False after any error. Since Python 3.14 those of
 `pathlib` do so too, and since 3.12 `Path.glob` takes an unreadable folder for an empty one. A
@@ -83,7 +83,7 @@ def _has_mode(
 
 
 def _matches(parent: Path, part: str, *, skip_forbidden: bool) -> list[Path]:
-    """Return what one part of a pattern matches in one folder."""
+    """Return the paths that one component of a glob pattern matches in the folder `parent`."""
     if part == "**":
         folders = [parent]
         for folder in folders:  # the list grows while it is read

@@ -84,9 +84,9 @@ class Shutdown:
 
 @contextmanager
 def shutdown_signals() -> Iterator[Shutdown]:
-    """Block the signals in this thread and those it starts, and disable core dumps.
+    """Yield a `Shutdown` that receives SIGTERM and SIGINT, and disable core dumps meanwhile.
 
-    Repeated signals are ignored.
+    The signals are blocked in this thread and in those it starts. Repeated signals are ignored.
     """
     before = signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS)
     core, most = resource.getrlimit(resource.RLIMIT_CORE)

@@ -25,7 +25,7 @@ _log = logging.getLogger(__name__)
 
 
 class Watchdog(BackgroundThread):
-    """Watches the work of one thread.
+    """Probes the cache's filesystem while another thread's work takes long, and reports a hang.
 
     `_changed` guards `_work`, a token that identifies the current `watching` block. Neither
     callback runs under that lock.
@@ -44,7 +44,7 @@ class Watchdog(BackgroundThread):
 
     @contextmanager
     def watching(self) -> Iterator[None]:
-        """Watch the work in this block."""
+        """Have the filesystem probed for a hang every 15 seconds while this block runs."""
         self._set_work(object())
         try:
             yield
@@ -66,7 +66,7 @@ class Watchdog(BackgroundThread):
             self._watch(work)
 
     def _watch(self, work: object) -> None:
-        """Probe the filesystem, one probe at a time, until this piece of work ends."""
+        """Probe the filesystem until `work` ends, and report a probe that blocks for a minute."""
         prober = None
         silent = 0
         while self._lasts(work):

@@ -87,7 +87,7 @@ class ConnectionPoller:
                 self._epoll.unregister(descriptor)
 
     def stop(self) -> None:
-        """End `serve` and close every live body."""
+        """End `serve`, and call the `close` callback of every watched socket."""
         with self._lock:
             self._stopped = True
             closers = list(self._closers.values())

@@ -162,7 +162,7 @@ def _is_issued_by(certificate: x509.Certificate, authority: x509.Certificate) ->
 
 @dataclass(frozen=True, slots=True)
 class Expiry:
-    """When a chain of certificates ends, in seconds since the epoch.
+    """When a certificate chain expires and is overdue for renewal, in seconds since the epoch.
 
     Attributes:
         ends_at: when the first of them expires.
@@ -175,7 +175,7 @@ class Expiry:
 
 
 def expiry_of(chain_pem: str, ca_pem: str = "") -> Expiry:
-    """Return the expiry of a chain together with its issuers in a bundle."""
+    """Return the earliest expiry among a chain's certificates and their issuers in `ca_pem`."""
     chain = x509.load_pem_x509_certificates(chain_pem.encode())
     bundle = []
     if ca_pem:
@@ -252,7 +252,7 @@ def server_context(pair: KeyPair, client_ca: str | None = None) -> ssl.SSLContex
 
 @contextmanager
 def _private_file(text: str) -> Iterator[str]:
-    """Yield the path of a file that only this user can read. If possible, it is in memory."""
+    """Yield the path of a private temporary file that holds `text`, in memory if possible."""
     with ExitStack() as stack:
         try:
             descriptor = os.memfd_create("gpustack-tls")

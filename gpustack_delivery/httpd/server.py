@@ -33,7 +33,7 @@ def wildcard_address() -> str:
 
 
 class Server:
-    """Listens from `start` to `stop`; after that it may be started again, on the same port.
+    """An HTTP server that listens from `start` to `stop`, and can restart on the same port.
 
     Args:
         handler: handles requests, concurrently on many threads.
@@ -106,7 +106,7 @@ class Server:
         return self
 
     def stop(self, drain_seconds: float = 5.0) -> None:
-        """Stop listening, end idle connections and live bodies, and give the others time to finish.
+        """Stop listening, end idle connections and watches, and let other requests finish.
 
         A handler may call it: its own connection is aborted.
 

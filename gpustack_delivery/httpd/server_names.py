@@ -17,7 +17,7 @@ _RECORD_HEADER_BYTES: Final = 5
 
 
 def peek_server_name(sock: socket.socket) -> str:
-    """Return the name in the first TLS record, "" if it has none; no byte is consumed.
+    """Return the SNI name in the client's first TLS record, or "", without consuming a byte.
 
     Raises:
         OSError: the connection failed, or the socket's timeout passed.
@@ -41,7 +41,7 @@ def peek_server_name(sock: socket.socket) -> str:
 
 
 def _peek(sock: socket.socket, count: int) -> bytes:
-    """Wait for `count` bytes, which may come in several segments; fewer if the client left."""
+    """Wait for `count` bytes and return them unconsumed; fewer if the client disconnected."""
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, count)
     try:
         return sock.recv(count, socket.MSG_PEEK)

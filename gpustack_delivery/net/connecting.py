@@ -68,7 +68,7 @@ def deprioritize(sockaddr: Any) -> None:
 
 
 class _Race:
-    """Attempts at the addresses of one host; the first that connects wins."""
+    """Staggered parallel TCP connects to the addresses of one host; the first to succeed wins."""
 
     def __init__(
         self, options: Sequence[tuple[int, int, int]], open_request: OpenRequest | None
@@ -80,7 +80,7 @@ class _Race:
         self._failure: OSError | None = None
 
     def run(self, addresses: Sequence[_Address], seconds: float | None) -> _Attempt:
-        """Return the attempt that connected first.
+        """Connect to the addresses, and return the socket and address that succeeded first.
 
         Raises:
             OSError: all attempts failed or timed out.
@@ -103,7 +103,7 @@ class _Race:
         raise self._failure or OSError("the name has no address")
 
     def close(self) -> None:
-        """Close the attempts that are still pending."""
+        """Close the sockets that are still connecting."""
         for connection, _ in self._running.values():
             connection.close()
 
@@ -125,7 +125,7 @@ class _Race:
             self._fail(number, error_number)
 
     def _wait(self, seconds: float) -> _Attempt | None:
-        """Wait until an attempt ends or the timeout passes; return the one that connected."""
+        """Wait up to `seconds` for a connect to end; return its socket and address on success."""
         self._track(*(running for running, _ in self._running.values()))
         milliseconds = None if seconds == inf else seconds * 1000
         ended = self._poll.poll(milliseconds)
@@ -165,7 +165,7 @@ class _Race:
 
 
 class _FailedAddresses:
-    """The addresses whose last attempt failed or lost the race. `_lock` guards the dictionary."""
+    """The addresses to try last, because they failed or were slow. `_lock` guards them."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()

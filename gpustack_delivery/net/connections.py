@@ -19,7 +19,7 @@ from gpustack_delivery.net.tls import relax_verification
 
 
 def use_tracked_connections(manager: urllib3.PoolManager) -> urllib3.PoolManager:
-    """Make a pool manager use these connections, and return it."""
+    """Make a pool manager use abortable connections that honor deadlines, and return it."""
     # At DEBUG urllib3 logs request targets, and the query of a signed URL is a secret. Its warnings
     # about retries duplicate our own.
     logging.getLogger("urllib3").setLevel(logging.ERROR)
@@ -73,7 +73,7 @@ class _TrackedConnection:
 
     @contextmanager
     def _noting_a_close(self) -> Iterator[None]:
-        """Mark the error of a reused connection that the server has closed.
+        """Chain `KeptConnectionClosed` to the error if the server closed a reused connection.
 
         Only the error's cause is set, because urllib3 decides by the class what it may retry.
         """

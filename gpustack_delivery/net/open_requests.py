@@ -93,7 +93,7 @@ def current_request() -> OpenRequest | None:
 
 @contextmanager
 def released() -> Iterator[None]:
-    """Release this thread's socket on exit, since another request may reuse it."""
+    """On exit, detach the socket from this thread's `OpenRequest`, as others may reuse it."""
     try:
         yield
     finally:
@@ -143,7 +143,7 @@ class TlsSocket(ssl.SSLSocket):
     """A TLS connection that can be aborted during its handshake."""
 
     def do_handshake(self, block: bool = False) -> None:  # noqa: FBT001, FBT002 - inherited signature
-        """Register the socket, then perform the handshake."""
+        """Register the socket with the thread's `OpenRequest`, then perform the handshake."""
         open_request = _CURRENT.get()
         if open_request:
             open_request.wait_on(self)

@@ -69,7 +69,7 @@ class ProxyRule:
 
     @classmethod
     def of_environment(cls, environment: Mapping[str, str]) -> Self:
-        """Build the rule of the process environment.
+        """Build the rule from `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY`, or their lower case.
 
         Raises:
             ConfigurationFault: a variable holds no http or https URL with a host.

@@ -99,7 +99,7 @@ class RateLimits:
         return max(left, 0.0)
 
     def record(self, url: str, token: Credential, status: int, headers: Mapping[str, str]) -> float:
-        """Record a response and return how many seconds it asks the client to wait."""
+        """Note a response's rate limit headers, and return the seconds that they ask to wait."""
         seconds = requested_pause(headers, self._clock.now())
         # Except on a 429, Retry-After applies only to the request that got it.
         if seconds and (status == _TOO_MANY_REQUESTS or "Retry-After" not in headers):

@@ -27,11 +27,14 @@ class SlowServers:
         self._factors: dict[str, int] = {}
 
     def factor(self, url: str) -> int:
-        """Return the factor for the next call."""
+        """Return the multiplier for the timeout of the next call to this URL's server."""
         return self._factors.get(urlsplit(url).netloc, self._first)
 
     def was_late(self, url: str, factor: int) -> None:
-        """Double the factor that a call has used; calls that time out together count once."""
+        """Double a server's timeout multiplier, up to 4, after a call with `factor` timed out.
+
+        Calls that time out together count once.
+        """
         with self._lock:
             doubled = min(2 * factor, _MAX_FACTOR)
             self._factors[urlsplit(url).netloc] = max(doubled, self.factor(url))

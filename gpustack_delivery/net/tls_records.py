@@ -124,7 +124,10 @@ class TlsRecords:
 
 
 def _last_failure() -> OSError | None:
-    """Return and clear this thread's error; like `ssl`, accept an EOF without close_notify."""
+    """Return and clear this thread's OpenSSL or socket error, or None if there is none.
+
+    As in `ssl`, an EOF without close_notify is not an error.
+    """
     code = _openssl.ERR_peek_error()
     number = ctypes.get_errno()
     _openssl.ERR_clear_error()

@@ -66,7 +66,7 @@ def deliver(
     cache: NodeCache,
     new_delivery: Callable[[MountGrant, Attempt, Workspace], Delivery],
 ) -> None:
-    """Publish an attempt's digest from the first of its artifacts that can deliver it.
+    """Download and publish a tree, trying the source of each artifact that wants it in turn.
 
     Raises:
         AttemptFault: no source delivered; the last one's reason.
@@ -116,7 +116,7 @@ class Delivery:
     changed: Callable[[], None]
 
     def run(self) -> None:
-        """Publish the attempt's digest from this artifact's hub and from peers."""
+        """Download the attempt's tree from this artifact's hub and from peers, and publish it."""
         attempt = self.attempt
         hub_client = self.configuration.hub_client()
         hub = self._hub(hub_client)
@@ -185,7 +185,7 @@ class Delivery:
         )
 
     def _join(self) -> AbstractContextManager[Steering | None]:
-        """Join the nodes that have or want the digest; the context is None if peer sync is off.
+        """Return a context that coordinates the download with peers; it yields None if disabled.
 
         Rule: PS-OFF-01.
         """
@@ -218,7 +218,7 @@ class Delivery:
         return hub
 
     def _manifest(self, hub: Hub | None, steering: Steering | None) -> Manifest:
-        """Return the hub's listing, or a peer's if there is no hub to ask or it is unavailable.
+        """Return the manifest from the hub, or from a peer if there is no hub or it is unavailable.
 
         If the hub asks for a pause, the attempt waits and lists again instead of failing, because
         all nodes behind one IP address share the hub's rate limit.
@@ -252,10 +252,10 @@ class Delivery:
         self.attempt.cancellation.pause(self.clock, seconds)
 
     def _peer_listing(self, steering: Steering) -> Manifest | None:
-        """Return a peer's listing, or None if no peer has one.
+        """Return the digest's manifest from a peer, or None if no peer has it.
 
         Raises:
-            Withheld: peers have the tree, but this artifact may not have it. Without a listing, no
+            Withheld: peers have the tree, but this artifact may not have it. With no manifest, no
                 file is fetched and no partial download is resumed.
         """
         manifest = steering.listing(lambda: self.gate.admits(self.grant, self._audience(steering)))
@@ -319,7 +319,7 @@ def _serving_peers(steering: Steering | None, ingest: Ingest) -> AbstractContext
 
 @dataclass(frozen=True, slots=True)
 class _Progress:
-    """Tells the attempt and the metrics what a transfer does."""
+    """Passes a download's byte counts and delays to its attempt, and received bytes to metrics."""
 
     attempt: Attempt
     metrics: Metrics

@@ -56,7 +56,7 @@ def details_for_owner(fault: AttemptFault) -> str:
 
 
 def with_secret_hint(fault: AttemptFault) -> AttemptFault:
-    """Point out that a denied request had no credential."""
+    """Return the fault; if the hub denied access, add a hint that no token was sent."""
     if fault.reason is not FailureReason.ACCESS_DENIED or isinstance(fault, Withheld):
         return fault
     return fault.reword(f"{fault}; no token was sent, see nodePublishSecretRef")
@@ -72,7 +72,7 @@ def with_overwrite_hint(fault: AttemptFault, kind: HubKind) -> AttemptFault:
 
 
 def listing_fault(fault: HubFault, summary: str) -> AttemptFault:
-    """Translate a failed listing into an AttemptFault; `summary` overrides the hub's message.
+    """Convert a hub's failure to list files into an AttemptFault; `summary` replaces its text.
 
     Rules: NS-FR-02, NS-FR-03.
     """

@@ -70,7 +70,7 @@ class Endpoints:
         return self._server.port
 
     def start(self) -> None:
-        """Listen.
+        """Start the HTTPS server.
 
         Raises:
             OSError: the address is taken or not ours.
@@ -78,7 +78,7 @@ class Endpoints:
         self._server.start()
 
     def stop(self) -> None:
-        """Close; idempotent."""
+        """Stop the HTTPS server; idempotent."""
         self._server.stop(drain_seconds=1.0)
 
     def _handle(self, request: Request) -> Response:

@@ -17,7 +17,7 @@ from gpustack_delivery.vocabulary.sources import HubKind
 
 
 class HttpHubClient:
-    """Hubs and downloads under one `spec.hub`; satisfies `configuration.HubClient`."""
+    """The HTTP implementation of `HubClient`, for one configuration of endpoints, proxy and CAs."""
 
     def __init__(self, access: HubAccess, http: Http, clock: Clock) -> None:
         self._access = access
@@ -25,7 +25,7 @@ class HttpHubClient:
         self._clock = clock
 
     def hub(self, kind: HubKind) -> Hub:
-        """Return a hub.
+        """Return the API client for a kind of hub.
 
         Raises:
             ConfigurationFault: the spec names no usable endpoint of that kind.
@@ -35,11 +35,11 @@ class HttpHubClient:
     def origin(
         self, url_of: Callable[[ManifestEntry], str], credential: Callable[[], Credential]
     ) -> Origin:
-        """Return a repository's files as a source."""
+        """Return a download source that fetches each file from `url_of` with `credential`."""
         return Origin(self._http, self._clock, url_of, credential)
 
     def close(self) -> None:
-        """Refuse new requests on these connections."""
+        """Close the idle connections; running requests may finish."""
         self._http.close()
 
 
@@ -57,7 +57,7 @@ class HubClientFactory:
         Rule: NS-DL-11.
 
         Raises:
-            ConfigurationFault: its endpoint, proxy or CA bundle cannot be used.
+            ConfigurationFault: its proxy or CA bundle cannot be used.
         """
         http = Http(
             proxy=access.https_proxy,

@@ -1,4 +1,4 @@
-"""The node plugin as a process, from its parsed flags to its signals."""
+"""Runs the node plugin as a process: builds it from the flags, and stops it on a signal."""
 
 from __future__ import annotations
 
@@ -80,7 +80,7 @@ def disk_of(args: argparse.Namespace) -> KernelDisk:
 
 
 def options_of(args: argparse.Namespace) -> PluginOptions:
-    """Return the options that the flags name.
+    """Build the plugin's options from its command-line flags.
 
     Raises:
         ConfigurationFault: a flag cannot be used; the message names it.

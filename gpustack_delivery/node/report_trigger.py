@@ -1,4 +1,4 @@
-"""A rate-limited trigger for the reporter."""
+"""A rate-limited trigger for reconciling the node's NodeModelStore."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ BURST: Final = 10
 
 
 class ReportTrigger:
-    """Wakes the reporter when its status may be out of date."""
+    """Wakes the thread that writes the NodeModelStore's status when that may be out of date."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -25,7 +25,7 @@ class ReportTrigger:
         self._next_report = -inf
 
     def fire(self) -> None:
-        """Request a report; non-blocking and thread-safe."""
+        """Request a reconcile of the node's NodeModelStore; non-blocking and thread-safe."""
         with self._condition:
             if not self._due:
                 self._due = True
@@ -38,7 +38,7 @@ class ReportTrigger:
             self._condition.notify_all()
 
     def wait(self, seconds: float) -> bool:
-        """Wait for a change, at most `seconds`; False when it is time to stop.
+        """Wait up to `seconds` for `fire`, then for the rate limit; return False after `stop`.
 
         Changes are coalesced, so that a hundred mounts do not cause a hundred reports.
         """

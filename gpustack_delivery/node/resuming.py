@@ -41,7 +41,7 @@ _log = logging.getLogger(__name__)
 
 @dataclass(slots=True)
 class Resumer:
-    """Restarts the downloads of one node; one thread calls `resume`.
+    """Restarts the downloads that Pods wait for, before kubelet retries. Not thread-safe.
 
     Args:
         resumed: called for each volume whose download runs again; must not block.
@@ -107,7 +107,7 @@ class Resumer:
 
 
 def _failures_to_retry(before: NodeStoreSpec, spec: NodeStoreSpec) -> set[FailureReason]:
-    """Return the failure reasons that a change outside of `spec.hub` may have fixed."""
+    """Return the failure reasons that new watermark, peer sync or trust settings may have fixed."""
     reasons = set()
     if spec.watermarks.high_percent > before.watermarks.high_percent:
         reasons.add(FailureReason.INSUFFICIENT_CAPACITY)

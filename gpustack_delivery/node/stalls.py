@@ -26,7 +26,7 @@ kubelet does not unpublish a volume that was refused, so only this timeout revea
 
 
 class Stalls:
-    """Tracks the downloads that Pods wait for. One thread calls `update`, and any may read."""
+    """Detects stalled downloads that Pods wait for. One thread calls `update`; any may read."""
 
     def __init__(self, waiting: Callable[[], Iterable[MountRequest]], clock: Clock) -> None:
         self._waiting = waiting
@@ -59,7 +59,7 @@ class Stalls:
 
 
 class Refusals:
-    """Tracks the volumes whose last mount call failed, other than with progress. Thread-safe."""
+    """Tracks the volumes whose last mount call raised anything but `Pending`. Thread-safe."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -68,7 +68,7 @@ class Refusals:
 
     @contextmanager
     def watching(self, request: MountRequest) -> Iterator[None]:
-        """Note how the mount call in the block ends."""
+        """Record the volume as failed if the block raises anything but `Pending`; else clear it."""
         failed = False
         key = (request.pod_uid, request.resolved_target)
         try:

@@ -11,7 +11,7 @@ from gpustack_delivery.redaction import Token
 
 
 class TriedTokens:
-    """The tried tokens of one node, by digest and source; not thread-safe."""
+    """Hashes of the tokens with which downloads failed, by digest and source. Not thread-safe."""
 
     def __init__(self) -> None:
         self._hashes: dict[str, dict[str, set[int]]] = {}

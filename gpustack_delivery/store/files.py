@@ -35,16 +35,16 @@ from gpustack_delivery.vocabulary.resources import Json
 
 FILE_MODE: Final = 0o644
 FOLDER_MODE: Final = 0o755
-"""A hub's own client creates files and folders with these modes, and some programs copy the modes
-along with the files. The write bits do no harm, because the mount is read-only.
+"""The modes of a tree's files and folders, which are those that a hub's own client uses.
+
+Some programs copy the modes along with the files. The write bits do no harm, because the mount is
+read-only.
 """
 _FULL: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
 _NAME_BYTES: Final = 255
 _PATH_BYTES: Final = 4096
 _PATH_MARGIN_BYTES: Final = 448
-"""Room for a tree's paths to grow: in the trash, and most of all in a view, where they include the
-repository's name.
-"""
+"""How much longer a tree's paths may get in the trash or in a Hugging Face cache view."""
 _T = TypeVar("_T")
 _ABSENT: Final = frozenset({errno.ENOENT, errno.ENOTDIR, errno.EISDIR, errno.ELOOP})
 _CHUNK_BYTES: Final = 64 << 10
@@ -61,7 +61,7 @@ def subfolders(parent: Path) -> list[Path]:
 
 
 def record_paths(parent: Path) -> list[Path]:
-    """Return the records in `parent`, sorted by name; none if `parent` is missing.
+    """Return the JSON files in `parent`, sorted by name; none if `parent` is missing.
 
     Raises:
         HostFault: the folder cannot be read.
@@ -243,12 +243,12 @@ def as_disk_fault() -> Iterator[None]:
 
 
 def record_name(target: str) -> str:
-    """Return the file name for a mount target's record: a hash, since a path is no valid name."""
+    """Return the name of the JSON file that describes a mount: the hash of its target path."""
     return hashlib.sha256(target.encode("utf-8", "surrogateescape")).hexdigest() + ".json"
 
 
 def write_record(path: Path, record: Json, disk: Disk) -> None:
-    """Write a record atomically and durably.
+    """Write a JSON file atomically and durably.
 
     Raises:
         HostFault: a filesystem call failed; the previous record is intact.
@@ -257,7 +257,7 @@ def write_record(path: Path, record: Json, disk: Disk) -> None:
 
 
 def write_unsynced(path: Path, record: Json) -> None:
-    """Write a record atomically; it survives a kill, but a power loss may drop or damage it.
+    """Write a JSON file atomically; it survives a kill, but a power loss may drop or damage it.
 
     Raises:
         HostFault: a filesystem call failed; the previous record is intact.
@@ -381,7 +381,7 @@ def read_content(path: Path) -> bytes:
 
 
 def read_record(path: Path) -> Json | None:
-    """Return a record, or None if it is missing or is not a JSON object.
+    """Return the JSON object in a file, or None if the file is missing or holds none.
 
     Raises:
         HostFault: the file cannot be read.
@@ -397,14 +397,14 @@ def read_record(path: Path) -> Json | None:
 
 
 def try_read_record(path: Path) -> Json | None:
-    """Read a record that is not essential: on an I/O error, log the error and return None."""
+    """Return the JSON object in a file, or None; an I/O error is logged instead of raised."""
     with log_host_fault("record ignored"):
         return read_record(path)
     return None
 
 
 def remove_record(path: Path) -> None:
-    """Remove a record, if it exists. A power loss may bring it back.
+    """Remove a JSON file, if it exists. A power loss may bring it back.
 
     Raises:
         HostFault: a filesystem call failed.
@@ -415,7 +415,7 @@ def remove_record(path: Path) -> None:
 
 @contextmanager
 def log_host_fault(message: str) -> Iterator[None]:
-    """Log and suppress a HostFault, for a record whose loss must not fail the caller."""
+    """Log and suppress a HostFault, for a step whose failure must not fail the caller."""
     try:
         yield
     except HostFault as fault:

@@ -21,7 +21,7 @@ _IDLE_SECONDS: Final = 60.0
 
 
 class Listings:
-    """The listings below one `published` folder. Thread-safe.
+    """Reads the manifests of published trees, and caches them in memory. Thread-safe.
 
     `_lock` guards changes to `_kept`. `_reading` has one lock per digest, held while the listing is
     read, so that concurrent callers share one copy. It is taken before `_lock`.
@@ -35,13 +35,13 @@ class Listings:
         self._kept: dict[str, tuple[Manifest, float]] = {}
 
     def get(self, digest: str, *, keep: bool) -> Manifest | None:
-        """Return a tree's listing, or None if the stored one is missing or damaged.
+        """Return a tree's manifest, or None if its `manifest.json` is missing or damaged.
 
         Args:
-            keep: whether to keep the listing in memory for later calls.
+            keep: whether to keep the manifest in memory for later calls.
 
         Raises:
-            HostFault: the listing cannot be read.
+            HostFault: the manifest cannot be read.
         """
         with self._reading.locked(digest):
             kept = self._kept.get(digest)
@@ -55,7 +55,7 @@ class Listings:
         return manifest
 
     def drop_idle(self) -> None:
-        """Free the listings that have not been requested for a minute."""
+        """Free the cached manifests that no caller has asked to keep in the last minute."""
         oldest = self._clock.monotonic() - _IDLE_SECONDS
         with self._lock:
             self._kept = {digest: kept for digest, kept in self._kept.items() if kept[1] > oldest}

@@ -50,7 +50,7 @@ class IngestProgress:
         self._tasks = 0
 
     def missing(self) -> dict[ManifestEntry, int]:
-        """Return each file that is not verified, with its offset."""
+        """Map each file that is not verified yet to the number of its bytes that are hashed."""
         with self._changed:
             return {e: self.offset(e) for e in self.manifest.entries if e.path not in self._whole}
 
@@ -80,7 +80,7 @@ class IngestProgress:
         return self._held_bytes
 
     def occupied_bytes(self) -> int:
-        """Return the disk space of the files that are not reused."""
+        """Return the disk space of the ingest's files, except those linked from other trees."""
         return self._occupied_bytes
 
     def take_mismatches(self) -> list[ManifestEntry]:

@@ -46,7 +46,7 @@ Blocks = tuple[int, int]
 
 @dataclass(frozen=True, slots=True)
 class Copy:
-    """A file of a sealed tree, with that tree's digest and whether it may be hard-linked."""
+    """An existing tree's file to reuse, with that tree's digest and whether to allow hard links."""
 
     tree: str
     path: Path
@@ -59,7 +59,7 @@ def allows_links(manifest: Manifest) -> bool:
 
 
 class Copies:
-    """An index of the files in sealed trees, by hash and size. Not thread-safe.
+    """An index of existing trees' files by hash and size, for reusing them. Not thread-safe.
 
     Args:
         wanted: if given, only files with the same content as one of these are indexed.
@@ -164,7 +164,7 @@ class UsedSpace:
 
 
 def used_space(folder: Path, most_entries: int | None = None) -> UsedSpace:
-    """Measure a published folder: its tree, and the files that its views have copied.
+    """Return the disk usage of a published tree, including its Hugging Face cache views.
 
     Raises:
         OSError: the folder cannot be read.
@@ -193,7 +193,10 @@ def _first_block(file: os.DirEntry[str]) -> int:
 
 
 def trashed_blocks(directories: Iterable[Path]) -> set[Blocks]:
-    """Return the large files among the first `MEASURED_FILES` entries of each trashed tree."""
+    """Return the disk location and size of the files over 4 KiB in these trashed trees.
+
+    Only the first `MEASURED_FILES` entries of each tree are read.
+    """
     found: set[Blocks] = set()
     for folder in directories:
         with suppress(OSError):  # deleted meanwhile
@@ -215,7 +218,7 @@ class TreeSizes:
         self._changes = 0
 
     def changed(self, digest: str) -> None:
-        """Drop the measurement of a tree that was published or removed, or that has a new view."""
+        """Forget a tree's cached disk usage, after files were added to its folder or removed."""
         with self._lock:
             self._known.pop(digest, None)
             self._changes += 1

@@ -62,7 +62,9 @@ class DiskPace:
                 self._last = self._clock.monotonic()
 
     def conclude(self) -> None:
-        """End the measurement. Call this when no download runs, so that all bytes are synced.
+        """Decide whether the disk limited the downloads that have just ended, and at what rate.
+
+        Call this when no download runs, so that all bytes are synced.
 
         A measurement of less than 256 MiB is ignored, and the previous result stays. A larger one
         that took less than ten seconds never counts as limited by the disk.

@@ -69,7 +69,7 @@ def was_reused(path: Path) -> bool:
 
 
 def is_at_risk(entry: ManifestEntry, writer: int) -> bool:
-    """Return whether this version of the writer may have corrupted the file after hashing it."""
+    """Return whether a bug in the release that wrote a file may have corrupted it after hashing."""
     return writer < WRITER and entry.size_bytes <= AT_RISK_BYTES
 
 

@@ -66,7 +66,10 @@ RoomFor = Callable[[str, int], AbstractContextManager[None]]
 
 @dataclass(frozen=True, slots=True)
 class HubCacheView:
-    """The view of a tree for one repository. Use it only inside `Trees.hold` for that tree."""
+    """A tree's files in the layout of the Hugging Face cache, under one repository's name.
+
+    Use it only inside `Trees.hold` for that tree.
+    """
 
     tree: Path
     manifest: Manifest
@@ -188,7 +191,7 @@ class HubCacheView:
             write_new_file(reference, commit.encode(), FILE_MODE)
 
     def _copy(self, entries: list[ManifestEntry], folder: Path, workers: Workers) -> Path:
-        """Copy files through an ingest, which verifies them, and return its sealed folder."""
+        """Copy and verify some of the tree's files into `folder/tree`, and return `folder`."""
         try:
             with Ingest(folder, Manifest.of(entries), workers) as ingest:
                 for entry in entries:
@@ -213,14 +216,14 @@ class HubCacheView:
 
 
 def view_snapshots(folder: Path) -> dict[Path, Path]:
-    """Map the top folder of each of a tree's views to the folder that holds its files."""
+    """Map each Hugging Face cache view of a tree to its `snapshots/<commit>` folder."""
     # A view with a longer name is being built, or was set aside as damaged.
     tops = glob(folder, f"views/{'?' * 16}")
     return {top: found for top in tops for found in glob(top, "*/*/tree/*/snapshots/*")}
 
 
 def compare_view(view: Path, manifest: Manifest) -> Judgement:
-    """Check a view's `main` ref, and compare the metadata of its files with a listing.
+    """Check a Hugging Face cache view's `main` ref, and its files' metadata against a manifest.
 
     Raises:
         OSError, HostFault: the view cannot be read.
@@ -234,7 +237,7 @@ def compare_view(view: Path, manifest: Manifest) -> Judgement:
 
 
 def _set_aside(path: Path) -> None:
-    """Rename a damaged view instead of deleting it: a Pod may have it mounted."""
+    """Rename a damaged Hugging Face cache view instead of deleting it, as a Pod may mount it."""
     if not exists(path):
         return
     for number in itertools.count(1):

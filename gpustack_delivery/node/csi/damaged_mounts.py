@@ -22,7 +22,7 @@ _REPEAT_SECONDS: Final = 240.0
 
 
 class DamagedMounts:
-    """The damaged mounts of one node. Thread-safe."""
+    """Tracks a node's mounts of damaged or removed trees, and warns their Pods. Thread-safe."""
 
     def __init__(self, events: PodEvents, clock: Clock) -> None:
         self._events = events
@@ -36,7 +36,7 @@ class DamagedMounts:
         return len(self._told_at)
 
     def add(self, references: Iterable[Reference]) -> None:
-        """Note mounts as damaged, and tell the Pods that were not told lately; never blocks."""
+        """Note mounts as damaged, and queue an Event for each, at most every four minutes."""
         now = self._clock.monotonic()
         with self._lock:
             for reference in references:
@@ -56,7 +56,7 @@ class DamagedMounts:
                 self._events.out_of_reach(reference)
 
     def forget_ended(self, cache: NodeCache) -> None:
-        """Drop the mounts that have ended."""
+        """Stop tracking the damaged mounts that have been unmounted."""
         with self._lock:
             live = set(cache.references.all())
             self._told_at = {one: at for one, at in self._told_at.items() if one in live}

@@ -18,7 +18,7 @@ from gpustack_delivery.waiting import BackgroundThread, wait_until
 
 COMPONENT: Final = "gpustack-delivery-model-manager"
 _MAX_QUEUED: Final = 512
-"""While the API server is down, the oldest Events are dropped."""
+"""The most Events that wait to be written. Beyond that, the oldest are dropped."""
 _TIMEOUT_SECONDS: Final = 3.0
 _log = logging.getLogger(__name__)
 
@@ -72,7 +72,7 @@ class PodEvents(BackgroundThread):
         self.record(of, WARNING, "ModelDamaged", message)
 
     def out_of_reach(self, of: OfPod) -> None:
-        """Tell a Pod that the filesystem of its files does not answer."""
+        """Queue a warning Event on a Pod that the filesystem of its model is inaccessible."""
         message = (
             "the node's cache is inaccessible, so reading this Pod's model may fail or hang; have "
             "the node's disk repaired, or start a Pod on another node before you delete this one"

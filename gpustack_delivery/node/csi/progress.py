@@ -46,7 +46,7 @@ class ProgressEvents(BackgroundThread):
         self._watched: dict[str, _Watched] = {}
 
     def watch(self, request: MountRequest) -> None:
-        """Report on a volume for as long as it waits and its download runs."""
+        """Record progress Events on a volume's Pod while it waits for a running download."""
         with self._changed:
             first = _Watched(request, self._clock.monotonic() + _SAMPLE_SECONDS)
             watched = self._watched.setdefault(request.resolved_target, first)
@@ -74,7 +74,7 @@ class ProgressEvents(BackgroundThread):
             self._events.record(request, WARNING, "UnknownAttribute", f"mounted, but {ignored}")
 
     def failed(self, request: MountRequest, why: str) -> None:
-        """Tell a Pod the details of a failure that the node's status, being public, omits."""
+        """Warn a Pod in an Event with the failure details that the node's public status omits."""
         self._events.record(request, WARNING, "ModelFailed", f"{request.artifact}: {why}")
 
     def _run(self) -> None:

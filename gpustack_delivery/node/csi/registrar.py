@@ -23,7 +23,7 @@ _log = logging.getLogger(__name__)
 
 
 class Registrar:
-    """Registers one driver, from `start` to `stop`.
+    """Keeps one CSI driver registered with kubelet, from `start` to `stop`.
 
     Args:
         csi_address: the driver's socket, as this process sees it.

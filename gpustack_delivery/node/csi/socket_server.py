@@ -77,11 +77,11 @@ class SocketServer:
         self._keeper = keeper
 
     def needs_restart(self) -> bool:
-        """Say whether a lost socket cannot be replaced, and no other process has its path."""
+        """Say whether the socket was lost and cannot be rebound, and nothing else listens there."""
         return bool(self.problem) and not _is_listening(self._path)
 
     def extra_thread(self) -> AbstractContextManager[None]:
-        """Add a thread while this one waits; see `CallThreads.extra_thread`."""
+        """Return a context in which the gRPC pool has an extra thread, so that a call can wait."""
         assert self._pool is not None  # noqa: S101 - a call has begun, so there is one
         return self._pool.extra_thread()
 
@@ -148,7 +148,7 @@ class SocketServer:
 
 
 def check_socket_path(path: Path) -> None:
-    """Check that the kernel can hold a socket's path.
+    """Check that a path is short enough for a Unix socket address.
 
     Raises:
         ConfigurationFault: it is too long.

@@ -1,6 +1,6 @@
-"""Checks published trees, and acts on the results.
+"""Checks published trees for damage, and discards the damaged ones.
 
-Before a tree is mounted, the names, sizes and modes of its files are compared with its listing.
+Before a tree is mounted, the names, sizes and modes of its files are compared with its manifest.
 Only files that were modified since they were last verified are hashed again. A small, unchanged
 tree is checked without a lock. Any other check takes the tree's lock, so that when several Pods
 mount a tree at once, its files are hashed only once.
@@ -38,7 +38,7 @@ class CheckedTrees(Protocol):
     """The part of `Trees` that a checker uses."""
 
     def marker(self, digest: str) -> Marker | None:
-        """Return a published tree's current marker."""
+        """Return the metadata of a digest's published tree, or None if there is no such tree."""
 
     def discard_damaged(
         self, marker: Marker, damage: str, entry: ManifestEntry | None = None
@@ -46,11 +46,11 @@ class CheckedTrees(Protocol):
         """Move a damaged tree to the trash, unless it has been replaced."""
 
     def record_check(self, marker: Marker, checked: Marker) -> None:
-        """Replace a tree's marker with `checked` after its files were verified."""
+        """Store `checked` as a tree's metadata after its files were verified again."""
 
 
 class Checker:
-    """The checks of one cache's trees. Thread-safe.
+    """Checks one cache's trees for damage, and discards the damaged ones. Thread-safe.
 
     `_checking` has one lock per digest, which is held during a long check. `_postponed` and
     `stopping` need no lock, since each access is a single atomic operation. A tree can be replaced
@@ -76,11 +76,11 @@ class Checker:
         self.stopping = True
 
     def check(self, marker: Marker, waiting: Waiting = nullcontext, *, keep: bool = False) -> bool:
-        """Check a tree before a mount, and hash any files that may have changed.
+        """Return whether a tree is intact, hashing changed files; discard it if it is damaged.
 
         Args:
             waiting: is entered if the check takes long.
-            keep: whether to keep the tree's listing in memory.
+            keep: whether to keep the tree's manifest in memory.
         """
         digest = marker.digest
         if marker.file_count <= MANY_FILES and not self.is_due(marker):
@@ -105,7 +105,9 @@ class Checker:
             return intact
 
     def inspect(self, marker: Marker, *, files: bool) -> None:
-        """Check a tree without hashing. If some files need hashing, mark the tree as due.
+        """Check a tree without hashing, and discard it if it is damaged.
+
+        If some files need hashing, a background check is scheduled.
 
         Args:
             files: whether to check the files' metadata too, and not only the marker.
@@ -119,7 +121,7 @@ class Checker:
     def check_file(
         self, marker: Marker, path: Path, entry: ManifestEntry, hashed: Callable[[int], None]
     ) -> bool:
-        """Hash one file of a tree or of one of its views, and discard the tree if it is damaged.
+        """Hash a tree's file, or a copy of it at `path`, and discard the tree if it is damaged.
 
         Args:
             hashed: is called with the size of each part. It may wait, and no file is open then.
@@ -132,7 +134,7 @@ class Checker:
         return self._act_on(marker, judgement)
 
     def postpone(self, digest: str) -> None:
-        """Mark a tree as due, so that it is checked in the background."""
+        """Schedule a background check of a tree."""
         self._postponed.add(digest)
 
     def is_due(self, marker: Marker) -> bool:

@@ -21,7 +21,7 @@ TURN_SECONDS: Final = 900.0
 
 
 class Inspection:
-    """The periodic inspection of one cache. Only one thread may call `run`."""
+    """Checks one cache's trees for damage without hashing. Only one thread may call `run`."""
 
     def __init__(self, trees: Trees, clock: Clock) -> None:
         self._trees = trees
@@ -30,7 +30,9 @@ class Inspection:
         self._turns: dict[str, float] = {}
 
     def run(self, mounted: Container[str]) -> set[str]:
-        """Make one pass, and return the digests of the trees whose files it has checked.
+        """Check every tree's marker file, and the metadata of up to `FILES_PER_PASS` files.
+
+        Mounted trees go first. Return the digests of the trees whose files were checked.
 
         Raises:
             HostFault: the published trees cannot be listed.
@@ -52,7 +54,7 @@ class Inspection:
         return covered
 
     def _take_turn(self, digests: list[str]) -> None:
-        """Every `TURN_SECONDS`, mark as due the one of these trees that has waited longest."""
+        """Every `TURN_SECONDS`, schedule a background check of the next of these trees in turn."""
         now = self._clock.monotonic()
         self._turns = {digest: self._turns.get(digest, -inf) for digest in digests}
         if digests and now - self._last_turn >= TURN_SECONDS:

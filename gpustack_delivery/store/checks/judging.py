@@ -21,7 +21,7 @@ from gpustack_delivery.vocabulary.manifest import ManifestEntry
 
 
 class State(Enum):
-    """What a check has shown."""
+    """Whether a check found a tree intact or damaged, or could not tell after an I/O error."""
 
     INTACT = auto()
     DAMAGED = auto()

@@ -33,7 +33,7 @@ _OUT_OF_RESOURCES: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM})
 
 @dataclass(frozen=True, slots=True)
 class _Failures:
-    """A tree's last failed check, and for how long it has failed while everything else worked."""
+    """A tree's last read error, and how long it has been unreadable while the disk worked."""
 
     last: Judgement
     at: float
@@ -41,7 +41,7 @@ class _Failures:
 
 
 class UnknownTrees:
-    """The trees whose last check had an unknown result. Thread-safe.
+    """The trees whose last check hit an I/O error, so that they may be damaged. Thread-safe.
 
     `_adding` serializes the recording of failures. It is held during a test of the disk, so `all`
     and `discard` do not take it. They use single, atomic dictionary operations instead.
@@ -55,11 +55,11 @@ class UnknownTrees:
         self._failures: dict[str, _Failures] = {}
 
     def all(self) -> dict[str, Judgement]:
-        """Return the last result of each of these trees, by digest."""
+        """Return the result of each unreadable tree's last check, by digest."""
         return {digest: failures.last for digest, failures in self._failures.copy().items()}
 
     def raise_unless_lasting(self, digest: str, judgement: Judgement) -> None:
-        """Record an unknown result, and return only if the tree now counts as damaged.
+        """Record a tree's read error, and raise unless such errors have lasted half an hour.
 
         Raises:
             HostFault: the errors have not persisted for long enough to count as damage.
@@ -83,7 +83,7 @@ class UnknownTrees:
         self._failures.pop(digest, None)
 
     def _disk_works(self) -> bool:
-        """Test a read past the page cache and a write, since a network disk can fail only one."""
+        """Return whether an uncached read and a write succeed; a network disk can fail only one."""
         path = self._root.path / _LAYOUT.path
         read = judge(lambda: compare(path, _LAYOUT, self._hashing, uncached=True))
         return read.intact and self._root.accepts_writes()

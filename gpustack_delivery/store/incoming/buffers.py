@@ -29,7 +29,7 @@ from gpustack_delivery.ports import Clock
 from gpustack_delivery.waiting import wait_until
 
 READER_PIECES: Final = 2
-"""The buffers per reader, not counting those ahead: one that it fills and writes, one to hash."""
+"""Buffers per downloading thread: one to fill and write, one to hash. Early pieces are extra."""
 SMALLEST_BYTES: Final = 64 << 10
 _HUGE_PAGE_BYTES: Final = 2 << 20
 
@@ -56,7 +56,7 @@ class Buffers:
 
     @contextmanager
     def reading(self) -> Iterator[None]:
-        """Register this thread as a reader. The limit grows with the peak number of readers."""
+        """Count this thread as one that fills buffers; their peak number sets the pool's limit."""
         with self._lock:
             self._readers += 1
             if self._readers > self._most_readers:
@@ -71,7 +71,7 @@ class Buffers:
                 self._wake_next()
 
     def take(self, size_bytes: int) -> memoryview:
-        """Return a buffer of at least this size. Callers wait in order while the queue is full."""
+        """Return a buffer of at least this size, waiting in FIFO order if too many are in use."""
         turn = threading.Condition(self._lock)
         with self._lock:
             self._waiting.append(turn)
@@ -84,7 +84,7 @@ class Buffers:
         return self._take(size_bytes)
 
     def note_queued(self) -> None:
-        """Count the buffer that this thread has filled as queued, until it is given back."""
+        """Count the buffer that this thread has filled as waiting to be written and hashed."""
         with self._lock:
             self._filling.discard(threading.get_ident())
             self._queued += 1
@@ -107,12 +107,12 @@ class Buffers:
         return smaller
 
     def clear(self) -> None:
-        """Free the spare buffers and reset the queue's limit. No reader may be active."""
+        """Free the spare buffers and reset the pool's limit. No buffer may be in use."""
         self._most_readers = 1
         self._spare.clear()
 
     def _wake_next(self) -> None:
-        """Wake only the thread that can go on, since each one that wakes takes the GIL."""
+        """Wake the first thread in `take` if there is room; waking all would contend the GIL."""
         if self._waiting and self._has_room():
             self._waiting[0].notify()
 

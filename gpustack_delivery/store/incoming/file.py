@@ -1,4 +1,4 @@
-"""One try at writing a file: pieces arrive in any order, are appended in order, and are hashed.
+"""Writes one incoming file: pieces arrive in any order, are appended in order, and are hashed.
 
 A piece is a part of the file in a memory buffer. It waits until all earlier pieces have arrived, is
 appended to the file, and is then hashed from the same buffer. Appending and hashing run
@@ -72,7 +72,7 @@ class _Held:
 
 
 class IncomingFile:
-    """One try at writing a file. If the file is restarted, a new object replaces this one.
+    """Writes, hashes and checkpoints one file. If the file is restarted, a new object takes over.
 
     The offsets always satisfy `_saved <= _hashed <= _appended <= _received`. These are the last
     durable checkpoint, the bytes hashed, the bytes written, and the bytes that have arrived without
@@ -152,7 +152,7 @@ class IncomingFile:
             file.reserve(end, self.entry.size_bytes)
 
     def add(self, start: int, buffer: memoryview, size_bytes: int) -> bool:
-        """Take over a piece and its buffer. Return True if the caller must start `append_next`.
+        """Queue a received piece for writing; return True if the caller must run `append_next`.
 
         Raises:
             ValueError: the piece overlaps another piece.
@@ -264,7 +264,7 @@ class IncomingFile:
         return self._accepted
 
     def finish(self, stamp: Callable[[Path], None], verified: Path) -> None:
-        """Stamp and sync a verified file, rename it to `verified`, and only then close it.
+        """Set a verified file's mtime with `stamp`, sync it, rename it, and only then close it.
 
         The file stays open because Linux may forget the write error of a file that no process has
         open. This is the part of publication that syncs each downloaded file.
@@ -295,7 +295,7 @@ class IncomingFile:
             _log.warning("last checkpoint failed: path=%a error=%s", self.entry.path, error)
 
     def discard(self) -> bool:
-        """Delete the content and return True, unless the file was already accepted or has ended."""
+        """Delete the file and return True, unless it is already verified, stopped or discarded."""
         with self._lock:
             if self.ended or self._accepted:
                 return False
@@ -351,7 +351,7 @@ class IncomingFile:
             self._workers.buffers.give_back(held.buffer, queued=held.queued)
 
     def _opened(self) -> AppendOnlyFile | None:
-        """Return the file, opening it on first use; None if the try ended before it was opened."""
+        """Return the file, opening it on first use; None if writing ended before it was opened."""
         if self._file is None:
             with self._disk_lock:
                 if self._file is None and not self.ended:

@@ -42,7 +42,10 @@ class Pipeline(IngestProgress, ABC):
         self._files: dict[str, IncomingFile] = {}
 
     def open(self, entry: ManifestEntry) -> int:
-        """Open a file for reading; it is valid up to its `offset`. Raise OSError if it is gone."""
+        """Return a read descriptor for an incoming file, or raise OSError if the file is gone.
+
+        Only the first `offset(entry)` bytes are valid.
+        """
         file = self._files.get(entry.path)
         state = self._state
         paths = [state.reused(entry), state.verified(entry)]
@@ -114,7 +117,11 @@ class Pipeline(IngestProgress, ABC):
                 self._hash(file)
 
     def _append(self, file: IncomingFile, *, in_pool: bool = False) -> None:
-        """Append the pieces that are ready. A reader appends only its own, and queues the rest."""
+        """Write a file's pieces that are next in order, and schedule their hashing.
+
+        The thread that received a piece writes only that one, and leaves the rest to the writer
+        pool.
+        """
         writers = self._workers.writers
         more = True
         while more:

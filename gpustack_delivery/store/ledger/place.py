@@ -102,7 +102,7 @@ class _Record:
     trees: list[str] | None = None
 
     def left_behind(self, present: list[str]) -> bool:
-        """Return whether the cache had trees at `home`, and none of them is present now."""
+        """Return whether the cache had trees at its usual location, and has none of them now."""
         if self.trees is None:
             return self.away is not None or not present
         return bool(self.trees) and set(self.trees).isdisjoint(present)
@@ -130,7 +130,7 @@ class CachePlace:
         """A message that says how the cache has moved and what to do, or "" if it has not moved."""
 
     def update(self, table: Iterable[Mount], markers: Iterable[Marker]) -> None:
-        """Compare the cache's location and trees with the record, and update `moved`.
+        """Compare the cache's location and trees with the saved ones, and report a move.
 
         Raises:
             HostFault: the location cannot be determined, or the record cannot be read or written.
@@ -169,7 +169,10 @@ class CachePlace:
             write_record(self._file, asdict(record), self._disk)
 
     def _read(self) -> _Record | None:
-        """Return the record, unless it names another root: changing the root is deliberate."""
+        """Return the cache's saved location; None if it is missing, invalid or for another path.
+
+        A change of the configured cache root is deliberate, and so is not reported as a move.
+        """
         try:
             record = msgspec.convert(read_record(self._file), _Record)
         except msgspec.ValidationError:

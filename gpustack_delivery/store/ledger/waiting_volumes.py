@@ -41,15 +41,17 @@ _FIELDS: Final = {
     "manifestDigest": "manifest_digest",
 }
 _SINCE: Final = "waitingSinceMonotonic"
-"""The monotonic clock continues across a restart of the plugin. A reboot resets it, and the wait is
-then measured as shorter than it was.
+"""The JSON key for the monotonic time at which a volume began to wait.
+
+That clock continues across a restart of the plugin. A reboot resets it, and the wait is then
+measured as shorter than it was.
 """
 _REMEMBERED_FAILURES: Final = 1000
 
 
 @dataclass(frozen=True, slots=True)
 class _Wait:
-    """A waiting volume; its times are monotonic."""
+    """A volume that waits for a download, with the monotonic times of its first and last call."""
 
     request: MountRequest
     since: float
@@ -57,7 +59,7 @@ class _Wait:
 
 
 class WaitingVolumes:
-    """The waiting volumes of one node. Thread-safe.
+    """The volumes on one node whose mount waits for a download. Thread-safe.
 
     `_lock` guards `_waits` and `_failed_at`. The files are written and removed outside the lock.
     """
@@ -70,7 +72,7 @@ class WaitingVolumes:
         self._failed_at: dict[str, float] = {}  # monotonic, oldest first
 
     def load(self) -> None:
-        """Read the records, and drop those of deleted Pods."""
+        """Load the waiting volumes from disk, and delete invalid ones and those of deleted Pods."""
         for path in glob(self._folder, "*.json"):
             wait = _read(path)
             if wait is None or not is_dir(Path(wait.request.target).parent):
@@ -100,7 +102,10 @@ class WaitingVolumes:
                 write_record(self._path(target), record, self._disk)
 
     def mark_failed(self, target: str, clock: Clock) -> None:
-        """Forget a volume after a final error, because kubelet will not unpublish it."""
+        """Note when a volume's mount was refused or failed, and stop counting it as waiting.
+
+        kubelet does not unpublish a volume after such an error.
+        """
         self.forget(target)
         with self._lock:
             self._failed_at.pop(target, None)
@@ -110,12 +115,15 @@ class WaitingVolumes:
                 del self._failed_at[oldest]
 
     def last_failed_at(self, target: str) -> float | None:
-        """Return when a volume last got a final error, if that is still known."""
+        """Return the monotonic time at which a volume's mount was last refused or failed."""
         with self._lock:
             return self._failed_at.get(target)
 
     def last_pending_at(self, target: str) -> float | None:
-        """Return when a volume was last pending: -inf if before a restart, None if never."""
+        """Return the monotonic time at which a volume's mount call was last told to retry.
+
+        It is -inf if that was before the plugin started, and None if the volume is not waiting.
+        """
         with self._lock:
             known = self._waits.get(target)
         return known.last_pending_at if known else None
@@ -144,7 +152,7 @@ class WaitingVolumes:
             )
 
     def count_pods(self) -> int:
-        """Return how many Pods wait."""
+        """Return how many Pods wait for a download."""
         return len({request.pod_uid for request in self.requests()})
 
     def _path(self, target: str) -> Path:
@@ -152,7 +160,7 @@ class WaitingVolumes:
 
 
 def _to_wire(request: MountRequest) -> Json:
-    """Return the record of a request. It has only the `_FIELDS`, so no credential is written.
+    """Return a mount request as JSON, with only the `_FIELDS`, so that no credential is written.
 
     Rule: NS-DL-22.
     """
@@ -160,7 +168,7 @@ def _to_wire(request: MountRequest) -> Json:
 
 
 def _read(path: Path) -> _Wait | None:
-    """Read a record, or return None. Its request must be authorized again before use."""
+    """Read a waiting volume's file; None if unusable. Its request must be authorized again."""
     record = try_read_record(path) or {}
     fields = {field: record.get(key) for key, field in _FIELDS.items()}
     if not all(isinstance(value, str) for value in fields.values()):

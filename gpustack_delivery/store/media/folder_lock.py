@@ -163,7 +163,7 @@ def _renewed(descriptor: int, clock: Clock) -> Iterator[None]:
 
 
 def _is_first(descriptor: int) -> bool:
-    """Return whether this waiter may remove the stale lock file.
+    """Try to `flock` a stale lock file, and return whether this waiter may remove it.
 
     If two waiters both removed it, the second could delete the new lock file of the first.
     """
@@ -175,7 +175,7 @@ def _is_first(descriptor: int) -> bool:
 
 
 def _mount_of(descriptor: int) -> bytes:
-    """Identify the boot and the device. Processes with equal IDs see each other's `flock`."""
+    """Return the boot ID and a file's device. Processes with equal ones see each other's locks."""
     with suppress(OSError):
         boot = Path("/proc/sys/kernel/random/boot_id").read_bytes().strip()
         return b"%s/%d" % (boot, os.fstat(descriptor).st_dev)

@@ -33,17 +33,17 @@ _COMPRESSED: Final = (".gz", ".tgz", ".bz2", ".xz", ".zst", ".zip", ".7z", ".rar
 
 
 class MediumWriter(Protocol):
-    """Writes the members of an export in order."""
+    """Writes the files of an export, a folder or a tar archive, in order."""
 
     def add(self, name: str, size_bytes: int, content: IO[bytes]) -> None:
-        """Write a member, reading `content` to its end."""
+        """Add a file to the export, reading `content` to its end."""
 
 
 class MediumReader(Protocol):
-    """Reads the members of an export in order."""
+    """Reads the files of an export, a folder or a tar archive, in order."""
 
     def members(self) -> Iterator[tuple[str, int, IO[bytes]]]:
-        """Yield each member's name, size and content; read the content before advancing."""
+        """Yield each file's name, size and content; read the content before advancing."""
 
 
 class _FolderWriter:

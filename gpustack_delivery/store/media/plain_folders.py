@@ -73,7 +73,7 @@ class Filler:
 
     @property
     def note(self) -> str:
-        """Return the name of the empty file that marks a folder as begun by this request."""
+        """Return the name of the empty file that marks a download with what the user asked for."""
         return f"{_REQUESTED}{_key_of(self.request)}"
 
 
@@ -147,7 +147,7 @@ def copy_if_matching(path: Path, entry: ManifestEntry, ingest: Ingest, hashing: 
 
 
 def remember(folder: Path, request: str, commit: str, manifest: Manifest, workers: Workers) -> None:
-    """Record in the folder which commit and manifest a request resolved to, ignoring errors."""
+    """Save in a folder the commit and manifest that a `pull` resolved to, ignoring errors."""
     record = msgspec.json.decode(encode_listing(manifest)) | {"revision": commit}
     with suppress(OSError, HostFault):
         if recall(folder, request) != (commit, manifest):
@@ -156,7 +156,7 @@ def remember(folder: Path, request: str, commit: str, manifest: Manifest, worker
 
 
 def recall(folder: Path, request: str) -> tuple[str, Manifest] | None:
-    """Return the commit and the manifest that this request last resolved to in this folder."""
+    """Return the commit and manifest that the same `pull` last saved in this folder, or None."""
     record = read_record(_record_of(folder, request)) or {}
     manifest = manifest_of(record, str(record.get("digest")))
     if manifest is None:
@@ -231,7 +231,7 @@ class _PresentFiles:
 
 
 def _take_over(top: Path, manifest: Manifest, filler: Filler) -> None:
-    """Rename to `top` an unfinished tree that this request began for another revision, if any."""
+    """Rename to `top` an unfinished tree that the same `pull` began at another commit, if any."""
     for note in glob(top.parent, f"{_HEX}/{filler.note}", skip_forbidden=True):
         earlier = note.parent
         tree = note.parent / "tree"
@@ -262,7 +262,7 @@ def _work_folder(folder: Path, manifest: Manifest, filler: Filler) -> Path:
 
 
 def _mark(folder: Path, filler: Filler) -> None:
-    """Create a folder if necessary, and mark it as belonging to this request and no other."""
+    """Create a folder if necessary, and tag it with this `pull`'s request, removing other tags."""
     _make_folders(folder)
     os.close(os.open(folder / filler.note, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o666))
     for note in _notes(folder):
@@ -275,7 +275,7 @@ def _notes(folder: Path) -> list[Path]:
 
 
 def _own_unfinished(folder: Path, manifest: Manifest, filler: Filler) -> list[Path]:
-    """Return the unfinished downloads that this run may take over or delete."""
+    """Return the unfinished downloads in a folder that this `pull` may resume or delete."""
     return [
         found
         for found in _unfinished(folder, manifest)
@@ -302,7 +302,7 @@ def _delete_unfinished(folder: Path, manifest: Manifest, filler: Filler) -> None
 
 
 def _check_distinct_names(folder: Path, manifest: Manifest) -> None:
-    """Refuse a model with two paths that are the same file here, as is usual on macOS.
+    """Refuse a model with two paths that this filesystem treats as one, as macOS does with case.
 
     The second file would replace the first, or would look like a file of the user's that differs.
     """

@@ -31,7 +31,7 @@ _log = logging.getLogger(__name__)
 
 
 class OwnerClient:
-    """A command's access to the owner of a cache.
+    """Lets a command change a cache: through its plugin, or under its lock if no plugin runs.
 
     Args:
         read_pins: returns the node's pinned digests. It is called only if no plugin answers.
@@ -44,7 +44,7 @@ class OwnerClient:
         self._read_pins = read_pins
 
     def ask(self, request: Request) -> Reply:
-        """Have a request carried out, and return its result.
+        """Send a request to the plugin, or carry it out here if none runs; return the reply.
 
         Raises:
             HostFault: the request has failed, or the lock's holder takes no requests.
@@ -104,7 +104,10 @@ def _ask_plugin(connection: socket.socket, request: Request) -> Reply:
 
 
 def _warn_if_slow(connection: socket.socket) -> None:
-    """Tell the user about a late reply. There is no time limit, since deleting can take minutes."""
+    """Wait up to 20 seconds for the plugin's reply to begin, and log a warning if it has not.
+
+    The socket is left without a timeout, since deleting a model can take minutes.
+    """
     connection.settimeout(LOCK_WAIT_SECONDS)
     try:
         connection.recv(1, socket.MSG_PEEK)

@@ -22,7 +22,7 @@ from gpustack_delivery.vocabulary.audience import EVERYONE
 
 @dataclass(frozen=True, slots=True)
 class Handler:
-    """Handles the requests for a locked cache, one at a time.
+    """Changes a locked cache as `import`, `verify` and `gc` request, one request at a time.
 
     Args:
         pins: returns the node's pinned digests, or None while they are unknown.

@@ -26,7 +26,7 @@ class AdoptImports(_Request, frozen=True):
 
 
 class Publish(_Request, frozen=True):
-    """Publish a sealed import, and then answer as for `Confirm`.
+    """A request to publish a finished import. The reply says if every namespace can mount it.
 
     A tree that is already published and passes its check stays, unless it is the copy `replaces`.
     """
@@ -36,7 +36,7 @@ class Publish(_Request, frozen=True):
 
 
 class Confirm(_Request, frozen=True):
-    """Answer whether every namespace can mount a tree now. If so, count it as just imported."""
+    """A request to check that every namespace can mount a tree, and if so to mark it as used."""
 
     digest: Digest
 
@@ -52,7 +52,7 @@ class RestorePermissions(_Request, frozen=True):
 
 
 class ReportDamage(_Request, frozen=True):
-    """Keep a copy from being mounted again; see `Trees.report_damage`."""
+    """A request to flag or discard a damaged tree, so that it is not mounted again."""
 
     digest: Digest
     copy: CopyId
@@ -62,7 +62,10 @@ class ReportDamage(_Request, frozen=True):
 
 
 class ReportUnreadable(_Request, frozen=True):
-    """Have the plugin hash a tree soon. It can tell a temporary error from a permanent one."""
+    """A request that the plugin soon hash a tree that a command could not read.
+
+    The plugin can tell a temporary error from a permanent one.
+    """
 
     digest: Digest
 
@@ -109,4 +112,4 @@ class Reply(msgspec.Struct, frozen=True):
 
 
 Ask = Callable[[Request], Reply]
-"""Has the owner carry out a request, and raises if it fails; see `OwnerClient.ask`."""
+"""Has the holder of the cache's lock carry out a request, or raises; see `OwnerClient.ask`."""

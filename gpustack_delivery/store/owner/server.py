@@ -31,7 +31,7 @@ _log = logging.getLogger(__name__)
 
 
 class RequestServer:
-    """Serves a cache's socket from `start` to `stop`.
+    """Serves the Unix socket on which `import`, `verify` and `gc` ask the plugin for changes.
 
     Args:
         problem: returns why the cache cannot be used, or "".
@@ -75,7 +75,7 @@ class RequestServer:
                 self._keep_bound()
 
     def _accept(self) -> socket.socket | None:
-        """Wait for a command, for at most `POLL_SECONDS`."""
+        """Return the next connection of a CLI command, or None after `POLL_SECONDS`."""
         try:
             if self._listener:
                 # A timeout on the socket would not do, because `shutdown` does not end that wait.

@@ -30,13 +30,13 @@ def file_address(root: CacheRoot) -> Iterator[str]:
 
 
 def abstract_address(root: CacheRoot) -> bytes:
-    """Return the address that needs no file. May raise OSError."""
+    """Return the abstract Unix socket address of a cache's plugin. May raise OSError."""
     info = root.path.stat()
     return f"\0gpustack-delivery/cache/{info.st_dev}/{info.st_ino}".encode()
 
 
 def is_trusted(connection: socket.socket, root: CacheRoot) -> bool:
-    """Return whether the other end runs as the superuser, as we do, or as the cache's user.
+    """Return whether the other end runs as root, as our user, or as the cache folder's owner.
 
     Both ends check this, because an abstract address has no permissions. May raise OSError.
     """
