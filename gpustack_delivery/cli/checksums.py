@@ -71,7 +71,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(args: argparse.Namespace) -> int:
-    """Print a line for each file."""
+    """Print a SHA256SUMS line for each selected file of a local folder or a bucket's prefix."""
     found = read_source_url(args.source, args.endpoint, os.environ)
     if found is None and "://" in args.source:
         problem = unserved_problem(args.source)

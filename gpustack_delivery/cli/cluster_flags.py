@@ -15,7 +15,7 @@ from gpustack_delivery.kube.client import SERVICE_ACCOUNT, KubeClient, connect
 def add_cluster_arguments(
     parser: argparse.ArgumentParser, namespace: str = "the context's, then `default`"
 ) -> None:
-    """Add the three flags; `namespace` describes the default namespace in the help."""
+    """Add --namespace, --context and --kubeconfig; `namespace` is the default that help shows."""
     add = parser.add_argument
     add("-n", "--namespace", default=None, help=f"default: {namespace}")
     add("--context", default="", metavar="NAME", help="default: the kubeconfig's current context")
@@ -33,7 +33,7 @@ def add_kubeconfig_argument(parser: argparse.ArgumentParser) -> None:
 
 
 def open_cluster(args: argparse.Namespace) -> tuple[KubeClient, str]:
-    """Return a client of the cluster that the flags name, and the namespace.
+    """Return a client of the cluster that the flags name, and the namespace to work in.
 
     Raises:
         ConfigurationFault: a flag or the kubeconfig cannot be used.

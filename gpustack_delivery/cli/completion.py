@@ -29,7 +29,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(args: argparse.Namespace) -> int:
-    """Print the script."""
+    """Print the completion script for all commands and their flags."""
     whole = Parser(prog=PROGRAM)
     whole.add_argument("--version", action="store_true", help="print the version")
     commands = whole.add_subparsers()

@@ -32,7 +32,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(args: argparse.Namespace) -> int:
-    """Remove the finalizers and print their number."""
+    """Remove the worker's finalizer from the ModelArtifacts, and print how many had it."""
     kube, _ = open_cluster(args)
     with closing(kube):
         freed = free(kube, args.namespace or "")
@@ -41,7 +41,7 @@ def run(args: argparse.Namespace) -> int:
 
 
 def free(kube: Kube, namespace: str = "") -> int:
-    """Remove the finalizer in one namespace or in all; return how many artifacts had it.
+    """Remove the worker's finalizer in one namespace or in all; return how many artifacts had it.
 
     Raises:
         ApiFault: the API server is unreachable or denies the request.

@@ -3,7 +3,7 @@
 `--dry-run` shows what a collection would remove and why, and changes nothing. It reads the cache,
 the mount table and, if the node's name is known, its NodeModelStore. `--remove` deletes an unused
 model. `--remove-partials` deletes unfinished downloads, which the plugin would keep for a day.
-Both are requests to the cache's owner.
+Both ask the process that has locked the cache, which is normally the plugin.
 """
 
 from __future__ import annotations
@@ -76,7 +76,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(args: argparse.Namespace) -> int:
-    """Print a verdict for everything in the cache, or remove models or partial downloads.
+    """Print what a collection would keep and remove, or delete models or partial downloads.
 
     Raises:
         ConfigurationFault: a flag is missing, or the cache or the node's store cannot be read.
@@ -146,7 +146,7 @@ def _show_removals(verdicts: Sequence[Verdict], output: str) -> None:
 
 
 def _watermarks_and_pins(args: argparse.Namespace, disk: Disk) -> tuple[Watermarks, frozenset[str]]:
-    """Return the effective watermarks on the node, or those of the flags, and the pins."""
+    """Return the node's watermarks, which --high and --low override, and its pinned digests."""
     if args.high and args.low and not args.node_name:
         return _checked(args.high, args.low), frozenset()
     if not args.node_name:

@@ -79,7 +79,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(args: argparse.Namespace) -> int:
-    """Print the list; what the caller may not see is noted on standard error."""
+    """Print the models, by artifact or by node; missing permissions are noted on standard error."""
     kube, namespace = open_cluster(args)
     if args.all_namespaces:
         namespace = ""
@@ -138,7 +138,10 @@ def _write_tables(
 
 
 def _out_of_service(kube: Kube, stores: Iterable[NodeModelStore]) -> set[str]:
-    """Return the nodes that are out of service, as far as the caller's permissions show."""
+    """Return the nodes whose models do not count, because the node or its plugin is not ready.
+
+    Evidence that the caller may not list is ignored.
+    """
     objects = ClusterObjects(kube)
     registered = down = plugins = None
     with suppress(Forbidden):
@@ -220,7 +223,7 @@ class _Tables:
         self._write(lambda tables: tables._copy_rows(copies, pods_hidden=pods_hidden), "NODE")
 
     def _write(self, rows_of: Callable[[_Tables], list[_Row]], group: str) -> None:
-        """Print the most detailed layout that fits the terminal's width.
+        """Print a table in the most detailed layout that fits the terminal's width.
 
         A pipe and `-o wide` have no width, so they get the first layout.
         """

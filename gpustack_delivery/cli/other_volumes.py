@@ -45,14 +45,17 @@ class UnmountableVolume:
 
 
 class OtherVolumes:
-    """Finds volumes that cannot mount. It caches objects, and skips those that it may not read."""
+    """Finds a Pod's volumes that ask for a model in a form that cannot mount.
+
+    It caches the objects that it reads, and skips those that it may not read.
+    """
 
     def __init__(self, kube: Kube) -> None:
         self._kube = kube
         self._claim = cache(partial(get_or_none, kube, CLAIMS))
 
     def forget_claims(self) -> None:
-        """Clear the cached claims, so that they are read again."""
+        """Clear the cached PersistentVolumeClaims, so that they are read again."""
         self._claim.cache_clear()
 
     def of(self, pod: Json) -> Iterator[UnmountableVolume]:
@@ -109,7 +112,7 @@ class OtherVolumes:
 
 
 def _replace_claim(wanted: VolumeAttributes) -> str:
-    if wanted.digest or wanted.layout:  # this claim name would drop them
+    if wanted.digest or wanted.layout:  # a `model-artifact.` claim cannot express them
         return "recreate the Pod with an inline csi volume that has the same volumeAttributes"
     return (
         f"recreate the Pod with claimName: model-artifact.{wanted.artifact or 'NAME'}, a name for "

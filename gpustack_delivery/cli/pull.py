@@ -180,7 +180,7 @@ def _download_failed(fault: AttemptFault, credential_note: str) -> HostFault:
 
 
 class _RequestedSource:
-    """Lists the source on first use, and remembers the listing or its failure.
+    """The source to pull from; lists its files on first use, and caches the result or the error.
 
     A folder that is already complete may need no request at all.
     """
@@ -253,7 +253,7 @@ def _folder_manifest(folder: Path, digest: str, args: argparse.Namespace) -> Man
 
 
 def _reused_manifest(reused: Path, digest: str, args: argparse.Namespace) -> Manifest | None:
-    """Return the manifest of the folder of `--reuse` if it has the digest, or else say why not."""
+    """Return the `--reuse` folder's manifest if it has the digest; else warn and return None."""
     kind = hub_kind(args)
     problem = f"{reused} cannot take the source's place"
     try:

@@ -124,13 +124,17 @@ def hub_kind(args: argparse.Namespace) -> HubKind:
 
 
 def patterns_of(args: argparse.Namespace) -> Patterns:
-    """Return `--allow` and `--ignore`, checked as an artifact's are."""
+    """Return the patterns of `--allow` and `--ignore`, validated as a ModelArtifact's are."""
     _validate("any/name", "main", args)
     return Patterns(tuple(args.allow), tuple(args.ignore))
 
 
 def is_folder(args: argparse.Namespace) -> bool:
-    """Return whether the source is a folder; with --hub, a valid repository name is not."""
+    """Return whether the source argument is a local path that exists, rather than a remote source.
+
+    --checksums, --endpoint and --ca-file imply a remote source. So does --hub, if the argument is a
+    valid repository name.
+    """
     if args.checksums or args.endpoint or args.ca_file:
         return False
     repository, _, _ = args.source.partition("@")
@@ -140,7 +144,7 @@ def is_folder(args: argparse.Namespace) -> bool:
 
 
 def list_revision(args: argparse.Namespace, *, folders: bool) -> Revision:
-    """Resolve and list the source.
+    """Resolve the command line's source to a commit, and list the files that the patterns keep.
 
     Args:
         folders: whether the command also accepts a local folder, which changes the error messages.
@@ -171,7 +175,7 @@ def list_revision(args: argparse.Namespace, *, folders: bool) -> Revision:
 
 
 def warn(text: str) -> None:
-    """Write a warning, if there is one."""
+    """Print a warning on standard error, unless the text is empty."""
     if text:
         sys.stderr.write(f"warning: {one_line(text)}\n")
 
@@ -193,7 +197,7 @@ def warn_of_weights(
     entries: Sequence[ManifestEntry],
     read: Callable[[ManifestEntry], bytes],
 ) -> None:
-    """Warn if the selected weights lack shards or hold copies; `read` returns a file's content."""
+    """Warn of missing shards or duplicate formats of weights; `read` returns a file's content."""
     warn(describe_weights(entries, patterns_of(args), read, as_flags=True))
 
 

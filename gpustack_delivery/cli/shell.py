@@ -12,11 +12,14 @@ from typing import Final, LiteralString, NewType
 
 Command = NewType("Command", str)
 IF_VALUES: Final = "test -s values.yaml && "
-"""Helm accepts an empty values file, and would install without the protections that it sets."""
+"""A command prefix that requires a values file with content.
+
+Helm accepts an empty one, and would install without the administrator's security settings.
+"""
 
 
 def command(template: LiteralString, *values: str | Iterable[str]) -> Command:
-    """Replace each `{}` with a quoted argument, or with several for a list."""
+    """Build a shell command: replace each `{}` with a quoted argument, or several for a list."""
     return Command(template.format(*map(_quote, values)))
 
 

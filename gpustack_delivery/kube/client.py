@@ -219,7 +219,7 @@ class KubeClient:
             return drain(self._send(call, seconds=timeout_seconds))
 
     def forward(self, forwarded: ForwardedRequest, *, timeout_seconds: float) -> ForwardedReply:
-        """Send a request unchanged; the caller must read or close the response."""
+        """Send a raw request with our credentials; the caller must read or close the response."""
         with self._abortable():
             response = self._authorized(forwarded, timeout_seconds)
         if response.status == 401:  # our credentials were rejected, not the caller's

@@ -32,7 +32,7 @@ The cluster must know within five minutes. That also has to cover the wait for t
 _RETRY_SECONDS: Final = 20.0
 _RESPONSE_SECONDS: Final = 30.0
 _ABSENT_NAME: Final = "heartbeat-".ljust(700, "0")
-"""No object can have so long a name.
+"""The object name that the heartbeat asks for; it is too long for any object to have.
 
 The response quotes it twice and so fills a whole packet. A path that loses large packets, as with a
 wrong MTU, therefore fails the heartbeat as it fails a watch.
@@ -41,7 +41,7 @@ _log = logging.getLogger(__name__)
 
 
 def send_heartbeat(kube: Kube) -> None:
-    """Ask for a NodeModelStore that does not exist.
+    """Test the connection to the API server by asking for a NodeModelStore that does not exist.
 
     That tests the plugin's credential and role, and costs the API server and etcd the same however
     many models there are. Only an authorized caller is told that an object is missing.
@@ -96,7 +96,7 @@ class Outage:
 
 
 class Contact(BackgroundThread):
-    """Sends the heartbeat, and reports when it or another kind of request has failed for too long.
+    """Probes the API server periodically, and reports when requests to it have failed for too long.
 
     Args:
         heartbeat: sends a cheap request that needs this process's credential.

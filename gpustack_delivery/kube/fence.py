@@ -20,7 +20,7 @@ class FencedKube:
         self._leading = leading
 
     def within(self, seconds: float) -> FencedKube:
-        """Return the same client with another timeout."""
+        """Return a client with another timeout that also writes only while this replica leads."""
         return FencedKube(self._kube.within(seconds), self._leading)
 
     def get(self, resource: Resource, name: str, namespace: str = "") -> Json:
@@ -36,7 +36,7 @@ class FencedKube:
         return self._kube.watch(selection, resource_version)
 
     def get_raw(self, path: str, *, timeout_seconds: float, server: str = "") -> bytes:
-        """Return the body of a path."""
+        """GET a path from the API server, or from the kubelet at `server`, and return the body."""
         return self._kube.get_raw(path, timeout_seconds=timeout_seconds, server=server)
 
     def create(

@@ -29,7 +29,10 @@ _log = logging.getLogger(__name__)
 
 
 class Kubeconfig:
-    """A kubeconfig; the library handles credential plugins and token expiry."""
+    """The API server's address and our credentials, loaded from a kubeconfig.
+
+    The `kubernetes` library handles credential plugins and token expiry.
+    """
 
     def __init__(self, path: str, context: str = "") -> None:
         self._path = path

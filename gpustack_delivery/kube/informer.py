@@ -52,7 +52,7 @@ class ListWatcher(Protocol):
 
 
 class Informer(Generic[Record]):
-    """The cache of one selection; readable from any thread.
+    """A local cache of one kind's selected objects, kept current by a watch; thread-safe.
 
     Attributes:
         outage: lasts while the informer cannot list or open a watch.
@@ -105,12 +105,12 @@ class Informer(Generic[Record]):
         return self._synced
 
     def get(self, name: str, namespace: str = "") -> Record | None:
-        """Return a record, or None."""
+        """Return a cached object in its decoded form, or None."""
         with self._changed:
             return self._records.get((namespace, name))
 
     def items(self) -> dict[Key, Record]:
-        """Return every record by its key."""
+        """Return all cached objects by namespace and name."""
         with self._changed:
             return dict(self._records)
 
@@ -125,7 +125,7 @@ class Informer(Generic[Record]):
             self._when_synced.append(call)
 
     def wait_synced(self, seconds: float) -> bool:
-        """Wait for the first complete list; False if it did not come in time, or `stop` did."""
+        """Wait for the first complete list; return False after a timeout or an earlier `stop`."""
         self._wait(seconds, lambda: self._synced or self._stopping)
         return self._synced
 

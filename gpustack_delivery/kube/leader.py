@@ -81,7 +81,7 @@ class Elector:
 
     @property
     def leading(self) -> bool:
-        """Return whether this replica may act now: it renewed within the deadline."""
+        """Return whether this replica is the leader and has renewed its Lease recently enough."""
         return self._remaining_seconds() > 0
 
     @property
@@ -91,7 +91,7 @@ class Elector:
         return thread.ident is not None and not thread.is_alive() and not self._stopping
 
     def _remaining_seconds(self) -> float:
-        """Return for how long this replica may still act without another renewal."""
+        """Return for how long this replica may still act as leader without renewing its Lease."""
         renewed_at = self._renewed_at
         if renewed_at is None:
             return 0.0
@@ -172,7 +172,7 @@ class Elector:
         if self._seen is None or self._seen[0] != renewal:
             self._seen = (renewal, now)
         duration = spec.get("leaseDurationSeconds") or self._lease_seconds
-        # No replica writes a longer duration, so such a Lease would never be renewed.
+        # No replica writes a longer duration, so cap it: nobody would release such a Lease.
         return now - self._seen[1] >= min(duration, MAX_LEASE_SECONDS)
 
     def _body(self, spec: Json, transitions: int) -> Json:

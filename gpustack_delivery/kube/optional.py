@@ -18,7 +18,7 @@ _NO_VERSION: Final = "0"
 
 
 class OptionalKinds:
-    """The two calls that an informer makes, for kinds that may be missing."""
+    """Lists and watches for an informer, and treats a kind without its CRD as having no objects."""
 
     def __init__(self, kube: Kube, clock: Clock) -> None:
         self._kube = kube
@@ -54,5 +54,5 @@ class _EmptyWatch:
         yield  # makes this a generator, so the wait starts with the iteration
 
     def close(self) -> None:
-        """End the wait."""
+        """End the watch at once, without the 410."""
         self._closed.set()

@@ -37,7 +37,7 @@ class WatchStream:
 
 
 class ForwardedResponse:
-    """Implements `ports.ForwardedReply`."""
+    """An API server's response, to be read whole or by line; implements `ports.ForwardedReply`."""
 
     def __init__(self, response: Any) -> None:
         self._response = response
@@ -87,7 +87,7 @@ def drain(response: Any) -> bytes:
 
 
 def unreachable(error: Exception, address: str = "") -> Unreachable:
-    """Convert a transport error; `address` is the server's host and port."""
+    """Convert a transport error to an `Unreachable`; `address` is the server's host and port."""
     server = "the Kubernetes API"
     if address:
         server += f" at {address}"

@@ -81,7 +81,7 @@ def _unquoted(text: str) -> str:
 
 
 def _compile(folder: str, pattern: str) -> re.Pattern[str]:
-    """Translate a pattern; one without a slash matches a name at any depth below the folder."""
+    """Compile a gitattributes pattern; without a slash it matches at any depth below `folder`."""
     if "/" not in pattern:
         pattern = f"**/{pattern}"
     parts = map(_translate, _PART.finditer(pattern.removeprefix("/")))

@@ -28,7 +28,10 @@ LONGEST_CALL_SECONDS: Final = 1800.0
 
 
 class HubCall(OpenRequest):
-    """One hub operation; `interrupted` tells an abort by `interrupt` from a timeout."""
+    """One hub operation, such as a listing, whose requests share a time limit.
+
+    `interrupted` is set if `HubTimeouts.interrupt` aborted it, rather than the time limit.
+    """
 
     interrupted = False
     answered_files = 0
@@ -51,7 +54,7 @@ class HubTimeouts:
 
     @property
     def aborted(self) -> bool:
-        """Return whether `end` was called."""
+        """Return whether `end` has aborted all current and future operations."""
         return self._aborted
 
     @contextmanager

@@ -22,7 +22,7 @@ _ETAG: Final = re.compile(r'(?:W/)?"?([0-9a-f]{40}|[0-9a-f]{64})"?')
 
 
 def siblings(details: Mapping[str, Any]) -> Iterator[tuple[str, Any]]:
-    """Yield the name and entry of each well-formed item of a revision's `siblings`."""
+    """Yield the name and entry of each well-formed file in a revision's file list, `siblings`."""
     listed = details.get("siblings")
     if not isinstance(listed, list):
         return
@@ -32,7 +32,7 @@ def siblings(details: Mapping[str, Any]) -> Iterator[tuple[str, Any]]:
 
 
 def read_sibling(item: Mapping[str, Any]) -> ManifestEntry | None:
-    """Parse an item of `siblings`; None if it lacks size or digest."""
+    """Parse one file of a revision's `siblings` list; None if it lacks a size or a digest."""
     try:
         file = {
             "type": "file",
@@ -49,7 +49,7 @@ def read_sibling(item: Mapping[str, Any]) -> ManifestEntry | None:
 
 
 def read_head(path: str, headers: Mapping[str, str]) -> ManifestEntry | None:
-    """Parse a file's headers, `X-Linked-*` for LFS; None if they lack size or digest."""
+    """Build a manifest entry from a file's HEAD response; None if it lacks a size or a digest."""
     etag = _ETAG.fullmatch(headers.get("X-Linked-Etag") or headers.get("ETag", ""))
     # Content-Range is present if a one-byte GET replaced the HEAD.
     whole = headers.get("Content-Range", "").rpartition("/")[2] or headers.get("Content-Length", "")
@@ -62,7 +62,7 @@ def read_head(path: str, headers: Mapping[str, str]) -> ManifestEntry | None:
 
 
 def add_entry(tree: Tree, item: Any, folder: str) -> None:
-    """Add one entry of a listing to a tree."""
+    """Add a file or subfolder from the hub's listing of `folder` to the files being collected."""
     path, is_folder = read_path(item)
     if not is_folder:
         tree.add_file(path, folder, lambda: _read_file(item))

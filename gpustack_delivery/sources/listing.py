@@ -24,7 +24,7 @@ _DESCRIPTION_BYTES: Final = 64 << 10
 
 
 class Tree:
-    """The selected files of one commit, from any number of listings."""
+    """Collects the selected files of one commit from a hub's listings of its folders."""
 
     def __init__(self, selection: FileSelection) -> None:
         self.selection = selection
@@ -34,7 +34,7 @@ class Tree:
         self._counted = 0
 
     def to_list(self) -> Iterator[str]:
-        """Yield the root (""), then every folder that may matter and has no known entries yet.
+        """Yield the folders to list: the root (""), then each needed one without known entries.
 
         Raises:
             HubFault: the caller listed a folder and found nothing in it.
@@ -53,7 +53,7 @@ class Tree:
                     )
 
     def count(self, entries: int) -> None:
-        """Count a page's entries against the limit; an empty page counts as one.
+        """Count a page against the limit on listed entries; an empty page counts as one entry.
 
         Raises:
             HubFault: `ManifestTooLarge`.
@@ -84,7 +84,7 @@ class Tree:
 
 
 class _Search(FileSelection):
-    """A selection that takes no file, and only remembers the best path for `probed_path`."""
+    """A file selection that keeps nothing, and only finds the best path for an access check."""
 
     def wants(self, path: str) -> bool:
         return False

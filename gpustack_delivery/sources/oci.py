@@ -76,7 +76,7 @@ class Registries(Hub):
     """`ports.Hub` for OCI registries; thread-safe.
 
     Args:
-        registries: the value of the Setting that names them.
+        registries: the value of the Setting that lists the allowed registries.
         http: the HTTP client.
     """
 
@@ -86,7 +86,7 @@ class Registries(Hub):
         self._logins: dict[tuple[str, Token | None], RegistryLogin] = {}
 
     def resolve(self, repository: str, revision: str, token: Token | None) -> str:
-        """Return the digest of the manifest that a tag or digest names now."""
+        """Return the digest of the OCI manifest that a tag or digest names now."""
         return _digest(self.manifest(repository, revision, token))
 
     def list_tree(
@@ -96,7 +96,7 @@ class Registries(Hub):
         token: Token | None,
         selection: FileSelection | None = None,
     ) -> tuple[ManifestEntry, ...]:
-        """Return a manifest's selected layers."""
+        """Return a file for each selected layer of the OCI manifest with the digest `commit`."""
         manifest = decode(self.manifest(repository, commit, token), dict)
         config = manifest.get("config")
         layers = manifest.get("layers")
@@ -119,7 +119,10 @@ class Registries(Hub):
     def prove(
         self, repository: str, commit: str, files: Sequence[ManifestEntry], token: Token | None
     ) -> None:
-        """Read a byte of every blob, following only the redirects that the Setting allows."""
+        """Check that the credential can download the files, by reading a byte of each one's blob.
+
+        Empty files are skipped. Redirects may lead only to the hosts allowed for the registry.
+        """
         login = self.signer(repository, token)
 
         def refusal(entry: ManifestEntry, response: HttpResponse) -> HubFault:
@@ -139,7 +142,7 @@ class Registries(Hub):
     def probe(
         self, repository: str, commit: str, token: Token | None, patterns: Patterns = EVERYTHING
     ) -> None:
-        """Check that the manifest can still be read."""
+        """Check that the credential can still read the OCI manifest."""
         self.manifest(repository, commit, token)
 
     def read_file(
@@ -150,7 +153,7 @@ class Registries(Hub):
         return get_file(self._http, url, self.signer(repository, token), ServerKind.REGISTRY)
 
     def signatures(self, repository: str, commit: str, token: Token | None) -> Iterator[bytes]:
-        """Yield the bundles among a manifest's referrers, where cosign 3 puts them.
+        """Yield the Sigstore bundles among an OCI manifest's referrers, where cosign 3 puts them.
 
         Raises:
             HubFault: also `NotSigned`, if there is only a signature of another kind.
@@ -187,7 +190,7 @@ class Registries(Hub):
         return self._logins.setdefault((repository, token), login)
 
     def manifest(self, repository: str, revision: str, token: Token | None) -> HttpResponse:
-        """Request the manifest of a tag or a digest; for a digest, verify the content too."""
+        """Request the OCI manifest of a tag or a digest; for a digest, verify the content too."""
         if not REVISION.fullmatch(revision):
             raise invalid("the reference has neither a tag nor a digest")
         url = f"{self._url(repository)}/manifests/{revision}"
@@ -205,7 +208,7 @@ class Registries(Hub):
         return response
 
     def _optional(self, repository: str, revision: str, token: Token | None) -> dict[str, Any]:
-        """Return a manifest, {} if there is none."""
+        """Return the decoded OCI manifest of a tag or digest, or {} if there is none."""
         try:
             return dict(decode(self.manifest(repository, revision, token), dict))
         except HubFault as fault:

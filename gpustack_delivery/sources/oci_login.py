@@ -3,7 +3,7 @@
 A registry answers 401 with a `Basic` challenge, or with a `Bearer` challenge that names a token
 service. That service exchanges the login for a short-lived token, which is used until the next 401.
 The token service and the targets of redirects must be the registry itself, or match a `host=`
-option of the registry's entry in the Setting.
+option of the registry's entry in the Setting that lists the allowed registries.
 """
 
 from __future__ import annotations
@@ -34,7 +34,10 @@ _TOKEN_BYTES: Final = 1 << 20
 
 
 class RegistryLogin:
-    """`ports.Signer` for one repository; without a login it asks for anonymous tokens."""
+    """Authenticates requests to one OCI repository, anonymously if there is no login.
+
+    It implements `ports.Signer`.
+    """
 
     def __init__(self, http: Http, registry: NamedEndpoint, path: str, login: Token | None) -> None:
         self._http = http
@@ -53,7 +56,7 @@ class RegistryLogin:
         return _header(self._authorization)
 
     def renew(self, challenge: str) -> bool:
-        """Answer a challenge, preferring `Bearer` to `Basic`; return whether that succeeded.
+        """Log in as a WWW-Authenticate header asks, preferring `Bearer`; return whether it worked.
 
         Raises:
             TransportFault: the token service is not on an allowed host, or has failed.
@@ -140,7 +143,7 @@ class RegistryLogin:
 
 
 def _challenges(header: str) -> dict[str, dict[str, str]]:
-    """Return each scheme's parameters; several headers arrive joined by commas."""
+    """Parse WWW-Authenticate headers, joined by commas, into each scheme's parameters."""
     found = dict[str, dict[str, str]]()
     parameters = dict[str, str]()
     for name, equals, quoted, plain in _ITEM.findall(header):

@@ -87,7 +87,10 @@ class StoredObject:
 
 @dataclass(frozen=True, slots=True)
 class SigV4:
-    """`ports.Signer` for S3. A one-part key is sent as a bearer token; None is anonymous."""
+    """Signs S3 requests with AWS Signature Version 4; implements `ports.Signer`.
+
+    A `key` that is a single token is sent as a bearer token instead, and None is anonymous.
+    """
 
     key: Token | None
     region: str
@@ -113,11 +116,11 @@ class SigV4:
         return dict(request.headers.items())
 
     def renew(self, challenge: str) -> bool:
-        """Return False: only the Secret's owner can replace the key."""
+        """Return False: a refused S3 credential cannot be refreshed by logging in again."""
         return False
 
     def may_follow(self, url: str) -> bool:
-        """Return False: whoever writes to a bucket may be able to make it redirect."""
+        """Refuse every redirect, because whoever writes to a bucket may be able to cause one."""
         return False
 
     def out_of_bounds(self, url: str) -> str:
@@ -126,7 +129,7 @@ class SigV4:
 
 
 class BucketFolder:
-    """The objects below a prefix, read with one key; thread-safe."""
+    """A client for the objects below one prefix of a bucket, with one credential; thread-safe."""
 
     def __init__(
         self, http: Http, endpoint: NamedEndpoint, folder: Folder, key: Token | None
@@ -149,7 +152,7 @@ class BucketFolder:
         return call(self._http, "GET", self.url(path), self.signer, follow=False)
 
     def prove(self, entry: ManifestEntry) -> None:
-        """Read an object's first byte.
+        """Check that the credential can download an object, by reading its first byte.
 
         Raises:
             HubFault: the server does not send the object.
@@ -252,11 +255,11 @@ class BucketFolder:
         return ""
 
     def lists(self, path: str) -> bool:
-        """Return whether the listing has an object."""
+        """Return whether an object exists at a path below the prefix, according to a listing."""
         return bool(self.objects(lambda listed: listed == path))
 
     def first_paths(self, most: int) -> list[str]:
-        """Return the paths with which the listing begins."""
+        """Return the paths of the first `most` objects below the prefix."""
         prefix = self.folder.key("")
         return [key.removeprefix(prefix) for key, _ in islice(self._listed(prefix), most)]
 

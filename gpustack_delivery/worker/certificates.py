@@ -73,7 +73,7 @@ class ServingIdentity:
 
 
 class CertificateSource(Protocol):
-    """Where certificates come from."""
+    """A provider of the worker's TLS serving certificate."""
 
     def read(self) -> ServingIdentity:
         """Return the certificate as it is now.
@@ -145,7 +145,7 @@ def _wildcard(host: str) -> str:
 
 
 class SharedSecret:
-    """A Secret in the operator namespace, created by the first replica and shared by all."""
+    """A serving certificate in a Secret, which the first worker replica creates and all share."""
 
     def __init__(self, kube: Kube, namespace: str, name: str, hosts: Sequence[str]) -> None:
         self._kube = kube

@@ -16,18 +16,21 @@ from gpustack_delivery.worker.node_health import NodeJudge
 from gpustack_delivery.worker.settings import Settings
 
 SETTLING_SECONDS: Final = 180.0
-"""How long a state must have lasted to be shown, so that reboots and new nodes raise no alert."""
+"""How long a node must be unhealthy to be counted, so that reboots and new nodes raise no alert."""
 
 
 class TermObserver(HubObserver, Protocol):
-    """An observer that also shows the cluster's health."""
+    """A metrics receiver that also exports counts of unhealthy nodes, artifacts and Settings."""
 
     def follow_health(self, read: Callable[[], ClusterHealth] | None) -> None:
-        """Call `read` whenever the metrics are read; with None, stop that."""
+        """Set the function that supplies the health counts at each scrape; None removes it."""
 
 
 class Health:
-    """Computes the counts from the informers' caches, so a scrape sends no API request."""
+    """Counts nodes by state, and unhealthy artifacts and Settings, for the leader's metrics.
+
+    It reads the informers' caches, so a scrape sends no API request.
+    """
 
     def __init__(
         self,
@@ -44,11 +47,11 @@ class Health:
         self._nodes = nodes
 
     def start(self) -> None:
-        """Start answering scrapes; the informers must be synced."""
+        """Start supplying the health counts to the metrics; the informers must be synced."""
         self._observer.follow_health(self._read)
 
     def stop(self) -> None:
-        """Stop answering scrapes, because only the leader reports these counts."""
+        """Stop supplying the health counts, which only the leader reports."""
         self._observer.follow_health(None)
 
     def _count_nodes(self) -> Counter[NodeState]:

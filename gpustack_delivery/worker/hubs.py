@@ -64,7 +64,7 @@ def _http(
 
 
 class Hubs:
-    """Opens hubs under the current Settings."""
+    """Opens clients of hubs and token services, with the current endpoints, proxy and CAs."""
 
     def __init__(
         self,
@@ -92,18 +92,18 @@ class Hubs:
 
         Raises:
             ConfigurationFault: as `open`.
-            HubFault: the Setting does not name it.
+            HubFault: the Settings do not list that endpoint or registry.
         """
         entries = hub_access(self._values(source.hub)).endpoint(source.hub)
         return named_endpoint(source.hub, entries, source.repository.partition("/")[0]).url
 
     @contextmanager
     def token_service(self, endpoint: str) -> Iterator[SecurityTokenService]:
-        """Open the token service of an S3 endpoint.
+        """Open a client of an S3 endpoint's Security Token Service, which issues temporary keys.
 
         Raises:
             ConfigurationFault: as `open`.
-            HubFault: the Setting names no such service.
+            HubFault: the Settings lack that endpoint or its token service.
         """
         access = hub_access(self._values(HubKind.S3))
         named = named_endpoint(HubKind.S3, access.s3_endpoints, endpoint)

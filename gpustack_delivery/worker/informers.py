@@ -1,10 +1,10 @@
 """The leader's informers, one per kind, started and stopped together.
 
 To limit memory and keep credentials out of it, the caches hold only what the controllers need. For
-a Secret that is its version, the names of its credential keys and its role request; for a claim,
-its UID. Only our own Pods are cached, pending Pods that ask for a pull Pod, and Pods that the
-webhooks have labelled. The CRDs of ModelDeployment, Instance and InstanceType need not be
-installed.
+a Secret that is its resourceVersion, the names of its credential keys and any IAM role that it asks
+for; for a claim, its UID. Only our own Pods are cached, pending Pods that ask for an early image
+pull, and Pods that the webhooks have labelled. The CRDs of ModelDeployment, Instance and
+InstanceType need not be installed.
 """
 
 from __future__ import annotations
@@ -128,7 +128,7 @@ class ConsumerPod:
 
     @classmethod
     def from_wire(cls, body: Mapping[str, Any]) -> ConsumerPod:
-        """Read a Pod that has our label."""
+        """Read a Pod's metadata, and whether it has finished."""
         phase = (body.get("status") or {}).get("phase", "")
         return cls(Metadata.from_wire(body), phase in {"Succeeded", "Failed"})
 

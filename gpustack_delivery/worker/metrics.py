@@ -74,11 +74,11 @@ class WorkerMetrics:
         return {"name": whole, "documentation": _HELP[name], "registry": self._registry}
 
     def follow_health(self, read: Callable[[], ClusterHealth] | None) -> None:
-        """Call `read` whenever the metrics are read; with None, the counts are 0."""
+        """Set the function that supplies the health gauges at each scrape; None makes them 0."""
         self._read_health = read
 
     def follow_certificate(self, needs_renewal: Callable[[], bool]) -> None:
-        """Call `needs_renewal` whenever the metrics are read."""
+        """Set the function that tells each scrape whether the TLS certificate expires soon."""
         self._certificate_expiring.set_function(needs_renewal)
 
     def reconciled(self, controller: str, seconds: float, *, failed: bool) -> None:

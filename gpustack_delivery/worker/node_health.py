@@ -30,7 +30,9 @@ _THREADS: Final = 2
 
 
 class NodeJudge(Reconciler):
-    """The controller of node health, keyed by node name. Start it before those that use it.
+    """Tracks whether each node's plugin is in service, and records outages on NodeModelStores.
+
+    Start it before the controllers that use it.
 
     `_lock` guards `_judged`, which caches what `judge_node` says about the informers' objects.
     Listeners are called without it.
@@ -78,7 +80,7 @@ class NodeJudge(Reconciler):
             self._controller.enqueue(("", name))
 
     def _reconcile(self, key: Key) -> float | None:
-        """Write or remove a node's outage record, and requeue it for its grace period's end."""
+        """Update a NodeModelStore's outage annotations; requeue it for its grace period's end."""
         _, name = key
         store, health = self._update(name)
         if health.counts and health.counts_until < inf:
@@ -94,7 +96,7 @@ class NodeJudge(Reconciler):
         return None
 
     def _update(self, name: str) -> tuple[NodeModelStore | None, NodeHealth]:
-        """Recompute a node's health, notify the listeners, and return its store and its health."""
+        """Recompute a node's health and announce a change; return its NodeModelStore and health."""
         with self._lock:
             store = self._store(name)
             health = self._judge(name, store)

@@ -55,7 +55,7 @@ _log = logging.getLogger(__name__)
 
 
 class Worker:
-    """One replica, from `start` to `stop`.
+    """One worker replica: it serves the webhooks, and runs the controllers while it is the leader.
 
     The public API is served only if `forwarder` and `plugins` are given.
     """
@@ -200,7 +200,7 @@ class Worker:
         return any(part is not None and part.broken for part in (self._elector, self._term))
 
     def _start_term(self) -> None:
-        """Begin a term; called when the Lease is won."""
+        """Start the leader's informers and controllers; called when the Lease is won."""
         self._term = LeaderTerm(
             kube=FencedKube(self._kube, lambda: self.leading),
             clock=self._clock,
@@ -215,7 +215,7 @@ class Worker:
         self._metrics.set_leader(leading=True)
 
     def _end_term(self) -> None:
-        """End the term; called when the Lease is lost or released."""
+        """Stop the leader's informers and controllers, when the Lease is lost or released."""
         self._metrics.set_leader(leading=False)
         term = self._term
         self._term = None
@@ -255,7 +255,7 @@ class Worker:
                 self._public_api.refresh()
 
     def _refresh_pause(self) -> float:
-        """Return the seconds until the next refresh, which are few once the certificate expires."""
+        """Return the seconds until the certificate is reloaded, which is sooner near its expiry."""
         usual = self._options.certificate_seconds
         if self._certificate is None:
             return usual

@@ -20,7 +20,7 @@ _PIECE_BYTES: Final = 1 << 16
 
 
 class PluginPort:
-    """Implements `ports.PluginDownloads`."""
+    """An HTTPS client that asks plugins for download progress; a `ports.PluginDownloads`."""
 
     def __init__(self) -> None:
         self._tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -28,7 +28,7 @@ class PluginPort:
         self._tls.verify_mode = ssl.CERT_NONE
 
     def read(self, address: str, port: int, *, timeout_seconds: float) -> bytes:
-        """Return the body of a plugin's running downloads.
+        """GET a plugin's list of running downloads, and return the undecoded JSON.
 
         Raises:
             HostFault: the request failed or timed out, or the response is too large.

@@ -1,7 +1,8 @@
 """Keeps the effective Settings current: the values in the watched Secret override the seeds.
 
-`decisions.kept_settings` decides what is in force, and explains the saved copy. This module reads
-its inputs, saves the copy, and reports problems in the log and as Events on the Secret.
+A backup of the values, "the copy", is saved in annotations of the ValidatingWebhookConfiguration.
+`decisions.kept_settings` explains it, and decides what is in force. This module reads its inputs,
+saves the copy, and reports problems in the log and as Events on the Secret.
 """
 
 from __future__ import annotations
@@ -48,7 +49,7 @@ _log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class _Secret:
-    """The Secret's content without its resourceVersion, so only real changes notify listeners."""
+    """The Settings' Secret without its resourceVersion, so only real changes notify listeners."""
 
     stored: StoredSettings
     misspelled: Mapping[str, str]
@@ -62,7 +63,7 @@ def _decode(body: Json) -> _Secret:
 
 
 def read_kept(kube: Kube, webhook_configuration: str) -> KeptSettings:
-    """Read the saved copy of the Settings, which is empty without a webhook configuration."""
+    """Read the Settings' backup from the webhook configuration's annotations; empty without one."""
     if not webhook_configuration:
         return KeptSettings()
     return KeptSettings.from_wire(get_or_none(kube, VALIDATING_WEBHOOKS, webhook_configuration))
@@ -93,7 +94,7 @@ def missing_namespaces(kube: Kube, policy: str) -> str:
 
 
 class Settings(BackgroundThread):
-    """The effective values, kept current from `start` to `stop`.
+    """The Settings' effective values: watches their Secret, and keeps a backup copy of it.
 
     The informer's thread computes the values and calls the listeners. This object's own thread
     loads the saved copy once and then writes it after every change. The condition `_changed` guards
@@ -140,7 +141,7 @@ class Settings(BackgroundThread):
         self._copy.subscribe(self._copy_changed)
 
     def start(self) -> None:
-        """Start watching the Secret and saving the copy."""
+        """Start watching the Settings' Secret, and backing up its values."""
         super().start()
         if self._configuration:
             self._copy.start()
@@ -157,7 +158,7 @@ class Settings(BackgroundThread):
         return self._informer.wait_synced(seconds)
 
     def subscribe(self, listener: Callable[[], None]) -> None:
-        """Call a listener after every change of a value."""
+        """Call a listener whenever the Settings' Secret has changed, and when it is first read."""
         self._listeners.append(listener)
 
     def values(self) -> dict[str, str]:
@@ -165,7 +166,7 @@ class Settings(BackgroundThread):
         return dict(self._in_force.values)
 
     def values_for_source(self, kind: HubKind) -> dict[str, str]:
-        """Return `values` to a caller that is about to contact a source.
+        """Return all Settings' values, unless an invalid one forbids using this kind of source.
 
         Raises:
             ConfigurationFault: an invalid Setting blocks this kind of source.
@@ -182,7 +183,7 @@ class Settings(BackgroundThread):
 
     @property
     def lost_count(self) -> int:
-        """Return how many Settings are in effect although the Secret lacks them."""
+        """Return how many Settings have vanished from their Secret and apply from the backup."""
         return len(self._kept.lost)
 
     def _run(self) -> None:
@@ -204,14 +205,14 @@ class Settings(BackgroundThread):
         return self._stopping or self._unsaved
 
     def _load(self) -> None:
-        """Read the saved copy, then start watching the Secret, so no controller runs without it."""
+        """Read the Settings' backup, then watch their Secret, so no controller runs without it."""
         self._kept = read_kept(self._kube, self._configuration)
         if not self._kept.exists:
             self._recover_from_nodes()
         self._informer.start()
 
     def _recover_from_nodes(self) -> None:
-        """Rebuild a missing copy from the last valid values, which the nodes' specs still have."""
+        """Rebuild the Settings' missing backup from the values in the NodeModelStores' specs."""
         nodes = list(list_all(self._kube, NODE_MODEL_STORES))
         if not nodes:
             return
@@ -243,7 +244,10 @@ class Settings(BackgroundThread):
             self._warn(stored, f"the Setting {SIGNATURE_POLICY.name} {warning}")
 
     def _write_copy(self, kept: KeptSettings) -> None:
-        """Save the copy; if it is rejected as invalid, retry without the largest value."""
+        """Back up the Settings in the webhook configuration's annotations.
+
+        If the API server rejects them as invalid, retry without the largest value.
+        """
 
         def write(annotations: Mapping[str, str | None]) -> None:
             patch = {"metadata": {"annotations": annotations}}

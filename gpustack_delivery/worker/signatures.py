@@ -52,7 +52,7 @@ class ListedRevision:
 
 @dataclass(frozen=True, slots=True)
 class SignatureCheck:
-    """A search for signatures by trusted signers.
+    """A check that a model is signed by one of its namespace's trusted signers.
 
     Attributes:
         signers: the trusted signers whose signatures have not been verified yet.
@@ -68,7 +68,7 @@ class SignatureCheck:
     seen: Sequence[TrustedSigner] = ()
 
     def signers_of(self, revision: ListedRevision) -> tuple[str, ...]:
-        """Return the labels of the signers who have signed every selected file.
+        """Return the identifiers of the trusted signers who have signed every selected file.
 
         Raises:
             HubFault: only if a signature is required and none was verified. The reason is
@@ -110,7 +110,7 @@ class SignatureCheck:
 
 
 def _bundles(revision: ListedRevision) -> Iterator[bytes]:
-    """Yield every candidate signature: the commit's file, a later commit's, then the hub's own."""
+    """Yield a model's signatures: its `model.sig`, a later commit's, then any stored separately."""
     yield from (_read(revision, entry) for entry in revision.files if entry.path == SIGNATURE)
     if revision.moving:
         yield from _later_bundles(revision)

@@ -37,7 +37,7 @@ _KEY_FIELDS: Final = ("AccessKeyId", "SecretAccessKey", "SessionToken")
 
 @dataclass(frozen=True, slots=True)
 class SecurityTokenService:
-    """An endpoint's token service, and the audience of the tokens that it takes."""
+    """A client of an S3 endpoint's STS, which trades ServiceAccount tokens for temporary keys."""
 
     http: Http
     url: str
@@ -68,7 +68,9 @@ class SecurityTokenService:
         return cls(http, url, audience=url)
 
     def assume(self, role: str, session: str, token: Token) -> tuple[Token, float]:
-        """Return a role's keys and when they expire; `session` names the caller in audit logs.
+        """Exchange a ServiceAccount token for an IAM role's S3 keys; return them and their expiry.
+
+        `session` names the caller in audit logs.
 
         Raises:
             HubFault: the service refuses or fails. `answered` is True if it evaluated the request.

@@ -118,7 +118,7 @@ def _with_cluster_flags(command: str, args: argparse.Namespace) -> str:
 
 
 def _data(finding: Finding) -> Json:
-    """Return a finding as JSON data.
+    """Return a finding as a dictionary, for JSON or YAML output.
 
     `remedy` includes the commands, so that a program that reads only that field gets all of it.
     """

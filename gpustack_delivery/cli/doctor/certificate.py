@@ -25,7 +25,7 @@ _RENEW: Final = (
 
 
 def check_certificate(kube: Kube, worker: Json, now: float) -> str:
-    """Check the dates of the serving certificate, its chain and its CA."""
+    """Check the expiry of the worker's supplied serving certificate, its chain and its CA."""
     volumes = worker["spec"]["template"]["spec"].get("volumes") or ()
     volume: Json = next((one for one in volumes if one["name"] == "certificate"), {})
     name = volume.get("secret", {}).get("secretName")
@@ -50,7 +50,7 @@ def check_certificate(kube: Kube, worker: Json, now: float) -> str:
 
 
 def _read(secret: Json, key: str) -> str:
-    """Return the certificates of a key as PEM, whatever their format; "" if it is empty."""
+    """Return the certificates under one of a Secret's data keys as PEM; "" if it has no content."""
     content = b64decode((secret.get("data") or {}).get(key, ""))
     if not content.strip():
         return ""

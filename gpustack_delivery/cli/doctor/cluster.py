@@ -168,7 +168,7 @@ def check_clock(kube: KubeClient, clock: Clock) -> str:
 
 
 def _webhooks(kube: KubeClient, installation: Installation, namespace: str) -> str:
-    """Call the webhooks by creating a ModelArtifact with dryRun."""
+    """Check that the admission webhooks are registered and answer a dry-run ModelArtifact."""
     for kind in (VALIDATING_WEBHOOKS, MUTATING_WEBHOOKS):
         found = [one for one in installation.objects if one["kind"] == kind.kind]
         hooks = [hook for one in found for hook in one.get("webhooks") or ()]

@@ -62,7 +62,7 @@ def check_controllers(kube: Kube, worker: Json, now: float) -> Iterator[Problem 
 
 
 def _still_fails(times: list[float], now: float) -> bool:
-    """Return whether an object has failed repeatedly, and is probably waiting for its next retry.
+    """Return whether an object's reconcile is still failing, given the times of its failures.
 
     A success is not logged, so the object counts as recovered once another failure is overdue. The
     backoff doubles each time and jitter can halve any one pause, so the next pause is at most four

@@ -44,7 +44,10 @@ def slow_disk(what: str, *commands: Command) -> Notice:
 
 
 def check_speed(cache: Path) -> str:
-    """Measure the write rate with an unnamed temporary file, which cannot be left behind."""
+    """Measure how fast the cache's disk writes, and warn if it is slow.
+
+    The test writes an unnamed temporary file, which cannot be left behind.
+    """
     try:
         facts = os.statvfs(cache)
         # Use at most 5 % of the free space, so that the test is unlikely to trigger a collection or
@@ -65,7 +68,7 @@ def check_speed(cache: Path) -> str:
 
 
 def _write_rate(folder: Path, most_bytes: int) -> int:
-    """Return the best rate among synced writes of growing size.
+    """Return the highest rate, in bytes per second, among synced test writes of growing size.
 
     The test ends once a write takes a second, so that it does not keep a slow disk busy for long.
     """

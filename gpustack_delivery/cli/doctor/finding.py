@@ -75,7 +75,7 @@ def rewrite_commands(finding: Finding, rewrite: Callable[[str], str]) -> Finding
 
 
 def named(names: Sequence[str]) -> str:
-    """Join the names of the objects that a finding is about, and abbreviate a long list."""
+    """Join object names for a finding's message, and abbreviate a long list."""
     return abbreviate(names, limit=_NAMED)
 
 

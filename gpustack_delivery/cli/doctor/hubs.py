@@ -75,7 +75,7 @@ def _check_named(
 
 
 def _server(kube: Kube, namespace: str, access: HubAccess, url: str) -> str:
-    """Check only that a server answers, because reading from it needs a tenant's credential."""
+    """Check that an S3 endpoint or registry answers; reading would need a tenant's credential."""
     via = _proxy_description(access, url)
     bundle = _ca_bundle(kube, namespace, access)
     with closing(Http(proxy=access.https_proxy, no_proxy=access.no_proxy, ca_pem=bundle)) as http:
@@ -116,7 +116,10 @@ def _hub(
 
 
 def _files(http: Http, hub: Hub, kind: HubKind, artifacts: Sequence[ModelArtifact]) -> str:
-    """Request the first byte of a public artifact's largest file, as a node would."""
+    """Check the hub's download host by requesting one byte of a public artifact's largest file.
+
+    Returns the text to append to the hub's finding, or "" if no artifact is suitable.
+    """
     for artifact in artifacts:
         source = artifact.spec.source
         resolved = artifact.status.resolved

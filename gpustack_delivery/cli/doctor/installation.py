@@ -133,7 +133,7 @@ class Installation:
 
     @cached_property
     def namespace_problem(self) -> Problem | None:
-        """Return the problem if the chart is not installed, or its namespace is gone or going."""
+        """Return a problem if the chart is missing, or its namespace is gone or terminating."""
         release, name = self.home or ("gpustack-delivery", "gpustack-system")
         install = command(
             IF_VALUES + "helm upgrade --install {} ./chart -n {} --create-namespace -f values.yaml",
@@ -186,7 +186,7 @@ def describe_versions(installation: Installation) -> str:
 
 
 def check_objects(installation: Installation) -> Iterator[Problem | str]:
-    """Yield the problems of objects that are being deleted, are absent, or have been changed."""
+    """Yield problems for the chart's objects that are being deleted, absent or changed."""
     record = installation.record
     problems = []
     live = {_key(one): one for one in installation.objects}
@@ -224,7 +224,7 @@ def check_objects(installation: Installation) -> Iterator[Problem | str]:
 
 
 def _absent_by_annotation(installation: Installation) -> list[str]:
-    """Return the kind and name of each object that `INSTALLED_WITH` lists but that is absent."""
+    """Return the kind and name of each missing object that the workloads' annotation lists."""
     notes = (_metadata(one, "annotations").get(INSTALLED_WITH, "") for one in installation.objects)
     wanted = {name.replace("/", " ") for note in notes for name in note.split()}
     return sorted(wanted - set(map(_title, installation.objects)))
@@ -265,7 +265,7 @@ def _get(kube: Kube, wanted: Json) -> Json | None:
 
 
 def _differences(wanted: Any, found: Any, path: str = "") -> Iterator[str]:
-    """Yield the path of each wanted value that `found` lacks.
+    """Yield the field paths at which a live object, `found`, differs from the `wanted` one.
 
     Values that only `found` has, such as defaults, are no difference.
     """

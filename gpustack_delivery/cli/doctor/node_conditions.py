@@ -24,7 +24,7 @@ _REMEDIES: Final = {
 
 
 def check_node_conditions(objects: ClusterObjects) -> Iterator[Problem | str]:
-    """Yield a problem for each kind of trouble, on the nodes that matter to model delivery."""
+    """Yield problems for the nodes that deliver or use models and are down or short of disk."""
     found: dict[str, list[str]] = {}
     for name in sorted(objects.troubles.keys() & _used_nodes(objects)):
         found.setdefault(objects.troubles[name], []).append(name)

@@ -75,7 +75,10 @@ def full_name(body: Json) -> str:
 
 
 class ClusterObjects:
-    """The cached lists; every member raises `ApiFault` if its list cannot be read."""
+    """Lists the cluster's objects for the checks, and caches each list.
+
+    A member raises `ApiFault` if a list that it needs cannot be read.
+    """
 
     def __init__(self, kube: Kube) -> None:
         self.kube = kube

@@ -47,7 +47,7 @@ def check_other_workers(kube: Kube) -> str:
 
 
 def operator_and_ours(kube: Kube) -> tuple[bool, bool]:
-    """Return whether the operator is installed, and whether our worker is.
+    """Return whether the full gpustack-operator is installed, and whether our worker is.
 
     If that cannot be read, assume that only our worker is installed.
     """
@@ -58,7 +58,7 @@ def operator_and_ours(kube: Kube) -> tuple[bool, bool]:
 
 
 def _operator(kube: Kube) -> str:
-    """Name the objects that show that the operator is installed; "" if there are none."""
+    """Name the objects that show that gpustack-operator is installed; "" if there are none."""
     found = _deployments(kube, _OPERATOR_LABELS)
     if get_or_none(kube, VALIDATING_WEBHOOKS, _OPERATOR_WEBHOOKS):
         found.append(f"{VALIDATING_WEBHOOKS.kind} {_OPERATOR_WEBHOOKS}")

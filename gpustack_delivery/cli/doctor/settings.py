@@ -55,7 +55,7 @@ _REACHING: Final = {
 def check_settings(
     installation: Installation, objects: ClusterObjects, worker: Json
 ) -> Iterator[Problem | str]:
-    """Check the Settings in the Secret and the environment for lost and bad values."""
+    """Check the Settings for values that are invalid or have disappeared from their Secret."""
     kube = installation.kube
     namespace = worker["metadata"]["namespace"]
     selection = ListSelection(SECRETS, namespace, field_selector=f"metadata.name={SECRET_NAME}")
@@ -157,7 +157,7 @@ def _lost(
     *,
     has_secret: bool,
 ) -> Iterator[Problem]:
-    """Yield the problems of lost Settings, with commands to store them again or to reset them.
+    """Yield problems for Settings missing from the Secret, with commands to restore or reset them.
 
     No command is offered to store a value that may be wrong, because the administrator may have
     removed it on purpose.
@@ -219,7 +219,10 @@ def _fails(objects: ClusterObjects, name: str) -> bool:
 def _end_commands(
     worker: Json, variables: Mapping[str, str], name: str, create_secret: list[Command]
 ) -> list[Command]:
-    """Return the commands that reset a Setting's group to the seeds or the defaults."""
+    """Return the commands that reset a Setting to its seed or default.
+
+    Settings that are validated together, such as the two watermarks, are reset together.
+    """
     namespace = worker["metadata"]["namespace"]
     group = group_of(name)
     # The API edits one Setting at a time, and refuses a step that crosses the watermarks.

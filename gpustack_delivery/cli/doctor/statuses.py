@@ -113,7 +113,10 @@ def _unready(objects: ClusterObjects, health: NodeHealth, names: list[str]) -> P
 
 
 def _ahead_of_the_api_server(objects: ClusterObjects) -> Iterator[Problem]:
-    """Yield the plugins that report on a generation which their NodeModelStore has not reached."""
+    """Yield a problem if a NodeModelStore's observedGeneration is above its generation.
+
+    That happens after etcd is restored from a backup.
+    """
     names = [
         name
         for name, store in objects.stores.items()
@@ -263,7 +266,7 @@ def check_prefetches(objects: ClusterObjects, now: float) -> Iterator[Problem | 
 
 
 def _ignored_fields(kind: Resource, items: Iterable[Json]) -> Iterator[Notice]:
-    """Yield the fields that admission would refuse, in objects that gpustack-operator stored."""
+    """Warn of unsupported remote-delivery fields in objects that gpustack-operator has stored."""
     found: dict[str, list[str]] = {}
     for item in items:
         for denial in remote_delivery_denials(item.get("spec") or {}):

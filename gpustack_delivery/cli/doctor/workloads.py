@@ -20,7 +20,7 @@ RESTART_OUTDATED: Final = (
     "the plugins and the worker may be out of date, as after a restore of etcd. Restart them once "
     "no plugin is cut off from the API server; running Pods keep their models"
 )
-"""The remedy that goes with `restart_commands`."""
+"""The advice that is printed above the commands of `restart_commands`."""
 
 
 def labels_of(kind: Resource) -> str:
@@ -140,7 +140,7 @@ def _pods(kube: Kube, kind: Resource, namespace: str) -> list[Json]:
 
 
 def _is_observed(workload: Json) -> bool:
-    """Return whether the controller has observed the current generation."""
+    """Return whether a Deployment's or DaemonSet's controller has seen its current generation."""
     observed = (workload.get("status") or {}).get("observedGeneration", 0)
     return bool(observed >= workload["metadata"].get("generation", 0))
 
@@ -172,7 +172,7 @@ def _desired_count(workload: Json) -> int:
 
 
 def _missing(kube: Kube, workload: Json, count: int) -> Problem:
-    """Return why Pods cannot be created, from the FailedCreate Events."""
+    """Return the problem of a workload's missing Pods, with the reason from FailedCreate Events."""
     name = workload["metadata"]["name"]
     namespace = workload["metadata"]["namespace"]
     selection = ListSelection(EVENTS, namespace, field_selector="reason=FailedCreate")

@@ -1,4 +1,4 @@
-"""Shows observations: as live bars on a terminal, and as plain lines in a pipeline's log."""
+"""Shows the progress of `wait` and `pull`: as live bars on a terminal, otherwise as plain lines."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ _SPEED_SECONDS: Final = 60.0
 
 
 class Display(Protocol):
-    """Where `wait` shows each poll."""
+    """A progress display on standard output."""
 
     def show(self, seen: Sequence[Observation]) -> None:
         """Show the newest state of all objects."""
@@ -38,7 +38,7 @@ class Display(Protocol):
 
 @contextmanager
 def open_display(clock: Clock) -> Iterator[Display]:
-    """Open the display that suits standard output."""
+    """Open a progress display: live bars if standard output is a terminal, or else plain lines."""
     console = Console(highlight=False)
     if not sys.stdout.isatty() or console.is_dumb_terminal:
         yield _Lines(clock)

@@ -61,7 +61,7 @@ _PROGRESS_SECONDS: Final = 15.0
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """An object that the caller named."""
+    """An artifact, prefetch or Pod that the user asked to wait for."""
 
     resource: Resource
     name: str
@@ -72,7 +72,7 @@ class Target:
 
 @dataclass(frozen=True, slots=True)
 class Observation:
-    """One object at one moment; `total_bytes` is 0 while no download is known to run."""
+    """An awaited object's state at one poll; `total_bytes` is 0 unless a download is running."""
 
     name: str
     stage: Stage
@@ -82,7 +82,7 @@ class Observation:
 
 
 class Poller:
-    """Polls the targets, and the Pods that a selector matches."""
+    """Polls the state of the objects named on the command line, and of a selector's Pods."""
 
     def __init__(
         self, kube: Kube, namespace: str, targets: Sequence[Target], selector: str, nodes: int
@@ -156,7 +156,7 @@ class Poller:
         return [Observation(self._selector, Stage.WAITING, text)]
 
     def _refused_creation(self) -> str:
-        """Return why a controller with the Pods' labels could not create one, or ""."""
+        """Return why a workload that matches the selector could not create a Pod, or ""."""
         listed = partial(list_all, self._kube, namespace=self._namespace)
         with suppress(Forbidden):
             events = list(listed(EVENTS, field_selector="reason=FailedCreate"))
@@ -207,7 +207,7 @@ class Poller:
         return self._unresolved(volume.artifact) or Readiness(Stage.WAITING, refused)
 
     def _unresolved(self, name: str) -> Readiness | None:
-        """Return why an artifact that something else waits for is not resolved."""
+        """Return why an artifact that a Pod or prefetch needs is not resolved; None if it is."""
         artifact = self._artifact(name)
         if artifact is None:
             return Readiness(Stage.WAITING, f"there is no artifact {name} yet")
@@ -225,7 +225,7 @@ class Poller:
         return ""
 
     def _measured(self, name: str, state: Readiness, artifacts: Sequence[str]) -> Observation:
-        """Add the bytes of the running downloads, as the mean over their nodes."""
+        """Return an object's state, with its artifacts' download progress if it is waiting."""
         if state.stage is not Stage.WAITING:
             return Observation(name, state.stage, state.text)
         readings = [self._progress(artifact) for artifact in set(artifacts)]
@@ -240,7 +240,11 @@ class Poller:
         return ModelArtifact.from_wire(body)
 
     def _read_progress(self, name: str) -> tuple[int, int]:
-        """Ask the public API for live bytes; without it, take the status, which is coarser."""
+        """Return an artifact's downloaded bytes, averaged over downloading nodes, and its size.
+
+        Both are 0 if no node is downloading. Without the public API's `progress` subresource, they
+        come from the artifact's status, which is coarser.
+        """
         path = replace(MODEL_ARTIFACTS, version="v1").path(self._namespace, name, "progress")
         with suppress(ApiFault):
             body = decode(self._kube.get_raw(path, timeout_seconds=_PROGRESS_SECONDS)) or {}

@@ -65,7 +65,7 @@ def deletion_warnings(artifact: Metadata, lookups: LookupGroup) -> list[str]:
 
 
 def consumers_of(kube: Kube, namespace: str, artifact: str) -> Iterator[str]:
-    """Yield the kind and name of each object that keeps an artifact from being removed.
+    """Yield the kind and name of each ModelDeployment and Instance that references an artifact.
 
     Raises:
         ApiFault: the API server is unreachable or denies the request.

@@ -29,7 +29,7 @@ Raises Unreachable at the group's deadline.
 
 
 class Lookups:
-    """The thread limit that all lookup groups share; thread-safe.
+    """Runs the API reads of all admission reviews on a bounded number of threads; thread-safe.
 
     The condition `_changed` guards `_free` and `_change_count`. It is notified when a lookup ends
     and when `notify_change` is called.
@@ -47,7 +47,7 @@ class Lookups:
         self._change_count = 0
 
     def open(self, seconds: float) -> LookupGroup:
-        """Return a group of lookups with this timeout."""
+        """Return a group for one review's API reads, which share a deadline `seconds` from now."""
         return LookupGroup(self, self._clock.monotonic() + seconds)
 
     def submit(self, lookup: Callable[[Kube], T], deadline: float) -> PendingResult[T]:
@@ -116,7 +116,7 @@ class Lookups:
 
 
 class LookupGroup:
-    """The lookups of one admission review."""
+    """The concurrent API reads of one admission review, which share a deadline."""
 
     def __init__(self, lookups: Lookups, deadline: float) -> None:
         self._lookups = lookups
@@ -128,11 +128,11 @@ class LookupGroup:
 
     @property
     def change_count(self) -> int:
-        """The value to pass to `wait_for_change` as `known`."""
+        """The number of change notifications so far; pass it to `wait_for_change` as `known`."""
         return self._lookups.change_count
 
     def wait_for_change(self, seconds: float, known: int, message: str) -> None:
-        """Wait for a change before retrying a lookup.
+        """Wait until `Lookups.notify_change` reports a changed object, before repeating a read.
 
         Args:
             seconds: the longest wait.

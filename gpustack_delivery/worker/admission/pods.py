@@ -76,7 +76,7 @@ def replace_claims(review: Review, lookups: LookupGroup) -> list[Json]:
 
 
 def label_suspect(review: Review, patch: list[Json]) -> tuple[list[Json], list[str]]:
-    """Label a Pod that mounts a model at the home of the Hugging Face client.
+    """Label a Pod that mounts a read-only model where the Hugging Face client needs to write.
 
     Returns the patch with the label added, and the warnings for the Pod's author.
     """
@@ -94,7 +94,10 @@ def label_suspect(review: Review, patch: list[Json]) -> tuple[list[Json], list[s
 def _source_of(
     claim: str, wanted: VolumeAttributes, namespace: str
 ) -> Callable[[Kube], Json | str | None]:
-    """Return a lookup that gives a claim's inline source, a denial, or None for a real claim."""
+    """Return an API read that decides what replaces a `model-artifact.` claim name.
+
+    It gives the inline CSI volume source, a denial's message, or None if a real claim exists.
+    """
 
     def lookup(kube: Kube) -> Json | str | None:
         if wanted.fault:

@@ -31,7 +31,7 @@ _KEPT_SECONDS: Final = 60.0
 
 @dataclass(frozen=True, slots=True)
 class CandidatePrefetch:
-    """A prefetch under review and its demand on the budget."""
+    """A prefetch under admission review, and what it would use of the namespace's byte quota."""
 
     key: Key
     spec: PrefetchSpec
@@ -40,7 +40,7 @@ class CandidatePrefetch:
 
 @dataclass(frozen=True, slots=True)
 class EventTime:
-    """A sequence number and a monotonic time."""
+    """A monotonic time, with a sequence number that orders moments which have the same time."""
 
     number: int
     at: float

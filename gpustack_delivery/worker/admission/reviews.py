@@ -19,7 +19,7 @@ _TIMEOUT_SHARE: Final = 0.8
 
 
 class Denied(Exception):
-    """Denies a review during mutation."""
+    """Raised while a mutation is computed, to reject the admission request."""
 
     def __init__(self, *denials: Denial) -> None:
         super().__init__()

@@ -74,7 +74,7 @@ Rule: TypeAlias = Callable[[Review, LookupGroup], tuple[Denial, ...]]
 
 
 class Webhooks:
-    """Validates reviews; thread-safe.
+    """The HTTP handler of the validating and mutating admission webhooks; thread-safe.
 
     Args:
         worker_username: the only user who may write a ModelArtifact's status.
@@ -196,7 +196,7 @@ class Webhooks:
         return _refused(500, "InternalError", f"the worker cannot validate this now: {fault}")
 
     def _complete_volumes(self, review: Review, lookups: LookupGroup) -> list[Json]:
-        """Return the patch that completes a Pod's volumes.
+        """Return the patch that fills in the Pod's model volumes that name only their artifact.
 
         Raises:
             Denied: for all volumes whose artifact cannot be mounted.
@@ -244,7 +244,7 @@ class Webhooks:
 def _start_completion(
     volume: IncompleteVolume, namespace: str, lookups: LookupGroup
 ) -> PendingResult[list[Json] | Denial]:
-    """Start the lookup that completes a volume."""
+    """Start reading a volume's artifact; the result is a patch that fills it in, or a denial."""
     denial = name_denial(volume)
     if denial:
         return lambda: denial

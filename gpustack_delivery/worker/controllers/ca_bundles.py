@@ -31,7 +31,7 @@ _log = logging.getLogger(__name__)
 
 
 def _keys(name: str, of_pods: str) -> list[Key]:
-    """Return the plural and the name of each configuration."""
+    """Return the resource plural and the name of each of the worker's webhook configurations."""
     keys = [(plural, name) for plural in _CONFIGURATIONS]
     if of_pods:
         keys.append((MUTATING_WEBHOOKS.plural, of_pods))
@@ -39,7 +39,9 @@ def _keys(name: str, of_pods: str) -> list[Key]:
 
 
 def inject_ca_into_webhooks(kube: Kube, name: str, ca_pem: str, of_pods: str = "") -> None:
-    """Add a CA to both configurations called `name`, and to the mutating one called `of_pods`.
+    """Add a CA to the `caBundle`s of the worker's webhook configurations.
+
+    Those are the validating and the mutating one called `name`, and the mutating one `of_pods`.
 
     Raises:
         ApiFault: one cannot be read or written.
@@ -55,7 +57,7 @@ def inject_ca_into_webhooks(kube: Kube, name: str, ca_pem: str, of_pods: str = "
 
 
 def inject_ca(kube: Kube, resource: Resource, name: str, ca_pem: str) -> None:
-    """Add a CA to a configuration, if it exists and lacks the CA."""
+    """Add a CA to each `caBundle` of a webhook configuration, if it exists and lacks the CA."""
     try:
         configuration = kube.get(resource, name)
     except NotFound:
@@ -77,7 +79,7 @@ def _with_ca(client: Json, ca_pem: str) -> Json:
 
 
 class CaBundleWriter(Reconciler):
-    """Writes the CA bundle into the same configurations as `inject_ca_into_webhooks`."""
+    """A controller that restores the worker's CA in its webhook configurations every minute."""
 
     def __init__(
         self, context: ControllerContext, name: str, ca_pem: Callable[[], str], of_pods: str = ""

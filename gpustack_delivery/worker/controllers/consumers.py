@@ -136,14 +136,14 @@ class Consumers:
         return self._sync_pods(_Plan(owner, templates, found.volumes, is_deployment=False))
 
     def _is_malformed(self, owner: PodOwner, templates: Iterable[Json]) -> bool:
-        """Record an Event if a template is invalid; existing Pods are then left alone."""
+        """Return whether a Pod template is invalid, and if so record an Event on its owner."""
         problem = _first_problem(list(templates))
         if problem:
             self._warn(owner, "InvalidTemplate", problem)
         return bool(problem)
 
     def _sync_pods(self, plan: _Plan) -> float | None:
-        """Delete surplus and finished Pods, and create missing ones."""
+        """Create missing Pods, and delete surplus ones and a ModelDeployment's finished ones."""
         pods = {pod.metadata.name: pod for pod in self._pods_of(plan.owner.metadata)}
         for name, pod in pods.items():
             ended = plan.is_deployment and pod.ended
@@ -209,7 +209,7 @@ class Consumers:
         return found
 
     def _hostnames(self, mounts: Sequence[MountedArtifact]) -> dict[str, list[str]]:
-        """Return the hosts to prefer for every digest."""
+        """Return, by digest, the host names of nodes that hold each model, for node affinity."""
         informers = self._informers
         stores = informers.node_stores.items()
         copies = {key[1]: usable_copies(store) for key, store in stores.items()}

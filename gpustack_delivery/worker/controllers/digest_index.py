@@ -18,7 +18,7 @@ Listener: TypeAlias = Callable[[str, ModelEntry | None, ModelEntry | None], None
 
 
 class DigestIndex:
-    """A thread-safe index; create it before the informers start.
+    """An index of the models that nodes report, by digest; create it before the informers start.
 
     `_lock` guards `_entries`. Listeners are called without it, so they may call `entries`.
     """
@@ -30,7 +30,7 @@ class DigestIndex:
         informers.node_stores.subscribe(self._changed)
 
     def entries(self, digest: str) -> dict[str, ModelEntry]:
-        """Return a digest's entries by node."""
+        """Return what each node's NodeModelStore reports about a digest, by node name."""
         with self._lock:
             return dict(self._entries.get(digest, {}))
 

@@ -37,7 +37,7 @@ _log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class ThresholdReading:
-    """The last thresholds read successfully; `hard` is None if every read has failed."""
+    """A kubelet's last known disk eviction thresholds; `hard` is None if every read has failed."""
 
     hard: KubeletThresholds | None
     soft: KubeletThresholds = field(default_factory=KubeletThresholds)
@@ -53,10 +53,10 @@ class ThresholdReading:
 
 
 class Kubelets(Reconciler):
-    """Reads kubelets from `start` to `stop`.
+    """A controller that periodically reads each kubelet's disk eviction thresholds.
 
     Args:
-        on_change: called with the node's name when its reading changes.
+        on_change: called with the node's name after the first read, and when thresholds change.
         should_read: says whether a node is still to be read.
         address: returns the URL of a node's kubelet, "" if it cannot be called directly.
     """
@@ -76,11 +76,11 @@ class Kubelets(Reconciler):
         self._readings: dict[str, ThresholdReading] = {}
 
     def reading(self, node: str) -> ThresholdReading | None:
-        """Return a node's reading; None until the first attempt has ended."""
+        """Return a kubelet's last known disk thresholds; None until the first read has ended."""
         return self._readings.get(node)
 
     def read(self, node: str) -> None:
-        """Read a node's kubelet soon, and from then on regularly."""
+        """Schedule a read of a kubelet's disk thresholds, which then repeats periodically."""
         self._controller.enqueue(("", node))
 
     def _reconcile(self, key: Key) -> float | None:
@@ -98,7 +98,7 @@ class Kubelets(Reconciler):
     def _fetch(self, node: str, last: ThresholdReading | None) -> tuple[ThresholdReading, float]:
         """Read a kubelet's thresholds, and return them with the delay until the next read.
 
-        If the read fails, the last reading is returned.
+        If the read fails, the last known thresholds are returned.
 
         Rules: NS-OWN-06, NS-OWN-07.
         """

@@ -23,7 +23,7 @@ _OVERDUE_SECONDS: Final = 30.0
 
 
 class PodsWithoutPlugin(Reconciler):
-    """The controller of nodes that had the plugin; its keys are nodes."""
+    """Records Events on Pods that cannot terminate because their node has lost its plugin."""
 
     def __init__(self, context: ControllerContext) -> None:
         super().__init__(context, "pods-without-plugin", threads=1)

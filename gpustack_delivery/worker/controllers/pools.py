@@ -14,7 +14,7 @@ from gpustack_delivery.worker.informers import Informers, NodeFacts
 
 
 class Pools:
-    """A thread-safe index; create it before the informers start.
+    """An index of which ModelStores select which nodes; create it before the informers start.
 
     `_lock` guards `_nodes` (by store) and `_stores` (by node), which are each other's inverse.
     """
@@ -28,17 +28,17 @@ class Pools:
         informers.stores.subscribe(self._store_changed)
 
     def nodes_of(self, store: str) -> frozenset[str]:
-        """Return the names of the nodes that a store selects, except terminating ones."""
+        """Return the names of the nodes that a ModelStore selects, except terminating ones."""
         with self._lock:
             return frozenset(self._nodes.get(store, ()))
 
     def size_of(self, store: str) -> int:
-        """Return how many nodes a store selects."""
+        """Return how many nodes a ModelStore selects."""
         with self._lock:
             return len(self._nodes.get(store, ()))
 
     def stores_of(self, node: str) -> frozenset[str]:
-        """Return the names of the stores that select a node."""
+        """Return the names of the ModelStores that select a node."""
         with self._lock:
             return self._stores.get(node, frozenset())
 
@@ -69,7 +69,7 @@ class Pools:
                 self._nodes[name] = found
 
     def _match_node(self, node: str) -> None:
-        """Match a node with every store."""
+        """Update the index for one node, by matching it against every ModelStore's selector."""
         facts = self._informers.nodes.get(node)
         found: frozenset[str] = frozenset()
         if facts is not None:

@@ -1,4 +1,4 @@
-"""Creates one pull Pod for each Pod that waits for a model, and deletes it after the pull.
+"""Pulls a Pod's images while its model downloads, by running a temporary "pull Pod" on its node.
 
 `decisions.pods.pulling` explains pull Pods. A failure costs only the time that the pull Pod would
 have saved, so it is reported as an Event on the waiting Pod and not retried. Only the leader's
@@ -20,7 +20,10 @@ from gpustack_delivery.worker.controllers import ControllerContext, Reconciler
 
 
 class PullPods(Reconciler):
-    """The controller of pull Pods; its keys are the Pods that they pull for."""
+    """Runs temporary Pods that pre-pull the images of Pods which wait for a model.
+
+    Its keys are the waiting Pods.
+    """
 
     def __init__(self, context: ControllerContext) -> None:
         super().__init__(context, "pull-pods", threads=4)
@@ -56,7 +59,7 @@ class PullPods(Reconciler):
             self._served[key] = pod.metadata.uid
 
     def _gains(self, pod: StartingPod) -> bool:
-        """Return whether a pull Pod would help, which it does if the node lacks a Pod's model."""
+        """Return whether pre-pulling a Pod's images would help: its node still lacks a model."""
         if pod.pull_spec is None:
             return False
         store = self._informers.node_stores.get(pod.node)
@@ -78,7 +81,7 @@ class PullPods(Reconciler):
             self._report(pod, refusal.detail or str(refusal))
 
     def _delete(self, pull: PullPod) -> bool:
-        """Delete a pull Pod; return False if it is already terminating or gone."""
+        """Delete an image-pulling Pod; return False if it is already terminating or gone."""
         own = pull.metadata
         if own.terminating:
             return False

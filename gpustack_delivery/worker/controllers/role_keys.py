@@ -64,7 +64,7 @@ _ROLE: Final = re.compile(r"[!-~]{1,2048}")
 
 @dataclass(frozen=True, slots=True)
 class Renewal:
-    """The last attempt to fill a Secret, and the pause before the next one."""
+    """The last attempt to put temporary S3 keys into a Secret, and the pause before the next."""
 
     secret: RoleSecret
     at: float
@@ -74,7 +74,9 @@ class Renewal:
 
 
 class RoleKeys(Reconciler):
-    """The controller of role Secrets; it renews keys at its start and at half their lifetime.
+    """A controller that writes an IAM role's temporary S3 keys into Secrets that ask for them.
+
+    It replaces the keys when it starts, and at half their lifetime.
 
     Args:
         username: the worker's own username, to which tenants bind their Roles.
@@ -99,17 +101,17 @@ class RoleKeys(Reconciler):
         super().stop()
 
     def ask_for(self, key: Key) -> None:
-        """Queue a Secret for renewal; this also works for a Secret that the worker cannot watch."""
+        """Queue a Secret to get new S3 keys if they are due, even if the worker cannot watch it."""
         self._controller.enqueue(key)
 
     def last_renewal(self, key: Key) -> Renewal | None:
-        """Return this leader's last attempt to fill a Secret."""
+        """Return this leader's last attempt to put temporary S3 keys into a Secret, or None."""
         return self._renewals.get(key)
 
     def is_renewing(self, key: Key, secret: RoleSecret) -> bool:
-        """Return whether a Secret is about to get keys.
+        """Return whether a Secret is about to get new temporary S3 keys.
 
-        That is so before the first attempt, and when a renewal is due after a successful one.
+        That is so before the first attempt, and when the last one succeeded and new keys are due.
         """
         last = self._renewals.get(key)
         if last is None:
@@ -118,7 +120,10 @@ class RoleKeys(Reconciler):
         return last.failure is None and rested and secret.renew_at <= self._clock.now()
 
     def issued_for(self, key: Key, keys: Token) -> RoleRequest | None:
-        """Return the request for which this leader issued these keys; None for any other keys."""
+        """Return the IAM role request behind the last S3 keys that this leader put into a Secret.
+
+        Returns None if `keys` are any other keys.
+        """
         fingerprint, request = self._issued.get(key, (b"", None))
         if fingerprint == _fingerprint(keys):
             return request

@@ -19,7 +19,7 @@ _log = logging.getLogger(__name__)
 
 
 class StartupTaint(Reconciler):
-    """The controller that removes the taint with one given key; its keys are node names."""
+    """Removes a startup taint from each node once its plugin is registered and ready."""
 
     def __init__(self, context: ControllerContext, taint: str) -> None:
         super().__init__(context, "startup-taint", threads=1)

@@ -75,7 +75,7 @@ class Stores(Reconciler):
             self._enqueue_stores_of(node, CAPACITY_SECONDS)
 
     def _spec_changed(self, node: str, old: NodeStoreSpec, new: NodeStoreSpec) -> None:
-        """Requeue the stores whose overrides a node gained or lost."""
+        """Requeue the ModelStores whose configuration a node's spec has just gained or lost."""
         for name in self._pools.stores_of(node):
             store = self._informers.stores.get(name)
             if store is not None and has_overrides(old, store) != has_overrides(new, store):
@@ -91,7 +91,7 @@ class Stores(Reconciler):
                 self._enqueue(name)
 
     def _enqueue(self, name: str, delay_seconds: float = 0.0) -> None:
-        """Requeue a store after the given delay or its batching delay, whichever is longer."""
+        """Requeue a ModelStore after a delay, which is lengthened for a pool with many nodes."""
         batch_seconds = min(
             self._pools.size_of(name) // 10 * BATCH_SECONDS_PER_TEN_NODES, CAPACITY_SECONDS
         )
@@ -110,7 +110,7 @@ class Stores(Reconciler):
             apply_status(self._kube, MODEL_STORES, store.metadata, status.to_wire(), FIELD_MANAGER)
 
     def _overlapping(self, name: str, members: Iterable[str]) -> list[ModelStore]:
-        """Return the other stores that select nodes of a pool."""
+        """Return the other ModelStores that also select some of this one's nodes."""
         names: set[str] = set()
         for node in members:
             names |= self._pools.stores_of(node)

@@ -1,4 +1,4 @@
-"""Records an Event on a Pod that fails with a model at the Hugging Face client's home.
+"""Records an Event on a failing Pod whose model is mounted where the Hugging Face client writes.
 
 `decisions.pods.client_home` says which Pods these are. Each further failure of the container
 repeats the Event, so it does not expire during a crash loop.
@@ -13,7 +13,10 @@ from gpustack_delivery.worker.controllers import ControllerContext, Reconciler
 
 
 class SuspectPods(Reconciler):
-    """The controller of the Pods that the webhooks have labelled; its keys are those Pods."""
+    """Warns on failing Pods that mount a read-only model over the Hugging Face client's home.
+
+    It watches only the Pods that the webhooks have labelled for such a mount.
+    """
 
     def __init__(self, context: ControllerContext) -> None:
         super().__init__(context, "suspect-pods", threads=1)

@@ -12,7 +12,7 @@ _CATEGORY: Final = "gpustack"
 
 
 def find(path: str) -> Json | None:
-    """Return the document at a path, or None."""
+    """Return the API discovery document for a URL path, or None if it is no discovery path."""
     parts = [part for part in path.split("/") if part]
     match parts:
         case ["apis"]:

@@ -44,7 +44,7 @@ _SETTINGS_TEMPLATE: Final = next(
 
 
 def documents(stored: Mapping[str, Any]) -> dict[str, Json]:
-    """Return the OpenAPI v3 documents by their key in the index.
+    """Return the public API's OpenAPI v3 documents, by their path below `/openapi/v3`.
 
     Args:
         stored: the API server's document of the stored version.
@@ -121,7 +121,10 @@ def _path_item(
     served: PublicResource,
     bodies: frozenset[str],
 ) -> Json:
-    """Return the served operations of a stored path, if any."""
+    """Return a CRD's OpenAPI path item with only the operations that the public API serves.
+
+    The result is empty if the path is not one of the resource `before`.
+    """
     kept: Json = {}
     if path in _paths_of(before):
         for method, operation in item.items():
@@ -168,7 +171,7 @@ def _schema_name(resource: Resource, version: str, suffix: str = "") -> str:
 
 
 def _renaming(before: Resource, after: Resource) -> Callable[[Any], Any]:
-    """Return a function that replaces a kind's stored name by its public one."""
+    """Return a function that rewrites a CRD's OpenAPI data to a public group, version and kind."""
     names = {
         _schema_name(before, STORED_VERSION, suffix): _schema_name(after, VERSION, suffix)
         for suffix in ("", "List")
@@ -201,7 +204,7 @@ def _renaming(before: Resource, after: Resource) -> Callable[[Any], Any]:
 
 
 def _progress_path(paths: Mapping[str, Any]) -> Json:
-    """Return the path item of `progress`, with the artifact's path parameters."""
+    """Return the OpenAPI path of a ModelArtifact's `progress` subresource."""
     artifact = f"/apis/{GROUP}/{VERSION}/namespaces/{{namespace}}/modelartifacts/{{name}}"
     if artifact not in paths:
         return {}

@@ -48,7 +48,7 @@ class FrontProxy:
 
     @classmethod
     def from_wire(cls, config_map: Mapping[str, Any]) -> Self:
-        """Read the ConfigMap.
+        """Read the front proxy's CA, names and headers from `extension-apiserver-authentication`.
 
         Raises:
             ConfigurationFault: the API server has no aggregation layer configured.

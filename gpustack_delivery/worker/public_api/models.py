@@ -47,7 +47,7 @@ _FORWARDED_HEADERS: Final = ("Warning", "Retry-After")
 
 
 class ModelsApi:
-    """Proxies requests and converts responses to the public version."""
+    """Serves our CRDs' kinds as `v1`, by proxying requests to their stored version `v1alpha1`."""
 
     def __init__(
         self,

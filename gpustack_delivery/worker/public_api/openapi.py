@@ -48,7 +48,7 @@ class _Document:
 
 @dataclass(frozen=True, slots=True)
 class _Documents:
-    """The documents derived from one version of the stored document, by relative path."""
+    """The public OpenAPI documents by path, and the ETag of the CRDs' document they derive from."""
 
     etag: str
     pages: dict[str, _Document]
@@ -64,7 +64,7 @@ class OpenApi:
         self._reader = threading.Thread(target=self._refresh_loop, name="openapi", daemon=True)
 
     def start(self) -> None:
-        """Read the stored version's document, once before this returns and regularly after it."""
+        """Fetch the CRDs' OpenAPI document, once before this returns and then periodically."""
         self.read()
         self._reader.start()
 
@@ -75,7 +75,7 @@ class OpenApi:
             self._reader.join()
 
     def handle(self, request: Request) -> Response:
-        """Return a document.
+        """Serve the OpenAPI document at a request's path, or 304 if the client has it.
 
         Raises:
             StatusError: there is none at the path, or the stored version could not be read yet.
@@ -94,7 +94,7 @@ class OpenApi:
         return Response(200, [("Content-Type", "application/json"), *headers], page.content)
 
     def read(self) -> bool:
-        """Fetch the stored version's document; on failure keep the old one and return False."""
+        """Rebuild the documents from the CRDs' OpenAPI; on failure keep them and return False."""
         known = self._documents
         headers = {"Accept": "application/json"}
         if known.etag:

@@ -123,8 +123,8 @@ class ProgressApi:
         return self._stores.synced and self._pods.synced
 
     def counts(self, node: str) -> bool:
-        """Return False if a node is known to be out of service."""
-        # The leader's record is enough, so that a replica need not watch all Nodes and CSINodes.
+        """Return whether to count a node's models: False if it is known to be out of service."""
+        # The leader's outage annotations suffice, so a replica need not watch Nodes and CSINodes.
         return judge_node(NodeEvidence(self._stores.get(node)), self._clock.now()).counts
 
     def progress(self, namespace: str, name: str) -> Json:
@@ -161,7 +161,7 @@ class ProgressApi:
         return ModelArtifact.from_wire(msgspec.json.decode(raw))
 
     def _entries(self, digest: str) -> dict[str, ModelEntry]:
-        """Return a digest's entries by node, without the nodes that are out of service."""
+        """Return what each node reports about a digest, except nodes that are out of service."""
         return {
             node: entry
             for (_, node), store in self._stores.items().items()

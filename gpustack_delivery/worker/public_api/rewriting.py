@@ -29,7 +29,7 @@ class _PlainLoader(yaml.SafeLoader):
     """A YAML loader that rejects aliases, which allow a billion-laughs attack."""
 
     def compose_node(self, parent: yaml.Node | None, index: int) -> yaml.Node | None:
-        """Read one node."""
+        """Parse one YAML node, and raise if it is an alias."""
         if self.check_event(yaml.AliasEvent):
             raise yaml.YAMLError("aliases are not accepted")
         return super().compose_node(parent, index)
@@ -52,7 +52,7 @@ def _published_row(row: Json) -> Json:
 
 
 def stored_object(raw: bytes, content_type: str) -> Json:
-    """Return a request's object as it is stored.
+    """Decode a request's `v1` object, and convert it to the stored API version.
 
     Raises:
         StatusError: the body is not an object of the public version.
@@ -109,7 +109,7 @@ def delete_options(raw: bytes, content_type: str) -> bytes:
 
 
 def _step(step: Json) -> Json:
-    """Rename the versions in one operation of a JSON patch."""
+    """Convert the API versions in one JSON patch operation from public to stored."""
     path = step.get("path", "")
     value = step.get("value")
     if not isinstance(path, str):
@@ -126,7 +126,7 @@ def _step(step: Json) -> Json:
 
 
 def _renamed(body: Mapping[str, Any], before: str, after: str) -> Json:
-    """Rename the version of an object and of its managers; other objects stay as they are."""
+    """Return a copy of an object with one apiVersion replaced, also in its managedFields."""
     found = dict(body)
     if found.get("apiVersion") == before:
         found["apiVersion"] = after
@@ -144,7 +144,7 @@ def _renamed_manager(entry: Any, before: str, after: str) -> Any:
 
 
 def _stored_managed_fields(value: Any) -> Any:
-    """Rename the version in a part of managedFields: the list, one entry, or one member."""
+    """Convert managedFields, one entry or one of its values to the stored API version."""
     if isinstance(value, list):
         return [_stored_managed_fields(entry) for entry in value]
     if value == PUBLIC:

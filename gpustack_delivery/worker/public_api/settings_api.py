@@ -221,7 +221,7 @@ class _SettingsWatchBody:
 
 
 def _unchanged_since(current: SettingsSecret, since: str) -> bool:
-    """Return whether the Secret is unchanged since a resourceVersion; False if unknown."""
+    """Return whether the Settings' Secret is known to be unchanged since a resourceVersion."""
     versions = (current.secret_version, since)
     if not all(version.isascii() and version.isdigit() for version in versions):
         return current.version == since

@@ -84,7 +84,7 @@ def _unknown(body: Json, target: RequestTarget) -> list[str]:
 
 
 class _Metadata(msgspec.Struct):
-    """The metadata of an edit."""
+    """The `metadata` in the body of a Setting's update or patch."""
 
     name: str = ""
     annotations: Json | None = None
@@ -98,7 +98,7 @@ class _Spec(msgspec.Struct):
 
 
 class _EditBody(msgspec.Struct):
-    """An edit, in its wire format."""
+    """The body of a request that updates or patches a Setting."""
 
     apiVersion: str = ""  # noqa: N815 - the wire's name
     metadata: _Metadata = msgspec.field(default_factory=_Metadata)

@@ -57,10 +57,10 @@ _ATTEMPTS: Final = 5
 
 @dataclass(frozen=True, slots=True)
 class SettingsSecret:
-    """The Secret as it was read; `secret_version` is empty while there is none.
+    """A snapshot of the Secret that stores the Settings; `secret_version` is "" if it is missing.
 
-    `version` is the resourceVersion that a watch starts from. `kept` is the worker's copy, brought
-    up to date with this Secret.
+    `version` is the resourceVersion that a watch starts from. `kept` is the worker's backup of the
+    Settings, brought up to date with this Secret.
     """
 
     stored: StoredSettings
@@ -70,13 +70,13 @@ class SettingsSecret:
 
     @property
     def wanted(self) -> dict[str, str]:
-        """Return the Secret's values and those that vanished from it, without validating them."""
+        """Return the stored Settings, unvalidated, plus backed-up ones that the Secret has lost."""
         return {**self.kept.lost_values, **self.stored.values}
 
 
 @dataclass(frozen=True, slots=True)
 class Edit:
-    """One edit of a Setting: the value wanted, and the version it was made from if any.
+    """A request to change a Setting; `version` is the resourceVersion that it expects, or "".
 
     A value of None resets the Setting to its seed or default.
     """
@@ -106,7 +106,7 @@ class SettingsStore:
         self._configuration = webhook_configuration
 
     def read(self) -> SettingsSecret:
-        """Read the Secret.
+        """Read the Settings' Secret, and the worker's backup of its values.
 
         Raises:
             ApiFault: the API request failed.
@@ -115,7 +115,7 @@ class SettingsStore:
         return self.state(next(iter(page.items), None), page.resource_version)
 
     def state(self, secret: Json | None, version: str) -> SettingsSecret:
-        """Combine the Secret with the worker's saved copy, which keeps vanished values in effect.
+        """Combine the Settings' Secret with the worker's backup, which keeps lost values in force.
 
         Raises:
             ApiFault: the API request failed.

@@ -64,7 +64,7 @@ def status_response(error: StatusError) -> Response:
 
 
 def document(body: Json, code: int = 200, headers: list[tuple[str, str]] | None = None) -> Response:
-    """Return a JSON document."""
+    """Return an HTTP response with a JSON body."""
     return Response(code, headers or list(JSON), msgspec.json.encode(body))
 
 

@@ -247,7 +247,7 @@ LAYOUTS: Final[Mapping[str, TableLayout]] = {
 
 
 def layouts(node_counts: Callable[[str], bool]) -> Mapping[str, TableLayout]:
-    """Return the layouts by plural, where Ready is Unknown for a node that is out of service.
+    """Return the table layouts by resource plural; an out-of-service node shows Ready as Unknown.
 
     A NodeModelStore keeps its last report when its node or its plugin is gone.
     """

@@ -30,7 +30,7 @@ _log = logging.getLogger(__name__)
 
 
 class UpstreamWatch:
-    """Opens the stored version's watch, and reopens it until the client's timeout.
+    """The watch of the stored API version behind a client's watch; can reopen until it times out.
 
     Args:
         forwarded: the first request, without a query.
@@ -85,7 +85,7 @@ class UpstreamWatch:
 
 
 class PublicWatchBody:
-    """The body of a watch response, for `httpd.Response` with `live`.
+    """Streams a proxied watch to the client, converting each event to the public API version.
 
     Args:
         upstream: reopens the watch after a read timeout.

@@ -59,7 +59,10 @@ def _line(objects: ClusterObjects, diagnosis: Diagnosis, pods: Sequence[Json]) -
 
 
 def _commands(objects: ClusterObjects, step: Step, pod: Json) -> Sequence[Command]:
-    """Return a step's commands for one Pod, so that pasting them never ends all replicas."""
+    """Return the commands to suggest with a remedy.
+
+    They name at most one Pod of the group, so that pasting them never deletes all replicas.
+    """
     namespace = pod["metadata"]["namespace"]
     name = pod["metadata"]["name"]
     match step:

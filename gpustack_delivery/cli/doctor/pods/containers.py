@@ -23,7 +23,7 @@ _NEVER_RAN: Final = frozenset({"StartError", "ContainerCannotRun"})  # container
 _REJECTED: Final = "Pod was rejected"
 _NO_SUB_PATH: Final = re.compile(r'failed to create subPath directory for volumeMount "([^"]+)"')
 _RECENT_SECONDS: Final = 900.0
-"""How long an exit counts. kubelet restarts a container after five minutes at the latest."""
+"""How long an exit or a rejection counts as recent. kubelet's longest backoff is five minutes."""
 KEEPS_FAILING: Final = "cannot keep running"
 
 
@@ -46,7 +46,7 @@ def diagnose_containers(pod: Json, now: float) -> Diagnosis | None:
 
 
 def diagnose_rejection(pod: Json, now: float) -> Diagnosis | None:
-    """Return the diagnosis if kubelet has lately refused a Pod, as it does if a GPU is missing."""
+    """Return a diagnosis if kubelet recently rejected the Pod, as it does if a GPU is missing."""
     status = pod.get("status") or {}
     age = now - (optional_time(status.get("startTime")) or scheduled_at(pod))
     if not status.get("message", "").startswith(_REJECTED) or age > _RECENT_SECONDS:
@@ -120,7 +120,10 @@ def _of_start_error(pod: Json, container: Json, error: str) -> Diagnosis:
 
 
 def _missing_sub_paths(models: list[Json], error: str) -> list[str]:
-    """Return every subPath of the volume in kubelet's error, which does not say which failed."""
+    """Return the subPaths of the model volume for which kubelet could not create one.
+
+    All are returned, because kubelet's error names only the volume.
+    """
     found = _NO_SUB_PATH.search(error)
     return [
         f"{field} {mount[field]!r}"

@@ -10,7 +10,7 @@ CANNOT_START: Final = "cannot start"
 
 
 class Step(Enum):
-    """The command that goes with a remedy."""
+    """Which kind of command doctor suggests with a Pod's diagnosis."""
 
     NONE = auto()
     DESCRIBE = auto()

@@ -16,7 +16,7 @@ from gpustack_delivery.kube.objects import event_time, last_event
 from gpustack_delivery.vocabulary.resources import Json
 
 RETRY_SECONDS: Final = 200.0
-"""kubelet repeats a mount call within this time."""
+"""kubelet retries a failed mount within this time."""
 _ATTACH_FAILED: Final = "FailedAttachVolume"
 _ATTACHED: Final = "SuccessfulAttachVolume"
 

@@ -39,7 +39,10 @@ def condition(pod: Json, kind: str) -> Json:
 
 
 def lost_its_sandbox(pod: Json) -> bool:
-    """Detect a rebooted node's Pod, whose phase is still Running while it waits for its volumes."""
+    """Return whether a Pod has no sandbox, as when it waits for its volumes after a reboot.
+
+    Its phase may still be Running then.
+    """
     return condition(pod, _SANDBOX).get("status") == "False"
 
 
@@ -63,7 +66,7 @@ def model_volume_names(pod: Json) -> set[str]:
 def artifact_of(
     objects: ClusterObjects, pod: Json, volume: VolumeAttributes
 ) -> ModelArtifact | None:
-    """Return the artifact that has the name in a Pod's volume."""
+    """Return the ModelArtifact that a Pod's volume names, or None if it does not exist."""
     return objects.artifacts.get((pod["metadata"]["namespace"], volume.artifact))
 
 

@@ -83,7 +83,7 @@ class Judge:
         self._others = OtherVolumes(objects.kube)
 
     def diagnose(self, pod: Json) -> list[Diagnosis]:
-        """Return a Pod's diagnoses; there is at least one if it has a model and is yet to run."""
+        """Return what is wrong with a Pod; one with a model that is yet to run gets a diagnosis."""
         volumes = list(used_model_volumes(pod))
         due = optional_time(pod["metadata"].get("deletionTimestamp"))
         if due is None:
@@ -184,7 +184,7 @@ class Judge:
         return self._of_events(pod, volumes, since=mounted_at(pod))
 
     def _of_missing_secret(self, pod: Json, volume: VolumeAttributes) -> Diagnosis | None:
-        """Warn of a volume without its artifact's Secret, which only a download needs."""
+        """Warn if the artifact has a Secret but the volume names none, so a download may fail."""
         artifact = artifact_of(self._objects, pod, volume)
         source = artifact.spec.source if artifact else None
         if volume.has_secret or not (isinstance(source, HubSource) and source.secret_name):
@@ -205,7 +205,8 @@ class Judge:
             f"{_remedy_for_refusal(volume, artifact)}; keep the Pods until a new one has started"
         )
         step = Step.NONE
-        # A deleted artifact leaves no time behind, so only the reader can know which came first.
+        # We cannot tell whether the artifact was deleted before or after the mount, so the user
+        # must decide.
         if self._now - mounted_at(pod) < _LATELY_SECONDS:
             remedy += f". If the volume should never have been mounted, {RESTART_OUTDATED}"
             step = Step.RESTART
@@ -242,7 +243,7 @@ class Judge:
         return None
 
     def _of_events(self, pod: Json, volumes: Sequence[VolumeAttributes], since: float) -> Diagnosis:
-        """Judge a Pod by its Events, for causes that no status shows, such as no Secret.
+        """Diagnose a waiting Pod from its Events, which show causes such as a missing Secret.
 
         Args:
             since: when the Pod's present wait began.
@@ -274,7 +275,11 @@ class Judge:
         return found
 
     def _is_harmless(self, event: Json, pod: Json, volumes: Sequence[VolumeAttributes]) -> bool:
-        """Return whether an Event is no warning, reports progress, or predates a resolution."""
+        """Return whether a Pod's Event shows no current failure.
+
+        That is true of a Normal Event, of a download's progress, and of a refused mount whose
+        artifact has resolved since.
+        """
         said = MountEvent.of(event.get("message", ""))
         if event.get("type") != "Warning" or said.is_progress:
             return True

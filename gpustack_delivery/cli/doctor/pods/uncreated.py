@@ -14,11 +14,14 @@ from gpustack_delivery.vocabulary.resources import DRIVER_NAME, Json
 from gpustack_delivery.vocabulary.wire import optional_time
 
 _LONGEST_BACKOFF_SECONDS: Final = 1200.0
-"""Kubernetes' controllers try again after 1,000 seconds at the latest."""
+"""Longer than the 1,000 seconds for which Kubernetes' controllers back off at most."""
 
 
 class Uncreated:
-    """Judges FailedCreate Events. Pass every Pod to `saw` first, and then call `check`."""
+    """Finds workloads that cannot create their Pods, from FailedCreate Events.
+
+    Pass every Pod to `saw` first, and then call `check`.
+    """
 
     def __init__(self, objects: ClusterObjects, now: float) -> None:
         self._objects = objects
@@ -32,7 +35,7 @@ class Uncreated:
             self._created_at[owner["uid"]] = max(created, self._created_at.get(owner["uid"], 0.0))
 
     def check(self) -> Iterator[Notice]:
-        """Yield a warning for each workload whose last attempt to create a Pod has failed."""
+        """Yield a warning for each workload with a model whose last try to create a Pod failed."""
         for uid, events in self._objects.events("reason=FailedCreate").items():
             event = last_event(events)
             since = max(self._created_at.get(uid, 0.0), self._now - _LONGEST_BACKOFF_SECONDS)
@@ -60,7 +63,7 @@ def _wants_pods(owner: Json) -> bool:
 
 
 def _wants_a_model(part: Any) -> bool:
-    """Look for a model volume at any depth, since each kind has its Pod templates elsewhere."""
+    """Return whether a workload's spec has a model volume, wherever its Pod templates are."""
     if isinstance(part, list):
         return any(map(_wants_a_model, part))
     if not isinstance(part, dict):
