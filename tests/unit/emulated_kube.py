@@ -74,7 +74,10 @@ class EmulatedWatch:
 
 
 class EmulatedKube:
-    """An API server with the chart's definitions and some namespaces, and no controllers."""
+    """A Kubernetes client with its own in-memory API server, which records calls and can fail.
+
+    The server has the chart's CRDs and some namespaces, and runs no controllers.
+    """
 
     namespace = "team-a"  # of a kubeconfig's context
     closed = False
@@ -192,7 +195,7 @@ class EmulatedKube:
             return self._client.get(resource.api_version, resource.kind, name, namespace=namespace)
 
     def list_page(self, selection: ListSelection, continue_token: str = "") -> ListPage:
-        """Return a page."""
+        """Return one page of a LIST request."""
         self._called("list", selection.resource)
         options = ListOptions(
             label_selector=selection.label_selector,
@@ -224,13 +227,13 @@ class EmulatedKube:
     def create(
         self, resource: Resource, body: Json, namespace: str = "", *, subresource: str = ""
     ) -> Json:
-        """Create an object, or answer a review with the response that the test has set."""
+        """Create an object or a fake ServiceAccount token, or answer a review from `reviews`."""
         kind = self._called("create", resource)
         if resource.plural.endswith("reviews"):
             answer: Json = body | self._planned(self.reviews, resource.plural)
             return answer
         with _faults():
-            if subresource == "token":  # one that tells whose it is, and for whom
+            if subresource == "token":  # the fake token names its account and audiences
                 name = body["metadata"]["name"]
                 self._client.get("v1", "ServiceAccount", name, namespace=namespace)
                 return {
@@ -248,7 +251,7 @@ class EmulatedKube:
     def apply(
         self, resource: Resource, body: Json, *, field_manager: str, subresource: str = ""
     ) -> Json:
-        """Apply a partial object."""
+        """Apply a partial object by server-side apply."""
         kind = self._called("apply", resource, f"/{body['metadata']['name']}")
         with _faults():
             return self._client.apply(
@@ -280,7 +283,7 @@ class EmulatedKube:
             self._client.delete(api_version, kind, name, namespace=namespace, options=options)
 
     def get_raw(self, path: str, *, timeout_seconds: float, server: str = "") -> bytes:
-        """Return a canned response."""
+        """Return the response, or raise the error, that the test has put in `raw` for this path."""
         self.calls.append(f"raw {server}{path}")
         answer = self._planned(self.raw, server + path)
         if isinstance(answer, bytes):

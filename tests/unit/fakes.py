@@ -68,7 +68,7 @@ class ManualClock:
         return self._read() - self._start
 
     def wait(self, condition: threading.Condition, seconds: float | None) -> None:
-        """Wait for a notification or an advance."""
+        """Block until `condition` is notified or the clock advances by any amount."""
         if seconds is not None and seconds <= 0:
             return
         ticket = object()
@@ -120,7 +120,7 @@ class SteppedClock(ManualClock):
 
 
 class FakeMounts:
-    """A mount table in memory, in front of a real directory tree."""
+    """Fake mounts that exist only in a list. The call that `fail` names raises HostFault."""
 
     def __init__(self, device: str = "8:1") -> None:
         self.lock = threading.Lock()
@@ -161,7 +161,7 @@ class FakeMounts:
 
 
 class FakeDisk:
-    """A filesystem of a stated size; syncs are recorded in order."""
+    """A fake disk that reports the size and usage that a test sets, and only records syncs."""
 
     def __init__(self, total_bytes: int = 1_000_000, used_bytes: int = 0) -> None:
         self.total_bytes = total_bytes
@@ -173,14 +173,14 @@ class FakeDisk:
         self.measure: Callable[[], int] | None = None
 
     def usage(self, path: Path) -> FilesystemUsage:
-        """Return the stated usage, plus what `measure` finds."""
+        """Return the configured usage, plus the bytes that the `measure` callback returns."""
         if self.fail_usage:
             raise HostFault("statfs failed")
         more = self.measure() if self.measure else 0
         return FilesystemUsage(self.total_bytes, self.used_bytes + more)
 
     def device(self, path: Path) -> str:
-        """Return the device of the longest known parent, 8:1 for any other."""
+        """Return the device that `devices` gives the path or its nearest parent, or else 8:1."""
         known = [p for p in self.devices if p == path or p in path.parents]
         if known:
             return self.devices[max(known, key=lambda p: len(p.parts))]

@@ -99,7 +99,7 @@ HANG_UP = "hang up"
 
 
 class Origin:
-    """The server; requests are in `seen` in the order their heads were read."""
+    """A loopback HTTP server that calls `handler` for each request, and records it in `seen`."""
 
     def __init__(self, handler: Handler, tls: ssl.SSLContext | None = None) -> None:
         self._handler = handler

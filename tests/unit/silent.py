@@ -12,7 +12,7 @@ _SYN_SENT: Final = "02"
 
 
 class SilentServer:
-    """A context manager that listens on loopback.
+    """A TCP server on loopback that never responds. Use it as a context manager.
 
     Args:
         accepts: whether to accept connections; if not, clients stay in SYN_SENT.

@@ -94,7 +94,7 @@ CASES = [
 
 @dataclass
 class Asked:
-    """A source in which one of the servers fails."""
+    """Sends the worker's and a node's requests to a model source that has a failing server."""
 
     http: Http
     hub: Hub
@@ -102,7 +102,10 @@ class Asked:
     commit: str = COMMIT
 
     def requests(self, party: str) -> Iterator[Callable[[], object]]:
-        """Yield the requests that the worker sends. A node also sends the one for the listing."""
+        """Yield a function for each of the worker's requests that reach the failing `party`.
+
+        A node also sends the request for the listing.
+        """
         hub = self.hub
         repository = self.repository
         commit = self.commit
@@ -128,7 +131,7 @@ class Asked:
 
 
 def source(party: str, url: str, stack: ExitStack) -> Asked:
-    """Return a source that uses `url` as the failing server."""
+    """Return a model source in which `party`, such as the token service, is the server at `url`."""
     http = stack.enter_context(closing(Http(environment={})))
     options = ""
     if party == "content host":
@@ -148,7 +151,7 @@ def source(party: str, url: str, stack: ExitStack) -> Asked:
 @pytest.mark.parametrize(
     ("party", "cause", "start"), CASES, ids=[f"{party}-{cause.name}" for party, cause, _ in CASES]
 )
-def test_each_reader_gets_cause_and_remedy(
+def test_artifact_and_node_statuses_name_the_cause_and_its_remedy(
     party: str, cause: Cause, start: Callable[[ExitStack], str]
 ) -> None:
     """The host is in the artifact's condition and the plugin's log, but not in a node's status."""
@@ -183,8 +186,8 @@ def test_each_reader_gets_cause_and_remedy(
         assert "signature" not in fault.detail
 
 
-def test_every_cause_has_its_own_remedy() -> None:
-    """A remedy follows from the cause alone, whatever words a file's name has."""
+def test_every_cause_has_a_remedy() -> None:
+    """A message that merely contains a cause's words, as a file name might, gets no remedy."""
     for cause in Cause:
         assert remedy(cause, OF_ARTIFACT)
         assert step_failure(unavailable(f"no '{cause}'")).message == f"no '{cause}'"

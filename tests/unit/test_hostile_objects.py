@@ -39,7 +39,7 @@ ALWAYS_REFUSED: Final = {
     "ModelStoreBinding": {("sourceMemory",)},
     "ModelDeployment": {("roles", "acceleratorType")},
 }
-"""Later fields of gpustack-operator. The schemas declare them only so that they can be refused."""
+"""Unsupported fields of newer gpustack-operator releases, declared only to be refused."""
 
 
 @pytest.mark.parametrize("kind", SCHEMAS)
@@ -54,7 +54,7 @@ def test_the_good_objects_have_every_field(kind: str) -> None:
 
 
 def wait_long(condition: Callable[[], object], what: str) -> None:
-    """Wait six times as long as usual: hundreds of objects are reported on, on a busy machine."""
+    """Wait for a condition six times as long as usual, as hundreds of objects need a status."""
     eventually(condition, what, timeout_seconds=6 * WAIT_SECONDS)
 
 
@@ -97,7 +97,7 @@ class RunningCluster:
 
 @pytest.fixture(scope="module")
 def env() -> Iterator[RunningCluster]:
-    """Yield the cluster; the objects of one test do not disturb another's."""
+    """Yield a cluster with a worker, one plugin and emulated hubs, shared by the module's tests."""
     with Cluster(translate=host_fault) as cluster:
         node = cluster.add_node(NODE)
         hub = cluster.add_hub()

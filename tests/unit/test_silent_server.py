@@ -30,7 +30,7 @@ TIMEOUT_SECONDS = 25.0
 
 @contextmanager
 def program(*args: str) -> Iterator[subprocess.Popen[bytes]]:
-    """Run one of our programs to the end of the block."""
+    """Run a `gpustack-delivery` command in a subprocess, and kill it when the block ends."""
     line = [sys.executable, "-m", "gpustack_delivery", *args]
     process = subprocess.Popen(line, stderr=subprocess.PIPE)  # noqa: S603 - our own command line
     try:

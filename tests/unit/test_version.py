@@ -1,4 +1,4 @@
-"""A build names its commit, unless that is tagged as the release."""
+"""The version has the Git commit as a suffix, unless that commit is tagged as the release."""
 
 from __future__ import annotations
 

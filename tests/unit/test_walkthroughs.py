@@ -96,7 +96,7 @@ def kubeconfig(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
 def _run(
     command: str, kubeconfig: Path, folder: Path, stdin: str = ""
 ) -> subprocess.CompletedProcess[str]:
-    """Run what a reader would type, pipes included."""
+    """Run a command from the docs in a shell, against the emulated cluster."""
     environment = {
         "PATH": os.environ["PATH"],
         "HOME": str(folder),

@@ -155,7 +155,7 @@ GOOD: Final[dict[str, tuple[Json, ...]]] = {
 
 
 def schemas() -> dict[str, Json]:
-    """Return each kind's schema of its spec."""
+    """Return the OpenAPI schema of each CRD's `spec`, by kind."""
     found = {}
     for crd in definitions():
         (version,) = crd["spec"]["versions"]
@@ -235,7 +235,7 @@ def with_value(good: Json, path: FieldPath, value: object) -> object:
 
 
 def wrong_specs(kind: str) -> Iterator[tuple[FieldPath, object, object]]:
-    """Yield the changed path, its value and the whole spec, for each variant of a kind."""
+    """Yield (field path, value, spec) for each invalid or boundary value put into a valid spec."""
     seen = set()
     for good in GOOD[kind]:
         for path, schema in walk(SCHEMAS[kind], good):

@@ -1,4 +1,4 @@
-"""Runs `gpustack-delivery` with what only Linux has hidden from it. This is no real Mac.
+"""Runs `gpustack-delivery` on Linux as if on macOS, by hiding Linux-only calls and files.
 
     python -m tests.unit.cli.like_macos COMMAND [ARGUMENT...]
 
@@ -37,7 +37,7 @@ LINUX_NAMES = {
 LINUX_FUNCTIONS = {"fallocate", "sync_file_range", "renameat2", "umount2", "prctl"}
 F_FULLFSYNC = 51
 ENOTSUP = 4500
-"""On macOS it differs from EOPNOTSUPP."""
+"""A made-up error number, because on macOS ENOTSUP differs from EOPNOTSUPP."""
 
 
 def hide_names():
@@ -94,7 +94,7 @@ if __name__ == "__main__":
     resource.setrlimit(resource.RLIMIT_NOFILE, (256, 256))
     if "NOW" in os.environ:
         time.time = lambda: float(os.environ["NOW"])  # noqa: TID251 - replaces the Clock's source
-    # Only our module is told, because the standard library would import modules of macOS.
+    # Only `host.platforms` sees "darwin", or the standard library would import macOS modules.
     importlib.import_module("gpustack_delivery.errors")
     with patch.object(sys, "platform", "darwin"):
         importlib.import_module("gpustack_delivery.host.platforms")

@@ -33,7 +33,7 @@ def add_pod(
 
 
 def add_prefetch(env: Installation, name: str, artifact: str, node: str) -> None:
-    """Pin an artifact of team-a on one node."""
+    """Create a ModelPrefetch, with its store and binding, that pins team-a's artifact on a node."""
     selector = {"nodeSelector": {"matchLabels": {"kubernetes.io/hostname": node}}}
     grant = {"storeRefs": [{"name": name}], "quota": {"bytes": "1Ti"}, "allowPinned": True}
     wish = {"artifactRef": {"name": artifact}, "bindingRef": {"name": name}, "placement": selector}
@@ -49,7 +49,7 @@ def add_prefetch(env: Installation, name: str, artifact: str, node: str) -> None
 
 
 def tenant(env: Installation, user: str, *resources: str) -> str:
-    """Return the --kubeconfig flag of a user who may read only these resources of team-a."""
+    """Let a user read only these resources of team-a, and return that user's --kubeconfig flag."""
     metadata = {"name": user, "namespace": "team-a"}
     rule = {"apiGroups": ["*"], "resources": list(resources), "verbs": ["get", "list"]}
     common = {"apiVersion": f"{RBAC}/v1", "metadata": metadata}

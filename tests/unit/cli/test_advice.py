@@ -1,4 +1,4 @@
-"""Following the advice on an address or on a model's files gives the files that were meant."""
+"""The corrections that are suggested for a pasted model URL, or for a model's files, work."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ INDEX = "model.safetensors.index.json"
 
 @pytest.fixture
 def hub(monkeypatch, tmp_path):
-    """A hub that is set as the endpoint in the environment."""
+    """An emulated Hugging Face hub that HF_ENDPOINT points to."""
     hub = HuggingFaceHub().start()
     monkeypatch.setenv("HF_ENDPOINT", hub.url)
     monkeypatch.setenv("HF_HOME", str(tmp_path))
@@ -135,7 +135,7 @@ def test_the_advice_says_that_an_unknown_server_gets_the_token(capsys, pasted, i
 
 
 def test_the_advice_on_duplicate_weights_leaves_out_a_whole_format(hub, capsys, tmp_path):
-    """Mistral's format goes with the files by which vLLM detects it."""
+    """The suggested flags drop Mistral's weights, and the JSON files by which vLLM detects them."""
     weights = bytes(1 << 20)
     kept = {"config.json": b"{}", "tokenizer.json": b"{}", "model.safetensors": weights}
     copy = {"params.json": b"{}", "tekken.json": b"{}", "consolidated.safetensors": weights}
@@ -149,7 +149,7 @@ def test_the_advice_on_duplicate_weights_leaves_out_a_whole_format(hub, capsys, 
 
 @pytest.mark.parametrize("command", [("manifest", "acme/m"), ("manifest", "."), ("checksums", ".")])
 @pytest.mark.parametrize("missing", [[], ["mtp.safetensors"]])
-def test_each_command_reads_the_index(hub, capsys, tmp_path, command, missing):
+def test_each_command_finds_missing_shards_from_the_index(hub, capsys, tmp_path, command, missing):
     """The shards' names alone would say that the third is missing."""
     index = json.dumps({"weight_map": dict(enumerate(SHARDS + missing))}).encode()
     files = {"config.json": b"{}", INDEX: index} | dict.fromkeys(SHARDS, b"weights")

@@ -251,7 +251,7 @@ ROWS: Final = [(command, flag) for command, rows in FLAGS.items() for flag in ro
 
 
 def accepted() -> None:
-    """Replace the wait for a signal, which no invalid value may reach."""
+    """Fail the test. This replaces a server's wait for SIGTERM, which only valid flags reach."""
     raise AssertionError("the value was accepted and the process serves")
 
 

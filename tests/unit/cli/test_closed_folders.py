@@ -15,7 +15,7 @@ from gpustack_delivery.store.planning import effective_watermarks
 from tests.unit.host.test_paths import fail
 
 
-def test_manifest_names_the_file(tmp_path, monkeypatch, capsys):
+def test_manifest_names_a_file_that_it_may_not_stat(tmp_path, monkeypatch, capsys):
     """`chmod -R 644` leaves folders whose files can be listed, but not looked up."""
     attributes = tmp_path / "sub/.gitattributes"
     attributes.parent.mkdir()
@@ -25,7 +25,7 @@ def test_manifest_names_the_file(tmp_path, monkeypatch, capsys):
     assert "'sub/.gitattributes' cannot be read: Permission denied" in capsys.readouterr().err
 
 
-def test_doctor_asks_for_root(tmp_path, monkeypatch):
+def test_doctor_advises_root_if_kubelets_folder_is_unreadable(tmp_path, monkeypatch):
     """Kubelet's directory is often closed to other users."""
     fail(monkeypatch, "stat", tmp_path / "pods", errno.EACCES)
     finding = check("kubelet directory", lambda: _kubelet(tmp_path))

@@ -112,7 +112,7 @@ def test_help_of_the_kubectl_plugin_uses_its_own_name(
 
 
 def run(*arguments: str, encoding: str) -> subprocess.CompletedProcess[str]:
-    """Run the program in a process of its own whose streams have an encoding."""
+    """Run `gpustack-delivery` in a subprocess whose standard streams have this encoding."""
     return subprocess.run(  # noqa: S603 - our own program
         [sys.executable, "-m", "gpustack_delivery", *arguments],
         capture_output=True,

@@ -14,7 +14,7 @@ from tests.unit.emulated_kube import EmulatedKube
 @pytest.mark.parametrize(
     ("flags", "freed"), [((), {"team-a", "team-b"}), (("-n", "team-b"), {"team-b"})]
 )
-def test_frees_the_namespace_or_all(
+def test_finalizers_are_removed_in_the_given_namespace_or_in_all(
     flags: tuple[str, ...], freed: set[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Without -n it covers all namespaces, not the context's."""

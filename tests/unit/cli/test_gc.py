@@ -1,4 +1,4 @@
-"""`gc --dry-run` predicts what the plugin collects, and writes nothing."""
+"""`gc --dry-run` predicts what the plugin collects, and `gc` removes named trees and partials."""
 
 from __future__ import annotations
 
@@ -89,7 +89,7 @@ def test_the_command_prints_a_line_for_each_tree(
 def test_a_partial_that_blocks_the_disk_is_named_and_removed(
     node: NodeHarness, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """The refusal names the command, which leaves a running download alone."""
+    """The out-of-space error suggests `gc --remove-partials`, which spares running downloads."""
     node.start()
     cache = node.plugin._cache
     manifest = manifest_of({"w": bytes(9000)})
@@ -111,7 +111,7 @@ def test_a_partial_that_blocks_the_disk_is_named_and_removed(
 
 
 def test_one_unused_model_is_removed(node, capsys, monkeypatch):
-    """A model in use is kept with the reason, and a removal on purpose raises no alert."""
+    """`gc --remove` refuses a mounted or pinned model, and its removals do not count as damage."""
     digest = node.start_with_mount()
     node.wait_for_attempts()
     monkeypatch.setattr(gc_command, "connect", lambda _: node.kube)
@@ -215,18 +215,21 @@ def test_wrong_input_gives_a_one_line_error(
 
 
 def test_a_shared_filesystem_is_recognized_by_its_device(tmp_path: Path) -> None:
-    """The mount table's device counts: st_dev differs between btrfs subvolumes."""
+    """The watermarks are capped only if the cache is on the same device as kubelet's folder.
+
+    The device comes from the mount table, because st_dev differs between btrfs subvolumes.
+    """
     hub = HubAccess("https://hub.example")
     spec = NodeStoreSpec(Watermarks(90, 80), DownloadLimits(8), hub)
     disk = FakeDisk()
-    cache = Path("/dev/shm")  # another number than the folder's
+    cache = Path("/dev/shm")  # its st_dev differs from that of tmp_path
     assert effective_watermarks(spec, disk, tmp_path, cache) == Watermarks(80, 79)
     disk.devices[cache] = "8:2"
     assert effective_watermarks(spec, disk, tmp_path, cache) == Watermarks(90, 80)
 
 
 def test_a_tree_without_its_marker_is_listed(node: NodeHarness) -> None:
-    """Such a tree is removed at any disk usage, once no Pod mounts it."""
+    """A tree that lacks its `marker` file is removed at any disk usage, once no Pod mounts it."""
     digest = node.start_with_mount({"weights": WEIGHTS})
     (node.tree(digest).parent / "marker").unlink()
     root = CacheRoot(node.cache, node.disk)
@@ -253,7 +256,10 @@ def leave_partial(node, asked_at):
 
 
 def preview_and_collect(node, used_bytes):
-    """Check that a collection frees what the dry run says; return the kinds that it removes."""
+    """Run a dry run and then a collection, and assert that they agree on the freed bytes.
+
+    Return the kind of each item that the dry run would remove, such as "damaged tree".
+    """
 
     def measure():
         found = [path.stat() for path in node.cache.rglob("*") if path.is_file()]
@@ -302,7 +308,7 @@ def test_the_dry_run_treats_damaged_trees_as_the_plugin_does(node, damaged, stal
 
 @pytest.mark.parametrize("record", ["from the future", "unreadable"])
 def test_the_dry_run_keeps_a_partial_of_unknown_age(node, monkeypatch, record):
-    """The plugin counts it as requested now."""
+    """Like the plugin, it treats an unreadable or future time of the last request as now."""
     node.start()
     node.plugin._reporter.stop()
     seconds_ahead = 0 if record == "unreadable" else 90_000

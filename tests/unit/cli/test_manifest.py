@@ -36,19 +36,19 @@ def home(monkeypatch: pytest.MonkeyPatch, tmp_path_factory: pytest.TempPathFacto
 
 @pytest.fixture
 def hub(monkeypatch: pytest.MonkeyPatch) -> FakeHub:
-    """Return the hub that the command opens."""
+    """Make the command use a fake hub, and return that hub."""
     hub = FakeHub()
     monkeypatch.setattr(revisions, "open_hub", hub.open)
     return hub
 
 
 def run(arguments: Sequence[str]) -> int:
-    """Run the command through the program's own entry."""
+    """Run `gpustack-delivery manifest` in this process, and return its exit status."""
     return main(["manifest", *arguments])
 
 
-def test_a_slow_mirror_gets_the_longest_wait_at_once() -> None:
-    """A command has no second try in which the wait could grow."""
+def test_the_first_request_to_a_hub_has_the_longest_timeout() -> None:
+    """The command does not retry, so it cannot raise the timeout for a slow mirror later."""
     with responses.RequestsMock() as web:
         web.get("https://mirror.example/api/models/org/model/revision/main", body=TimeoutError())
         assert run(["org/model", "--endpoint", "https://mirror.example"]) == 1
@@ -69,7 +69,7 @@ def test_a_folder_prints_its_digest_count_and_size(
     assert lines[3:] == ["files  1", "bytes  2"]
 
 
-def test_a_doubtful_file_is_named_until_it_is_ignored(
+def test_a_stray_file_causes_a_warning_unless_it_is_ignored(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """The warning goes to standard error, so that scripts still get the digest alone."""
@@ -93,7 +93,9 @@ def test_unmatched_patterns_are_reported_on_stderr(
     assert captured.err == '"*.md,*.json" in ignorePatterns matches no file\n'
 
 
-def test_folder_from_model_scope(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_folder_is_hashed_as_on_modelscope_if_that_hub_is_named(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     """Every file is hashed with SHA-256, and the client's metadata files are skipped."""
     (tmp_path / "config.json").write_bytes(b"{}")
     for name in (".msc", ".mdl", ".mv", "._____temp/part"):
@@ -224,7 +226,7 @@ def test_a_bad_flag_is_reported_before_any_request(
 def test_a_name_without_a_slash_may_be_a_mistyped_folder(
     hub: FakeHub, arguments: list[str], added: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """The hub's error gets a hint, unless --hub was given."""
+    """Without --hub, a hub error adds that no such folder exists, so a repository was assumed."""
     hub.down()
     assert run(arguments) == 1
     message = f"https://huggingface.co gpt2: HTTP 503{added}"
@@ -267,10 +269,9 @@ def test_hf_endpoint_and_stored_login_are_used(
         ("https://huggingface.co/", "OWNER/NAME or"),
     ],
 )
-def test_a_pasted_url_is_answered_with_the_name(
+def test_the_error_for_a_pasted_url_suggests_the_repository_name(
     hub: FakeHub, url: str, name: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """The error suggests the repository's name."""
     assert run([url]) == 2
     assert f"write {name}" in capsys.readouterr().err
 

@@ -16,7 +16,10 @@ from tests.unit.installed.installation import API, Installation, installed
 
 @pytest.fixture(scope="module")
 def env() -> Iterator[Installation]:
-    """Two teams use one model; it is pinned on node-b. Another has lost its artifact."""
+    """An installation with two nodes, in which two teams mount `tiny`, also pinned on node-b.
+
+    The model `old` is mounted although its artifact was deleted, and `typo` cannot be resolved.
+    """
     with installed() as env:
         client = env.cluster.client
         for node in ("node-a", "node-b"):
@@ -49,7 +52,7 @@ def env() -> Iterator[Installation]:
 
 
 def table(capsys: pytest.CaptureFixture[str], *flags: str) -> tuple[list[str], str]:
-    """Return the lines with one blank between cells and without hashes, and the notes."""
+    """Run `models`; return its table's lines, with spacing and hashes shortened, and its stderr."""
     assert main(["models", *flags]) == 0
     out, notes = capsys.readouterr()
     out = re.sub(r"(@|sha256:)[0-9a-f]+", r"\1…", out)
@@ -113,7 +116,7 @@ def test_a_tenant_sees_counts_and_its_own_pods_nodes(
     assert capsys.readouterr().err.endswith("in all namespaces: name one of yours with -n\n")
 
 
-def test_what_is_hidden_is_null_and_not_empty(
+def test_fields_that_a_user_may_not_read_are_null_and_not_empty(
     env: Installation, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """A script must not take a model for unused because it may not see the Pods."""

@@ -48,14 +48,17 @@ def pull(*flags):
 
 
 def interrupted_pull(hub, *flags):
-    """Leave an unfinished download that has a.safetensors."""
+    """Run a pull that fails after it has downloaded a.safetensors."""
     rule = hub.faults.add(Status(403), at="resolve", path="*z*.safetensors")
     assert pull("--concurrency", "1", *flags) == 1
     hub.faults.remove(rule)
 
 
 def imitate(filesystem, monkeypatch):
-    """Make the calls fail that a kind of filesystem lacks. `deep` is on a second disk."""
+    """Make rename and link calls fail as they do on this kind of filesystem.
+
+    With "two disks", the subfolder `deep` behaves like another device.
+    """
 
     def refuse(owner, name, code):
         original = getattr(owner, name)
@@ -108,7 +111,7 @@ def test_the_folder_has_the_files_and_the_digest_of_the_hub(hub, capsys):
 
 @pytest.mark.parametrize("other", ["CONFIG.json", "deep/z e\u0301.safetensors"])
 def test_names_that_the_filesystem_confuses_are_refused(hub, capsys, monkeypatch, other):
-    """Even with --overwrite, no verified file is replaced by its namesake."""
+    """Where case or Unicode form is ignored, as on APFS, one file must not overwrite another."""
     hub.add_repository("acme/twins", FILES | {other: b"another file"})
     assert main(["pull", "acme/twins", "distinct"]) == 0
 
@@ -338,7 +341,7 @@ def test_files_and_folders_follow_the_umask(hub, umask):
     assert modes == {0o777 & ~umask, 0o666 & ~umask}
 
 
-def test_an_export_is_written_where_chmod_fails(hub, monkeypatch):
+def test_a_pull_succeeds_where_chmod_fails(hub, monkeypatch):
     """A FAT or SMB mount that belongs to another user refuses every chmod."""
     for name in ("chmod", "fchmod"):
         monkeypatch.setattr(os, name, Mock(side_effect=PermissionError(errno.EPERM, "no modes")))
@@ -377,7 +380,7 @@ def test_concurrent_pulls_download_one_copy(hub, flags):
 @pytest.mark.parametrize("flags", [(), ("--medium",)])
 @pytest.mark.parametrize("pin", ["commit", "digest"])
 def test_a_pinned_pull_over_a_complete_folder_needs_no_hub(hub, capsys, pin, flags):
-    """Unrelated files in the folder do not matter, but one wrong byte makes the pull fail."""
+    """With a commit or digest given, a repeated pull sends no request unless a file differs."""
     assert pull("-o", "json", *flags) == 0
     said = json.loads(capsys.readouterr().out)
     words = ["pull", "acme/model", "out", "--ignore", "*.md", "-o", "json", "--overwrite", *flags]
@@ -410,7 +413,7 @@ def test_a_folder_that_has_the_digest_is_enough_while_the_hub_is_down(hub, capsy
 
 
 def test_a_mount_without_locks_or_a_size_is_written(hub, monkeypatch):
-    """Lustre and mounted buckets can lack both."""
+    """Lustre and mounted buckets may not support flock, and may report a size of 0."""
     monkeypatch.setattr("fcntl.flock", Mock(side_effect=OSError(errno.ENOSYS, "no locks")))
     monkeypatch.setattr(KernelDisk, "usage", lambda *_: Mock(total_bytes=0, used_bytes=0))
     assert pull() == 0

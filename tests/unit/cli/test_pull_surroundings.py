@@ -1,4 +1,4 @@
-"""What `pull` needs from the folders around its own."""
+"""How `pull` treats the parents of its target folder, and unrelated folders inside it."""
 
 from __future__ import annotations
 
@@ -28,14 +28,14 @@ def test_every_new_name_is_synced_into_its_parent(flags, monkeypatch):
 
 @pytest.mark.parametrize(("code", "status"), [(errno.EACCES, 0), (errno.EIO, 1)])
 def test_the_parent_need_not_be_readable(code, status, monkeypatch, capsys):
-    """A drop box cannot be opened for a sync, which is no failure of the disk."""
+    """A write-only parent folder cannot be synced, which is tolerated. An I/O error is not."""
     fail(monkeypatch, "open", Path(), code)
     assert main(["pull", "acme/model", "out"]) == status
     assert ("out cannot be written" in capsys.readouterr().err) == bool(status)
 
 
 def test_a_stale_mount_in_an_export_folder_is_left_alone(monkeypatch):
-    """Only folders that are named after a digest can hold an earlier download."""
+    """`pull --medium` looks for earlier downloads only in folders that are named after a digest."""
     Path("out/stale").mkdir(parents=True)
     original = Path.lstat
 

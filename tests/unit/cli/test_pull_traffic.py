@@ -23,7 +23,7 @@ hub = test_pull.hub
 
 
 def test_a_folder_of_plain_files_becomes_an_export_without_a_download(hub):
-    """`import` takes the result, and the plain files stay."""
+    """`import` accepts the export, and the plain files stay."""
     assert pull() == 0
     hub.requests.clear()
     assert pull("--medium") == 0
@@ -94,7 +94,10 @@ def test_a_folder_with_another_digest_does_not_replace_the_hub(hub, capsys, name
 
 
 def test_a_git_lfs_pointer_does_not_replace_the_hub(hub, capsys):
-    """The folder has the right digest, but not the content."""
+    """While the hub fails, `--reuse` cannot complete a pull from a Git LFS pointer file.
+
+    The pointer gives the folder the expected digest, but not the content.
+    """
     digest = carried_across(hub, capsys, 404)
     weights = FILES["a.safetensors"]
     Path("have/a.safetensors").write_text(
@@ -116,14 +119,14 @@ def test_progress_is_not_shown_for_each_reused_file(monkeypatch):
 
 
 def test_an_export_into_the_reused_folder_resumes(hub):
-    """The unfinished export does not make that folder a wrong one to reuse."""
+    """`--reuse` still accepts a folder in which an interrupted export has left its files."""
     Path("out").mkdir()
     test_pull.interrupted_pull(hub, "--medium", "--reuse", "out")
     assert pull("--medium", "--reuse", "out") == 0
 
 
 def test_a_mistyped_folder_starts_no_download(hub, capsys):
-    """It would otherwise cost the whole model."""
+    """If a typo in `--reuse` were ignored, the whole model would be downloaded."""
     assert pull("--reuse", "typo") == 2
     assert "'typo' is not there" in capsys.readouterr().err
     assert asked(hub, "") == 0

@@ -62,7 +62,7 @@ def test_a_kubeconfig_credential_is_not_printed(
     command: str,
     user: object,
 ) -> None:
-    """The API server is unreachable, or the credential is invalid."""
+    """The errors for an unreachable API server and for an invalid credential contain no secret."""
     monkeypatch.setattr(operator, "_START_ATTEMPTS", 0)
     monkeypatch.setattr("logging.basicConfig", lambda **_: None)
     (tmp_path / "token").write_text(f"{SECRET}\n")
@@ -96,7 +96,7 @@ def test_an_environment_credential_is_not_printed(
     refusing: str,
     environment: dict[str, str],
 ) -> None:
-    """The hub refuses the connection, and so does the proxy."""
+    """The error for a refused connection contains neither HF_TOKEN nor the proxy's password."""
     for name, value in environment.items():
         monkeypatch.setenv(name, value.replace("{refusing}", refusing))
         monkeypatch.setenv(name.lower(), value.replace("{refusing}", refusing))
@@ -125,7 +125,7 @@ def test_a_credential_in_a_flag_is_not_printed(
 
 
 def test_a_signed_url_is_not_printed(capfd: pytest.CaptureFixture[str], refusing: str) -> None:
-    """The hub redirects to a signed URL that refuses connections."""
+    """If the hub redirects to a signed URL that is unreachable, the error omits the signature."""
     signed = f"http://{refusing}/file?X-Amz-Signature={SECRET}&Expires=1"
     with Origin(lambda _request, wire: wire.respond(302, Location=signed)) as hub:
         assert_fails_without_leak(capfd, "manifest", "org/model", f"--endpoint={hub.url}")
@@ -188,7 +188,7 @@ def test_a_proxys_password_may_hold_a_slash() -> None:
 
 def test_redaction_does_not_keep_tokens_alive() -> None:
     """A value is forgotten when its Token is garbage-collected."""
-    value = "forgotten-4711"  # what the tests above hold may be waiting for the garbage collector
+    value = "forgotten-4711"  # not SECRET, whose Tokens from other tests may still be alive
     token = Token(value)
     assert redact(value) == "(withheld)"
     del token

@@ -23,8 +23,10 @@ def denying(_seen, wire):
         ("manifest oci://r/a:v1", "Credential helpers are not run"),
     ],
 )
-def test_a_denial_says_that_nothing_was_sent(monkeypatch, tmp_path, capsys, command, said):
-    """The cloud's own tools would have used the role or the helper."""
+def test_a_denial_names_the_kinds_of_login_that_are_not_used(
+    monkeypatch, tmp_path, capsys, command, said
+):
+    """Users expect an AWS role or a Docker credential helper to work, as in the cloud's tools."""
     for name in [name for name in os.environ if name.lower().startswith("aws_")]:
         monkeypatch.delenv(name)
     monkeypatch.setenv("DOCKER_CONFIG", str(tmp_path))

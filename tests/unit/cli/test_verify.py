@@ -23,12 +23,12 @@ FILES = {"config.json": b"{}", "w/model.bin": bytes(range(256)) * 16, "w/empty":
 
 @pytest.fixture
 def digest(node: NodeHarness) -> str:
-    """Publish one tree and leave the plugin running."""
+    """Download and mount one model, leave the plugin running, and return the model's digest."""
     return node.start_with_mount(FILES)
 
 
 def verify(node: NodeHarness, *arguments: str) -> int:
-    """Run the command in this process."""
+    """Run `verify` on the node's cache in this process, and return its exit status."""
     return main(["verify", "--cache-root", str(node.cache), *arguments])
 
 
@@ -79,7 +79,7 @@ def test_a_missing_permission_is_not_reported_as_damage(
 
 
 def flip(path: Path) -> None:
-    """Flip one bit."""
+    """Flip one bit in the middle of a file."""
     content = bytearray(path.read_bytes())
     content[len(content) // 2] ^= 1
     path.write_bytes(content)

@@ -20,7 +20,7 @@ REFUSED = {"type": "Resolved", "status": "False", "reason": "AccessDenied", "mes
 
 
 def cluster(condition: dict[str, str]) -> EmulatedKube:
-    """Return a cluster whose artifact has a condition."""
+    """Return an API server with the private artifact team-a/tiny, which has this condition."""
     kube = EmulatedKube()
     resolved = {"manifestDigest": DIGEST, "resolvedTime": "2026-01-01T00:00:00Z"}
     source = {"huggingFace": {"repository": "acme/tiny", "secretRef": {"name": "hub"}}}
@@ -75,7 +75,7 @@ def test_prints_the_volume_without_the_uid(
     flag: str,
     pin: dict[str, str],
 ) -> None:
-    """It still names the Secret, which only kubelet can hand to the plugin."""
+    """With --by-name or --pin it still names the Secret, which only kubelet can give the plugin."""
     monkeypatch.setattr(cluster_flags, "connect", lambda _kubeconfig, context: cluster(RESOLVED))
     assert main(["volume", "tiny", flag]) == 0
     (volume,) = yaml.safe_load(capsys.readouterr().out)

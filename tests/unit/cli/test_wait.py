@@ -36,7 +36,10 @@ def env() -> Iterator[Installation]:
 
 
 def waited(env: Installation, flags: list[str], *steps: tuple[str, Callable[[], object]]) -> str:
-    """Run the command until it succeeds. Each step runs once its text appears in the output."""
+    """Run `wait` until it succeeds, and return its output.
+
+    Each step is a text and a function, which is called once that text appears in the output.
+    """
     args = load("wait")[1].parse_args(["-n", "team-a", "--timeout=1000h", *flags])
     with pytest.MonkeyPatch.context() as patch, ThreadPoolExecutor(1) as pool:
         out = io.StringIO()

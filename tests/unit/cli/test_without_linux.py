@@ -1,4 +1,4 @@
-"""The commands that people run on a laptop succeed with Linux hidden, and the others say so."""
+"""The commands for laptops work on a simulated macOS, and the others say that they need Linux."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ FILES = {
 
 
 def on_macos(*arguments, status=0, **environment):
-    """Run the command in a process of its own, check its status, and return its output."""
+    """Run a command as if on macOS; assert its status; return stdout, or stderr on failure."""
     done = subprocess.run(  # noqa: S603 - our own program
         [sys.executable, "-m", "tests.unit.cli.like_macos", *map(str, arguments)],
         cwd=ROOT,
@@ -128,7 +128,7 @@ def test_pull_needs_no_more_than_256_open_files(hub, tmp_path):
 
 
 def test_completion_lists_every_command():
-    """It loads those that can run, and only names the others."""
+    """On macOS it imports only the portable commands, but still lists the Linux-only ones."""
     script = on_macos("completion", "zsh")
     assert [name for name in COMMANDS if name not in script] == []
 

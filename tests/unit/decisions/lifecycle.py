@@ -48,7 +48,7 @@ IMAGE = {"image": {"reference": "x@" + DIGEST}}
 
 @dataclass
 class ArtifactLifecycle:
-    """One artifact and its schedule, driven by hand.
+    """Plays the worker's controller for one artifact, with outcomes that the test supplies.
 
     `now` moves only when a test moves it.
     """
@@ -67,7 +67,7 @@ class ArtifactLifecycle:
         self.artifact = ModelArtifact.from_wire({"metadata": metadata, "spec": spec})
 
     def plan(self) -> Step:
-        """Return the next step."""
+        """Return what the controller would do next for the artifact, such as resolve or wait."""
         return plan(self.artifact, self.credential, self.schedule, self.now, self.interval)
 
     def mark_resolving(self) -> ArtifactLifecycle:
@@ -76,7 +76,7 @@ class ArtifactLifecycle:
         return self
 
     def conclude(self, outcome: Outcome) -> Conclusion:
-        """Store a conclusion and save its schedule."""
+        """Apply a step's outcome: store the new status and the next due time, and return both."""
         conclusion = conclude(
             self.artifact, outcome, self.now, self.interval, keeps_refused=self.keeps_refused
         )
@@ -88,13 +88,13 @@ class ArtifactLifecycle:
 
     @property
     def condition_summary(self) -> str:
-        """Return both conditions in short, such as `True/Resolved False/Healthy`."""
+        """Return the Resolved and Degraded conditions, such as `True/Resolved False/Healthy`."""
         found = (find(self.artifact.status.conditions, kind) for kind in (RESOLVED, DEGRADED))
         return " ".join(f"{item.status}/{item.reason}" for item in found if item)
 
     @property
     def resolved(self) -> Resolved:
-        """Return the resolution, which must exist."""
+        """Return the artifact's `status.resolved`, which must be set."""
         assert self.artifact.status.resolved is not None
         return self.artifact.status.resolved
 

@@ -1,4 +1,4 @@
-"""Repositories and images, as their hubs and registries name them and as people paste them."""
+"""Validation of repository names and image references, and the advice for pasted URLs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Admission: what is refused, by which field, and how the messages begin."""
+"""Admission of ModelArtifacts, and who may write the status of artifacts and NodeModelStores."""
 
 from __future__ import annotations
 
@@ -181,7 +181,7 @@ def test_only_the_worker_writes_artifact_status() -> None:
 
 
 def test_a_token_without_a_node_name_requires_a_pod_lookup() -> None:
-    """Kubernetes 1.29 does not name the node. Several names count as none."""
+    """Tokens of Kubernetes 1.29 name no node. A token that names several is treated the same."""
     assert store_status_denials(Requester(PLUGIN, POD), "node-a", PLUGIN) == BoundPod(
         "plugin-x", "uid-1"
     )
@@ -205,7 +205,7 @@ def test_a_token_without_a_node_name_requires_a_pod_lookup() -> None:
     ],
 )
 def test_other_users_and_unbound_tokens_are_denied(requester: Requester, begins: str) -> None:
-    """The username comes first, then the binding to a Pod, whatever the node says."""
+    """Only the plugin's account, with a Pod-bound token, may write a NodeModelStore's status."""
     verdict = store_status_denials(requester, "node-a", PLUGIN)
     assert isinstance(verdict, tuple)
     (denial,) = verdict

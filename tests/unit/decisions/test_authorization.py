@@ -153,7 +153,7 @@ def test_an_empty_digest_never_matches_an_empty_digest() -> None:
 
 
 def test_a_symlinked_kubelet_directory_is_accepted() -> None:
-    """The root may be a link as long as target and root are followed alike."""
+    """The mount is granted if the resolved target is below kubelet's resolved folder."""
     linked = KubeletDirectory(PurePosixPath("/var/lib/kubelet"), PurePosixPath("/data/kubelet"))
     moved = TARGET.replace("/var/lib", "/data")
     assert authorize(replace(REQUEST, resolved_target=moved), linked, artifact()).digest == DIGEST

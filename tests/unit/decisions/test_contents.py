@@ -1,4 +1,4 @@
-"""What the owner of a bucket or a registry is told about its files."""
+"""Warnings about files that were probably uploaded to a bucket or a registry by mistake."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Which Settings stay in force when the Secret lacks them."""
+"""Which Settings stay in force, from the worker's saved copy, when their Secret lacks them.
+
+Such Settings are called *lost*. A *protection* is a Setting that matters for security.
+"""
 
 from itertools import product
 
@@ -26,7 +29,10 @@ BOTH = {CA: "hub-ca", HIGH: "90"}
 
 
 def after(*secrets, environment=None):
-    """Return the saved copy after a series of changes, each followed by a worker's restart."""
+    """Return the worker's backup of the Settings after it has seen these versions of their Secret.
+
+    The backup is serialized after each version, as if the worker had restarted.
+    """
     kept = KeptSettings()
     for secret in secrets:
         patch = in_force(secret, kept, environment or {}).kept.to_wire()
@@ -53,7 +59,10 @@ def test_which_settings_stay_in_force_without_their_secret_or_key(later, lost):
 
 
 def test_a_value_that_moves_to_its_seed_is_not_lost():
-    """The same value stays in force, and a later worker notices if the seed is removed."""
+    """A Setting that moves from the Secret to its seed is not reported as missing.
+
+    The backup still records it, so a later worker notices if the seed is removed too.
+    """
     seeds = {settings.CA_BUNDLE.seed_variable: "hub-ca"}
     assert not after(StoredSettings("uid", BOTH), StoredSettings("uid"), environment=seeds).lost
     assert after(StoredSettings(), environment=seeds).protecting == {CA}
@@ -64,7 +73,7 @@ def test_a_value_that_moves_to_its_seed_is_not_lost():
     [(settings.TRUST_EXPECTED_DIGEST, "true"), (settings.REFUSED_SOURCE, "Keep")],
 )
 def test_a_strict_value_does_not_fall_back_to_a_loose_seed(setting, loose):
-    """The saved value is kept only if it is strict and the seed is not."""
+    """A security Setting removed from the Secret stays in force only if its seed is less strict."""
     seeds = {setting.seed_variable: loose}
     gone = StoredSettings("uid")
     strict = StoredSettings("uid", {setting.name: setting.default})
@@ -73,15 +82,15 @@ def test_a_strict_value_does_not_fall_back_to_a_loose_seed(setting, loose):
     assert not after(StoredSettings("uid", {setting.name: loose}), gone).lost
 
 
-def test_no_invalid_value_is_copied():
-    """More people may read the saved copy than the Secret, and the value may hold a password."""
+def test_invalid_settings_are_not_backed_up():
+    """More people may read the backup than the Secret, and an invalid value may hold a password."""
     stored = {POLICY: "canary", settings.HTTPS_PROXY.name: "http://me:canary@proxy.example"}
     stored[settings.LOW_WATERMARK.name] = "90"  # above the default high watermark
     assert not after(StoredSettings("uid", stored), StoredSettings()).values
 
 
 def test_removing_an_invalid_policy_brings_back_the_last_valid_one():
-    """A typo and its removal do not end a protection."""
+    """Mistyping the signature policy, and then deleting it, does not turn signature checks off."""
     valid = {POLICY: "namespaces: [a]\nsigners: []"}
     mistyped = {POLICY: "namespace: [a]"}
     history = [StoredSettings("uid", one) for one in (valid, mistyped, {})]
@@ -89,7 +98,7 @@ def test_removing_an_invalid_policy_brings_back_the_last_valid_one():
 
 
 def test_a_saved_placeholder_policy_of_an_earlier_release_is_dropped():
-    """It would refuse every artifact."""
+    """If that invalid signature policy were restored from the backup, no artifact would resolve."""
     names = frozenset({POLICY})
     before = KeptSettings({POLICY: "an invalid value"}, "uid", names, names, exists=True)
     later = in_force(StoredSettings("uid"), before, {}).kept
@@ -157,7 +166,7 @@ GROUPS = {
 
 
 def histories(group):
-    """Yield every step of every history: the saved copy, the Secret, the seeds and the result."""
+    """Yield (backup, Secret, seeds, result of `in_force`) for each state that a group can reach."""
     choices, seeded = GROUPS[group]
     keys = [[{}, *({name: text} for text in texts)] for name, texts in choices.items()]
     secrets = [StoredSettings(uid, a | b) for uid, a, b in product("ab", *keys)]
@@ -174,7 +183,11 @@ def histories(group):
 @pytest.mark.slow
 @pytest.mark.parametrize("group", GROUPS)
 def test_every_reader_decides_as_the_leader_did(group):
-    """In every history the saved copy gives the same result, and paired Settings stay together."""
+    """Whoever reads the backup that the leading worker wrote computes the same Settings.
+
+    This holds after any sequence of edits, and paired Settings, such as the watermarks, stay
+    together.
+    """
     names = GROUPS[group][0]
     for copy, secret, environment, now in histories(group):
         step = copy, secret, environment

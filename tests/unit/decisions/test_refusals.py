@@ -1,4 +1,4 @@
-"""Which answers are a refusal, and that no client decides this for itself."""
+"""Which HTTP errors of a source count as a refusal or an outage, and that one function decides."""
 
 from __future__ import annotations
 
@@ -100,8 +100,8 @@ def test_a_servers_own_error_is_a_refusal_unless_transient_or_redirected(
     ],
     ids=lambda value: str(value)[:16],
 )
-def test_each_request_to_a_registry_is_judged(failing, status, body, password, reason):
-    """The registry's challenge alone is no refusal while its token service is down."""
+def test_a_registrys_token_and_blob_errors_are_classified(failing, status, body, password, reason):
+    """The registry's initial 401 is no denial if its token service then turns out to be down."""
 
     def answer(seen, wire):
         if failing in seen.target:
@@ -117,7 +117,11 @@ def test_each_request_to_a_registry_is_judged(failing, status, body, password, r
 
 
 def test_source_clients_leave_denials_to_the_shared_classifier():
-    """The two exceptions involve no status code: a malformed credential and a masked listing."""
+    """Only two places raise ACCESS_DENIED without asking `judge`.
+
+    Neither involves a status code: one is a malformed credential, the other a listing with hidden
+    hashes.
+    """
     made = [
         path.name
         for folder in ("sources", "worker")

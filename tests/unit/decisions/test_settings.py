@@ -1,4 +1,4 @@
-"""Settings: every check, the layers of a value, and seeds."""
+"""Validation and parsing of Settings, and the precedence of stored value, seed and default."""
 
 from __future__ import annotations
 

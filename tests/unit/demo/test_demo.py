@@ -69,7 +69,7 @@ def test_the_default_model_arrives_from_hugging_face() -> None:
 
 
 def test_a_private_repository_arrives_through_a_proxy(tmp_path: Path) -> None:
-    """Token, endpoint, proxy and authority come from the environment; the hub's log agrees."""
+    """Token, endpoint, proxy and CA come from the environment; byte counts match the hub's log."""
     authority = Authority("hub")
     (tmp_path / "ca.pem").write_text(authority.certificate_pem)
     with HuggingFaceHub(authority=authority) as hub:

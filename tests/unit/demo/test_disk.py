@@ -14,7 +14,7 @@ from gpustack_delivery.errors import HostFault
 
 @pytest.fixture(autouse=True)
 def _temporary_files_in_memory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let the mount table call the filesystem of temporary files a tmpfs, with a limit of 1 KiB."""
+    """Make the temporary folder look like a tmpfs, on which the demo may keep at most 1 KiB."""
     device = tmp_path.stat().st_dev
     table = tmp_path / "mountinfo"
     table.write_text(f"9 1 {os.major(device)}:{os.minor(device)} / /tmp rw - tmpfs tmpfs rw\n")

@@ -56,7 +56,7 @@ def entry(path: str, content: bytes, algorithm: str = "sha256") -> ManifestEntry
 
 
 def ranges_of(content: bytes) -> Handler:
-    """Return a handler that serves ranges of one content at every path."""
+    """Return an HTTP handler that answers range requests for any path from `content`."""
     return lambda seen, wire: wire.respond_range(seen, content)
 
 
@@ -66,7 +66,7 @@ def files_of(files: dict[str, bytes]) -> Handler:
 
 
 class MemorySource:
-    """A source without sockets, whose streams send at a speed on the manual clock.
+    """A fake peer, or hub if `name` is empty, that serves files from memory on the manual clock.
 
     Attributes:
         prefixes: how much of a file it has, if not all.
@@ -161,7 +161,11 @@ class MemoryStream:
 
 
 class RunningFetch:
-    """A fetch on its own thread; `steer` chooses its sources before the origin gets the rest."""
+    """A download of some files that runs on its own thread.
+
+    `steer` is called first, and may choose the sources. Whatever is missing then comes from the
+    hub.
+    """
 
     transfer: Transfer
 
@@ -214,7 +218,10 @@ class RunningFetch:
 
 
 class EngineHarness:
-    """A scheduler and a store for one origin, and the listener of all fetches; close it."""
+    """A real download scheduler and store that fetch from `url`, on a manual clock.
+
+    It is also the progress listener of its downloads, and counts their bytes. Close it after use.
+    """
 
     def __init__(self, root: Path, url: str = "", *, concurrency: int = 4) -> None:
         self.root = root
@@ -250,7 +257,7 @@ class EngineHarness:
         return RunningFetch(self, entries, steer, tenant)
 
     def fetch(self, *entries: ManifestEntry) -> None:
-        """Fetch from beginning to end."""
+        """Reset the byte counts and download these files; raise the exception if that fails."""
         self.counted.clear()
         self.start(*entries).finish()
 
@@ -261,17 +268,17 @@ class EngineHarness:
         return fault
 
     def resumable(self, *entries: ManifestEntry) -> int:
-        """Return the bytes that a fetch would not download again."""
+        """Return how many bytes of these files earlier downloads have left to resume from."""
         with self.ingest(Manifest.of(entries)) as ingest:
             return ingest.held_bytes()
 
     def content(self, path: str) -> bytes:
-        """Return the bytes of a file of a sealed tree."""
+        """Return the content of a file from a finished download."""
         return self.files[path]
 
     @property
     def received_bytes(self) -> int:
-        """Return the bytes that the listener has counted."""
+        """Return how many bytes were received from all sources, minus those that were discarded."""
         with self._lock:
             return self.counted.total()
 

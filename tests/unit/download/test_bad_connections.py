@@ -67,7 +67,7 @@ class PooledSource(MemorySource):
         return self.clock.monotonic() - self._began
 
     def spoil_at(self, part: float, fault: str, connections: int = 1) -> None:
-        """Spoil the connections of the first requests that reach a part of a file."""
+        """Give `fault` to the first `connections` requests that reach fraction `part` of a file."""
         spoiled = count()
         self.spoil = lambda wanted: (
             fault
@@ -147,7 +147,7 @@ class PooledStream(MemoryStream):
 def test_one_bad_connection_delays_a_download_only_by_seconds(
     tmp_path: Path, fault: str, name: str, streams: int, part: float
 ) -> None:
-    """The download takes four seconds without the fault."""
+    """A download of four seconds takes at most 15 with the fault, and no byte is sent twice."""
     source = PooledSource(tmp_path, name=name, streams=streams)
     source.spoil_at(part, fault)
     assert source.download() <= 15
@@ -209,7 +209,7 @@ def test_a_new_bandwidth_limit_causes_no_extra_request(tmp_path: Path) -> None:
     assert source.abandoned == 0
 
 
-def test_a_file_that_is_slow_on_every_connection_is_rarely_renewed(tmp_path: Path) -> None:
+def test_a_file_that_is_slow_on_every_connection_causes_few_reconnects(tmp_path: Path) -> None:
     source = PooledSource(tmp_path, shards=16)
     source.speed = lambda one: CRAWL if one.entry.path == "f0" and source.seconds < 60 else FAST
     source.download()

@@ -1,4 +1,4 @@
-"""Successful downloads over HTTP: all sizes, and what they leave open."""
+"""Files of all sizes are downloaded over few HTTP connections, and none is left open."""
 
 from __future__ import annotations
 

@@ -57,7 +57,7 @@ def test_concurrency_limit_holds_across_downloads(serve: Serve, concurrency: int
     engine, _ = serve(handler)
     engine.scheduler.change(concurrency=concurrency, bytes_per_second=0)
     runs = [engine.start(entry(name, CONTENT)) for name in ("a", "b", "c")]
-    engine.clock.advance(2)  # within a turn: the handler would count a request that has hung up
+    engine.clock.advance(2)  # too short for a preemption, whose request would count as active
     assert handler.active == concurrency
     handler.open()
     for running in runs:

@@ -34,7 +34,7 @@ THREADS = 8
 
 
 class Client:
-    """Sends a location's requests, with a token where it is allowed."""
+    """The HTTP client that `FileLocation` calls. It sends a token only to trusted URLs."""
 
     def __init__(self, http: Http) -> None:
         self.http = http

@@ -1,4 +1,4 @@
-"""Faults of the source in any order."""
+"""A download ends with the right bytes despite random HTTP errors and cancellations."""
 
 from __future__ import annotations
 

@@ -84,7 +84,7 @@ def test_a_server_without_ranges_is_asked_for_the_whole_file(serve: Serve, statu
 
 
 @pytest.mark.parametrize("status", [416, 429, 502])
-def test_one_failure_is_survived(serve: Serve, status: int) -> None:
+def test_only_the_failed_range_is_requested_again(serve: Serve, status: int) -> None:
     failed: list[int] = []
 
     def handler(seen: ReceivedRequest, wire: ResponseWriter) -> None:
@@ -179,7 +179,7 @@ def test_received_bytes_are_skipped_if_a_source_stops_honouring_ranges(serve: Se
     assert engine.received_bytes == len(CONTENT)
 
 
-def test_broken_200_is_resumed_by_skipping(serve: Serve) -> None:
+def test_an_interrupted_200_is_resumed_by_skipping_the_received_bytes(serve: Serve) -> None:
     broken: list[ReceivedRequest] = []
 
     def handler(seen: ReceivedRequest, wire: ResponseWriter) -> object:
@@ -219,7 +219,7 @@ def test_a_web_page_in_place_of_a_file_is_rejected(serve: Serve, size: int, way:
 
 
 def test_aws_chunked_is_no_compression(serve: Serve) -> None:
-    """Ceph returns that header of the upload with the plain bytes."""
+    """Ceph echoes an upload's `Content-Encoding: aws-chunked`, but sends plain bytes."""
     engine, _ = serve(lambda _, wire: wire.respond(200, CONTENT, Content_Encoding="aws-chunked"))
     engine.fetch(entry("f", CONTENT))
     assert engine.content("f") == CONTENT

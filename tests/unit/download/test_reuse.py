@@ -1,4 +1,4 @@
-"""Files of published trees are linked once the hub proves access, and downloaded otherwise."""
+"""A file that another tree has is hard-linked once the hub proves access, or else downloaded."""
 
 from __future__ import annotations
 
@@ -26,14 +26,14 @@ SECOND = FIRST | {"config.json": b'{"v": 2}'}
 
 @pytest.fixture
 def first(node: NodeHarness) -> str:
-    """Publish the first revision; return its digest."""
+    """Download and mount a model's first revision on the node; return its digest."""
     digest = node.start_with_mount(FIRST)
     node.hub.fetched.clear()
     return digest
 
 
 def second_revision(node: NodeHarness, files: dict[str, bytes] = SECOND) -> str:
-    """Publish another revision for another team; return its digest."""
+    """Download and mount another revision for team-b; return its digest."""
     digest = node.add_artifact("next", "team-b", repository="org/next", files=files)
     node.mount(digest, "u2", namespace="team-b", name="next", token="theirs")
     return digest
@@ -147,7 +147,7 @@ def test_a_failure_on_any_thread_fails_the_attempt_after_all_have_ended(
 
 
 def begin_second_revision(node: NodeHarness) -> str:
-    """Start a revision that shares the weights and waits for its new file; return its digest."""
+    """Start a download that reuses cached weights and blocks on a new file; return its digest."""
     node.hub.gate.clear()
     digest = node.add_artifact("next", "team-b", repository="org/next", files=SECOND)
     node.publish(digest, "u2", namespace="team-b", name="next")
@@ -168,7 +168,7 @@ def test_an_idle_download_keeps_no_links_to_another_tree(
     node.stop()
     assert weights.stat().st_nlink == 1 + killed
     node.hub.sample_fault = AttemptFault(FailureReason.ACCESS_DENIED, "HTTP 403")
-    partials.discard_orphans({digest})  # as a start does
+    partials.discard_orphans({digest})  # as the plugin does when it starts
     assert weights.stat().st_nlink == 1
     node.hub.gate.set()
     node.start()
@@ -254,7 +254,10 @@ def test_a_damaged_file_invalidates_every_tree_that_links_it(node: NodeHarness, 
 def test_other_trees_are_checked_once_for_all_reused_files(
     node: NodeHarness, first: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Otherwise sealing would read every tree of the node once per file."""
+    """Before a tree is published, one check for damage covers all the files that it reuses.
+
+    Otherwise every tree of the node would be read once per file.
+    """
     doubted = Mock(return_value=False)
     monkeypatch.setattr(Trees, "watch_damage", lambda _: doubted)
     second_revision(node)

@@ -26,7 +26,7 @@ ENTRY = ManifestEntry("a b", len(CONTENT), "sha256:" + hashlib.sha256(CONTENT).h
 
 
 class SkippedPauses(Cancellation):
-    """A clock on which every wait ends at once."""
+    """A `Cancellation` whose pauses advance the manual clock instead of waiting."""
 
     def pause(self, clock, seconds):
         clock.advance(seconds)
@@ -39,7 +39,7 @@ def sample(
     patient: bool = True,
     entry: ManifestEntry = ENTRY,
 ) -> bytes:
-    """Request 100 bytes in the middle, with a token."""
+    """Return bytes 1000 to 1099 of a file, sampled with a token; retry only if `patient`."""
     clock = ManualClock()
     http = Http(environment={}, rate_limits=RateLimits(clock))
     hub = origin.Origin(http, clock, lambda _: f"{url}/file", lambda: Token("hf_secret"))
@@ -86,7 +86,10 @@ def test_other_responses_fail_with_their_reason(
     ("status", "headers", "times"), [(429, {"Retry-After": "30"}, 1), (503, {}, RETRIES)]
 )
 def test_a_sample_is_retried_after_a_temporary_failure(status, headers, times, patient):
-    """Giving up means downloading the whole file again, unless a peer can send it."""
+    """A 429 or 503 is retried, unless the caller can get the file from a peer instead.
+
+    Without the sample, a file that the node already has must be downloaded again.
+    """
 
     def handler(seen: ReceivedRequest, wire: ResponseWriter) -> None:
         if len(hub.seen) <= times:

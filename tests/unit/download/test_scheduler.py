@@ -47,7 +47,7 @@ def hub_of(engine: EngineHarness, files: dict[str, bytes], speed: float = 0) -> 
 
 
 def from_peers(*peers: Source) -> Callable[[Transfer], None]:
-    """Return a `steer` function that uses some peers until all have failed."""
+    """Return a function that makes a download use only these peers, until it ends or all fail."""
 
     def steer(transfer: Transfer) -> None:
         left = list(peers)
@@ -60,7 +60,7 @@ def from_peers(*peers: Source) -> Callable[[Transfer], None]:
 
 
 def with_origin(*peers: Source) -> Callable[[Transfer], None]:
-    """Return a `steer` function that uses the origin and some peers at once."""
+    """Return a function that makes a download use the hub and these peers at once."""
 
     def steer(transfer: Transfer) -> None:
         transfer.use(peers, origin=True)
@@ -159,7 +159,7 @@ def test_one_file_keeps_every_stream_busy(engine: EngineHarness) -> None:
     [(0.25, 8, [*range(1, 9)]), (0.01, 8, [1] * 8), (0.25, 4, [1] * 8), (0.25, 30, [1] * 8)],
 )
 def test_first_requests_to_a_distant_source_differ_in_length(engine, latency, memory, pieces):
-    """They do not at a near source, if memory is scarce, or if the whole file fits in memory."""
+    """They are equal only if latency is low, memory is scarce, or the whole file fits in memory."""
     engine.scheduler.budget = Budget(8, memory * SEGMENT)
     hub = hub_of(engine, ONE, speed=PIECE)
     hub.answer_seconds = latency
@@ -179,7 +179,7 @@ def test_the_streams_share_the_end_of_a_file(engine, size):
 
 
 def test_tiny_read_ahead_ranges_count_as_whole_buffers(engine):
-    """The source delays the first range, and ends every other one after one byte."""
+    """One-byte responses that queue behind a stuck first range cannot exceed the memory budget."""
     hub = hub_of(engine, ONE)
     first = threading.Event()
     opened = hub.open
@@ -459,7 +459,7 @@ def test_cancellation_keeps_what_has_arrived_in_order(engine: EngineHarness) -> 
 
 
 def test_a_source_that_is_down_is_not_asked_for_every_file(engine: EngineHarness) -> None:
-    """A range that waits for its retry keeps its stream."""
+    """A range that waits for its retry keeps its stream, so eight streams try only eight files."""
     files = dict.fromkeys(map(str, range(100)), b"x")
     hub = hub_of(engine, files)
     hub.silent_from = 0

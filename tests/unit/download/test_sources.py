@@ -1,4 +1,4 @@
-"""Redirects to signed URLs, credentials, and whom a failure names."""
+"""Redirects to signed URLs, where credentials are sent, and which host an error message blames."""
 
 from __future__ import annotations
 

@@ -26,12 +26,12 @@ from tests.unit.download.harness import (
 
 LARGE = pattern(SEGMENT * 20)
 TRICKLE = PIECE / 25
-"""A speed that is no stall."""
+"""Bytes per second that are very slow, but just enough not to time out."""
 SOON = TURN_SECONDS + 1.5
 
 
 class Node:
-    """Downloads that each have their own source, and are cancelled when the test ends."""
+    """Runs competing downloads on one scheduler, and cancels them when the test ends."""
 
     def __init__(self, root: Path, stack: ExitStack) -> None:
         self.engine = EngineHarness(root, concurrency=8)
@@ -58,14 +58,14 @@ class Node:
             self.start(self.source({f"other-{number}": LARGE * 10}, PIECE / 2), tenant)
 
     def ends_within(self, running: RunningFetch, seconds: float) -> bool:
-        """Advance the clock until a download has succeeded, or the time is over."""
+        """Advance the clock by up to `seconds`, and return whether the download has succeeded."""
         deadline = self.clock.monotonic() + seconds
         while not running.done and self.clock.monotonic() < deadline:
             self.clock.advance(0.5)
         return running.done and running.fault is None
 
     def serves_a_newcomer(self) -> bool:
-        """Say whether a new tenant's tiny model arrives soon."""
+        """Start a new tenant's tiny download; return whether it succeeds in `SOON` seconds."""
         return self.ends_within(self.start(self.source({str(self.clock.monotonic()): b"{}"})), SOON)
 
     def sample(self, source: MemorySource, tenant: str) -> list[bytes]:
@@ -179,7 +179,10 @@ def test_more_sources_without_ranges_than_streams_all_finish(
 
 
 def test_unread_bytes_in_socket_buffers_count_as_wasted_by_an_abort(node: Node) -> None:
-    """The socket's buffers may hold a whole file of this size, so it is requested only once."""
+    """A throttled request to a source without ranges is not aborted for a competing download.
+
+    The socket's buffers may already hold the whole file, which would have to be sent again.
+    """
     node.engine.scheduler.change(concurrency=1, bytes_per_second=4 * PIECE)
     plain = node.source({"f": LARGE})
     plain.ranges = False
@@ -209,7 +212,7 @@ def test_constant_new_downloads_neither_wait_nor_starve_a_slow_source(
 
 
 def test_requests_too_costly_to_abort_use_at_most_half_of_the_streams(node: Node) -> None:
-    """A source without ranges sends most of each file, and then slows to a trickle."""
+    """A tenant whose source lacks ranges and stalls near each file's end leaves others half."""
     plain = node.source({str(n): LARGE for n in range(8)})
     plain.ranges = False
     plain.silent_from = len(LARGE) - PIECE
@@ -235,7 +238,7 @@ def test_sources_that_never_answer_leave_a_stream_for_short_turns(node: Node) ->
 
 
 def test_a_download_with_one_stream_does_not_split_its_end(node: Node) -> None:
-    """Each further request to a source that is slow to answer would cost its whole latency."""
+    """The last bytes are not split into small requests, each of which would add latency."""
     node.crowd(8, 7, None)
     slow = node.source({"f": pattern(PIECE * 32)}, 15 * PIECE)
     slow.answer_seconds = 20

@@ -18,7 +18,7 @@ from spec_tests.waiting import eventually
 
 
 def test_usage_counts_roots_reserve_as_used(tmp_path: Path) -> None:
-    """Of 100 blocks, 30 are free and 25 of those are available to ordinary users."""
+    """The blocks that the filesystem reserves for root count as used, although they are free."""
     blocks = Mock(f_frsize=512, f_blocks=100, f_bfree=30, f_bavail=25)
     with patch("os.statvfs", return_value=blocks):
         usage = KernelDisk().usage(tmp_path)
@@ -53,7 +53,7 @@ def test_sync_takes_files_and_folders(tmp_path: Path) -> None:
 
 
 def test_table_undoes_octal_escapes(tmp_path: Path) -> None:
-    """Spaces, tabs, newlines and backslashes in paths come back, and options tell read-only."""
+    """Escaped characters in mountinfo paths are decoded. Only the option `ro` means read-only."""
     table = tmp_path / "mountinfo"
     table.write_bytes(
         b"1 0 8:1 / / rw,relatime shared:1 - ext4 /dev/root rw\n"

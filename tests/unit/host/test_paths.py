@@ -82,7 +82,7 @@ def test_glob_does_not_take_an_unreadable_folder_for_an_empty_one(folder, monkey
 
 
 def test_a_parent_that_cannot_be_examined_is_left_alone(tmp_path, monkeypatch):
-    """A parent folder that counted as missing would get the mode of a new folder."""
+    """`make_folders` raises the I/O error, and does not give the parent a new folder's mode."""
     private = tmp_path / "private"
     private.mkdir(0o700)
     with monkeypatch.context() as patch:

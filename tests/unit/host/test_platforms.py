@@ -1,4 +1,4 @@
-"""The sync of macOS; `tests/unit/cli/test_without_linux.py` runs whole commands."""
+"""Syncing with macOS's F_FULLFSYNC; `tests/unit/cli/test_without_linux.py` runs whole commands."""
 
 from __future__ import annotations
 

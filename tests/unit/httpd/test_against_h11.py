@@ -64,7 +64,7 @@ class Parsed:
 
 
 class FakeSocket(io.BytesIO):
-    """Delivers its data in packets of one size."""
+    """A fake socket whose `recv` returns `data` in packets of at most `packet_bytes`."""
 
     def __init__(self, data: bytes, packet_bytes: int) -> None:
         super().__init__(data)

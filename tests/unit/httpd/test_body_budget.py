@@ -33,7 +33,7 @@ EXPECT_CONTINUE = (ANNOUNCED % BODY).replace(b"Host", b"Expect: 100-continue\r\n
 
 
 class BlockingHandler:
-    """A handler that blocks on large bodies until it is released."""
+    """A handler that blocks on every request that has a body, until `go` is set."""
 
     def __init__(self) -> None:
         self.entered = threading.Semaphore(0)

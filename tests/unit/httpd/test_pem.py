@@ -136,14 +136,14 @@ def test_binary_keys_and_containers_are_read() -> None:
 
 
 def pkcs12(encryption: KeySerializationEncryption) -> bytes:
-    """Return a container with the key and a CA."""
+    """Return a PKCS#12 file with the test's private key and one CA certificate."""
     key = cast("EllipticCurvePrivateKey", read_key(KEY))
     authorities = [load_pem_x509_certificate(ONE.encode())]
     return serialize_key_and_certificates(b"", key, None, authorities, encryption)
 
 
 def encrypted(encoding: Encoding, form: PrivateFormat) -> bytes:
-    """Return the key under a passphrase."""
+    """Return the test's private key, encrypted with a passphrase."""
     return read_key(KEY).private_bytes(encoding, form, BestAvailableEncryption(b"word"))
 
 

@@ -21,7 +21,7 @@ from tests.unit.httpd.conftest import (
 
 
 def http_client(server: Server) -> http.client.HTTPConnection:
-    """Return a client of the standard library."""
+    """Return an `http.client` connection to the server."""
     return http.client.HTTPConnection("127.0.0.1", server.port, timeout=TIMEOUT_SECONDS)
 
 
@@ -208,7 +208,7 @@ def test_client_or_handler_may_ask_to_close_the_connection(serve: Serve) -> None
     assert exchange(serve(), raw_request + GET).count(b"HTTP/1.1 200") == 1
 
 
-def test_done_is_called_once(serve: Serve, tmp_path: Path) -> None:
+def test_the_done_callback_runs_once_for_each_response(serve: Serve, tmp_path: Path) -> None:
     path = tmp_path / "file"
     path.write_bytes(b"x" * 1000)
     over: list[str] = []

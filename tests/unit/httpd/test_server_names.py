@@ -1,4 +1,4 @@
-"""The server name is found before the handshake, which then proceeds as usual."""
+"""`peek_server_name` reads the TLS server name (SNI) without consuming the ClientHello."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from gpustack_delivery.httpd.server_names import peek_server_name
 
 
 def client_hello(name: str | None) -> bytes:
-    """Return the first bytes of a client that asks for a name."""
+    """Return a TLS ClientHello with this server name, or without one."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     sent = ssl.MemoryBIO()

@@ -24,7 +24,7 @@ from tests.unit.httpd.conftest import GET, TIMEOUT_SECONDS, open_socket, read_al
 
 @pytest.fixture(scope="module")
 def authority() -> Authority:
-    """Return one authority for the module."""
+    """Return the CA that issues server certificates."""
     return Authority("test-ca")
 
 

@@ -1,4 +1,4 @@
-"""`doctor` reads the dates of the certificate in `worker.certificateSecret`."""
+"""`doctor` warns before the certificate in the chart value `worker.certificateSecret` expires."""
 
 from __future__ import annotations
 

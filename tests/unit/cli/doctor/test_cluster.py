@@ -28,14 +28,14 @@ LABELS = {f"app.kubernetes.io/{key}": "gpustack-delivery" for key in ("name", "i
 
 
 def arguments(*given: str) -> argparse.Namespace:
-    """Return doctor's arguments."""
+    """Parse these words as the command line of `doctor`."""
     parser = Parser(prog="doctor")
     doctor.add_arguments(parser)
     return parser.parse_args(given)
 
 
 def run_doctor(cluster: Cluster, capsys: pytest.CaptureFixture[str], *flags: str) -> dict[str, str]:
-    """Return each check's message and remedy, "" for one that passes."""
+    """Run `doctor`, and return each check's messages and remedies by its name, "" if it passes."""
     kubeconfig = flags or (f"--kubeconfig={cluster.kubeconfig()}",)
     status = doctor.run(arguments(*kubeconfig, "--output=json"), cluster.clock)
     found = json.loads(capsys.readouterr().out)
@@ -62,7 +62,7 @@ def pod(name: str, component: str, node: str = "n") -> dict[str, Any]:
 
 
 def set_daemon_set_status(cluster: Cluster, pods: int) -> None:
-    """Write the model-manager's status as the DaemonSet controller would."""
+    """Write a status for the plugin's DaemonSet in which `pods` Pods are wanted and ready."""
     name = "gpustack-delivery-model-manager"
     found = cluster.client.get("apps/v1", "DaemonSet", name, namespace=NAMESPACE)
     counts = ("desiredNumberScheduled", "currentNumberScheduled", "numberReady")
@@ -172,7 +172,7 @@ def test_a_missing_chart_and_missing_crds_are_each_reported_once(
 
 
 def test_a_crd_that_lacks_a_field_is_reported(capsys: pytest.CaptureFixture[str]) -> None:
-    """Helm does not upgrade CRDs."""
+    """That happens after an upgrade, because Helm does not upgrade CRDs."""
     with Cluster() as cluster:
         cluster.apply(CHART / "crds")
         old = yaml.safe_load((CHART / "crds" / "modelstores.yaml").read_text(encoding="utf-8"))
@@ -212,7 +212,7 @@ def test_the_remedy_for_an_unreachable_worker_depends_on_the_cause(
         assert "renew that Secret" in output["webhooks"]
 
 
-def test_advice_for_a_closed_port_follows_the_values(capsys: pytest.CaptureFixture[str]) -> None:
+def test_advice_for_a_closed_port_fits_the_chart_values(capsys: pytest.CaptureFixture[str]) -> None:
     """It names the ports in use, and no value that is already set or would not help."""
     values = {"worker": {"hostNetwork": True, "webhookPort": 8443}, "publicApi": {"port": 8444}}
     with Cluster() as cluster:

@@ -33,7 +33,7 @@ SETTINGS = (
 
 
 class DoctorOnNode:
-    """A node with a running plugin, and doctor in the plugin's Pod."""
+    """Runs `doctor` for an emulated node, with the flags and account of that node's plugin."""
 
     def __init__(self, installation: Installation, node: Node, plugin: EmbeddedPlugin) -> None:
         self.installation = installation
@@ -42,7 +42,7 @@ class DoctorOnNode:
         self.account = f"system:serviceaccount:{NAMESPACE}:{PLUGIN_ACCOUNT}"
 
     def flags(self, **changed: object) -> list[str]:
-        """Return doctor's flags, some of them changed."""
+        """Return doctor's flags for this node; the keyword arguments override them."""
         given = {
             "kubeconfig": self.installation.cluster.kubeconfig(self.account),
             "node-name": self.node.name,
@@ -56,7 +56,7 @@ class DoctorOnNode:
         return run_doctor(self.installation.cluster, capsys, *self.flags(**changed))
 
     def set_hub_settings(self, endpoint: str, ca_bundle: str = "") -> None:
-        """Change the hub Settings, and wait until the node has applied them."""
+        """Set the endpoint and CA bundle Settings, and wait until the NodeModelStore has them."""
         client = self.installation.cluster.client
         settings = {
             "model-artifact-huggingface-endpoint": endpoint,
@@ -85,7 +85,7 @@ def running() -> Iterator[DoctorOnNode]:
 
 @pytest.fixture
 def doctor_on_node(running: DoctorOnNode, monkeypatch: pytest.MonkeyPatch) -> DoctorOnNode:
-    """The node, with a shared mount and a half-full disk."""
+    """The module's node, patched to have a shared kubelet mount and a fast, half-full disk."""
     monkeypatch.setattr(KernelMounts, "is_shared", lambda _self, _path: True)
     monkeypatch.setattr(KernelDisk, "usage", lambda _self, _path: FilesystemUsage(2**40, 2**39))
     monkeypatch.setattr("gpustack_delivery.cli.doctor.node.check_speed", lambda _cache: "fast")
@@ -154,7 +154,7 @@ def test_a_missing_read_only_or_full_cache_disk_is_reported(
 def test_models_are_not_other_data_before_the_first_report(
     doctor_on_node: DoctorOnNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Without a status, the size of the cache is unknown, not zero."""
+    """Until the plugin reports its cache's size, a full disk is not blamed on other data."""
     node = doctor_on_node.node
     body = doctor_on_node.installation.cluster.client.get(API, "NodeModelStore", node.name)
     store = NodeModelStore.from_wire(body | {"status": {}})
@@ -240,7 +240,7 @@ def test_an_unreachable_download_host_is_reported(
     assert "a connection that was refused; let firewall and proxy allow 127.0.0.2:" in findings
 
 
-def test_hub_connectivity_through_a_proxy(
+def test_the_hub_is_checked_through_a_proxy(
     doctor_on_node: DoctorOnNode,
     capsys: pytest.CaptureFixture[str],
     monkeypatch: pytest.MonkeyPatch,

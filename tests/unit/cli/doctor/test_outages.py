@@ -45,7 +45,10 @@ def until_counted(env: Installation, series: str) -> None:
 
 
 def test_refused_pods_are_warnings(env: Installation, capsys: Capture) -> None:
-    """A running Pod whose artifact was recreated is a warning too. Only --strict fails on them."""
+    """Pods whose mounts are refused are warnings, so only `doctor --strict` fails.
+
+    So is a running Pod whose artifact was recreated, because it cannot mount again after a reboot.
+    """
     env.mounted("running", "tiny", "team-a")
     env.cluster.client.delete(API, "ModelArtifact", "tiny", namespace="team-a")
     env.until(lambda: not env.cluster.client.list(API, "ModelArtifact"), "it is gone")
@@ -93,7 +96,7 @@ def test_a_terminating_pod_is_not_diagnosed_by_its_old_mount_error(
 ) -> None:
     add_pod(env, "stuck", {"artifactName": "deleted"})
     env.cluster.settle()
-    # The emulated kubelet lacks the bug, and would remove a deleted Pod.
+    # The emulated kubelet would remove a deleted Pod, so one that is stuck must be faked.
     pod = env.cluster.client.get("v1", "Pod", "stuck", namespace="team-a")
     pod["metadata"]["deletionTimestamp"] = "2000-01-01T00:00:00Z"
     monkeypatch.setattr("gpustack_delivery.cli.doctor.pods.list_all", lambda *_: [pod])
@@ -181,7 +184,7 @@ def test_a_vanished_setting_comes_with_the_command_to_store_it_again(
 
 
 def test_a_hub_that_gives_no_response_is_named(env: Installation, capsys: Capture) -> None:
-    """The artifact's condition has its address, and doctor repeats that."""
+    """The artifact's condition has the hub's address, and doctor repeats it."""
     with refusing_address() as address:
         env.set_settings({"model-artifact-huggingface-endpoint": f"http://{address}"})
         env.cluster.settle()
@@ -214,7 +217,10 @@ def test_an_expected_digest_that_no_node_has_is_reported(
 def test_lost_chart_objects_and_a_prefetch_without_nodes_are_reported(
     env: Installation, capsys: Capture
 ) -> None:
-    """The plugin stays ready without its role, as long as its watches last."""
+    """Doctor reports a deleted role binding, Service, webhook and ServiceAccount of the chart.
+
+    Such a loss is easy to miss: the plugin stays ready without its role while its watches last.
+    """
     add_prefetch(env, "warm", "tiny", "no-such-node")
     env.cluster.settle()
     name = "gpustack-delivery-model-manager"

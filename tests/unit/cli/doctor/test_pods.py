@@ -29,7 +29,11 @@ NO_MOUNT_POINT = (
 
 
 class Scene:
-    """A node without a kubelet, which has the model `m`, and one Pod there."""
+    """A cluster for `doctor` to inspect, in which the test writes the statuses and events.
+
+    It has the resolved artifact `m`, and the node `a`, which reports that model and runs no
+    kubelet. A test adds the Pod `p`.
+    """
 
     def __init__(self, cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
         self.cluster = cluster
@@ -139,7 +143,7 @@ def test_a_sub_path_that_the_model_lacks_is_reported(
 
 @pytest.mark.parametrize("moment", ["creating", "failed", "backing off", "never restarted"])
 def test_a_mount_point_that_the_model_lacks_is_reported(scene: Scene, moment: str) -> None:
-    """The runtime's error moves between the fields of the container's status."""
+    """Doctor finds the runtime's error in whichever field of the container's status it is."""
     failed = scene.exited("StartError", 128, message=NO_MOUNT_POINT)
     phase, status = {
         "creating": ("Pending", waiting("CreateContainerError", NO_MOUNT_POINT)),
@@ -160,7 +164,9 @@ def test_a_mount_point_that_the_model_lacks_is_reported(scene: Scene, moment: st
         ("RunContainerError", "exec: no such file", True),
     ],
 )
-def test_other_errors_are_quoted(scene: Scene, reason: str, message: str, *, mounted: bool) -> None:
+def test_other_container_errors_are_quoted(
+    scene: Scene, reason: str, message: str, *, mounted: bool
+) -> None:
     """A subPath and a nested mount are not blamed just for being there."""
     mounts = (MODEL | {"subPath": "onnx"}, INSIDE | {"subPath": "x"})
     scene.add_pod(waiting(reason, message), mounts, mounted=mounted)
@@ -300,7 +306,7 @@ def test_a_node_condition_is_reported_before_its_symptoms(
 
 
 def test_a_plugin_that_is_ahead_of_the_api_server_is_reported(scene: Scene) -> None:
-    """A restore of etcd has taken back a change that the plugin had applied."""
+    """After a restore of etcd, observedGeneration can exceed generation; a restart is advised."""
     store = scene.cluster.client.get(API, "NodeModelStore", "a")
     store["status"]["observedGeneration"] = store["metadata"]["generation"] + 1
     scene.cluster.client.update_status(store)

@@ -1,6 +1,7 @@
-"""Follows the advice that deletes, restarts or changes a selection, and checks what it promises.
+"""Tests that the disruptive remedies of `doctor` and of events work when they are followed.
 
-Unless a test says otherwise, the hub is down by then, so the node's copy is the only one.
+These remedies delete or restart something, or select other files. Most tests take the hub down
+first, so a remedy that lost the node's copy of the model would fail.
 """
 
 from __future__ import annotations
@@ -36,7 +37,10 @@ TINY = {"artifactName": "tiny"}
 
 
 class Operator:
-    """An administrator whose Pod `serving` has the model `tiny` on node-a."""
+    """Plays an administrator who reads doctor's advice and follows it.
+
+    At the start, the Pod `serving` has mounted the model `tiny` on node-a.
+    """
 
     def __init__(self, env: Installation, capsys: pytest.CaptureFixture[str]) -> None:
         self.env = env
@@ -61,7 +65,7 @@ class Operator:
         return lines()[0]
 
     def follow(self, advice: str) -> None:
-        """Run the commands in a finding. None may wait, because the clock stands still."""
+        """Run the kubectl commands in a finding. Deletions do not wait, as the clock is frozen."""
         commands = re.findall(r"kubectl [^;]+", advice)
         assert commands
         cluster = self.env.cluster
@@ -111,7 +115,11 @@ def operator(capsys: pytest.CaptureFixture[str]) -> Iterator[Operator]:
 def test_a_damaged_pod_is_deleted_only_after_the_repair(
     operator: Operator, repair: str, tmp_path: Path
 ) -> None:
-    """The artifact looks healthy all along, whether or not the hub would answer."""
+    """Doctor advises deleting a Pod with a damaged model only once its node has an intact copy.
+
+    The artifact's status cannot tell whether a new download would work: it looks healthy either
+    way.
+    """
     env = operator.env
     cache = f"--cache-root={operator.node.cache_root}"
     assert main(["export", cache, str(tmp_path / "export")]) == 0
@@ -178,7 +186,10 @@ def test_a_volume_with_a_stale_uid_is_replaced_without_downtime(operator: Operat
 
 
 def test_restarting_repairs_a_plugin_that_missed_an_etcd_restore(operator: Operator) -> None:
-    """The artifact comes back without a watch event, as it does if the revision is not raised."""
+    """An artifact that a restore of etcd brings back is mountable after the advised restart.
+
+    Watchers get no event for it unless the restore raises etcd's revision.
+    """
     env = operator.env
     store = operator.env.cluster.api.store
     stored = next(one for key, one in store._collections.items() if "modelartifacts" in str(key))
@@ -194,7 +205,7 @@ def test_restarting_repairs_a_plugin_that_missed_an_etcd_restore(operator: Opera
     for kind in ("DaemonSet", "Deployment"):
         (workload,) = operator.client.list("apps/v1", kind, namespace=NAMESPACE)
         assert "restartedAt" in str(workload["spec"]["template"]["metadata"])
-    operator.restart_the_plugin()  # the emulator has no controllers for those
+    operator.restart_the_plugin()  # the emulator does not act on a rollout restart
     env.embedded.stop_worker()
     env.embedded.start_worker()
     assert env.files(waiting) == env.files(operator.serving) == FILES
@@ -308,7 +319,7 @@ def test_a_pod_without_a_plugin_ends_when_it_returns_or_by_force(
 
 
 @pytest.mark.needs("kernel-mounts")
-def test_making_kubelets_directory_a_shared_mount(tmp_path: Path) -> None:
+def test_the_advised_command_makes_kubelets_folder_a_shared_mount(tmp_path: Path) -> None:
     """The command runs in a mount namespace of its own, in which nothing is shared before."""
     program = (
         "from pathlib import Path; from gpustack_delivery.host.linux import KernelMounts; "
@@ -342,7 +353,7 @@ def test_uninstalling_a_second_release_leaves_the_first_working(operator: Operat
 
 
 def test_a_model_survives_an_export_to_a_new_filesystem(operator: Operator, tmp_path: Path) -> None:
-    """That is the advice when inodes run out. An empty folder stands for the new filesystem."""
+    """Doctor advises export and import when inodes run out. An empty folder plays the new disk."""
     cache = operator.node.cache_root
     export = str(tmp_path / "export")
     operator.lose_the_hub()

@@ -20,7 +20,7 @@ STORE_SPEC = {
 
 
 def install_without_webhooks(cluster: Cluster) -> None:
-    """Install the chart, and let anyone write a status."""
+    """Install the chart without the worker, whose webhooks would refuse a test's status writes."""
     Embedded(cluster, values={"worker": {"enabled": False}}).install()
 
 
@@ -77,7 +77,7 @@ def test_failures_of_single_models_are_only_warnings(capsys: pytest.CaptureFixtu
 
 
 def test_trees_of_an_unknown_kind_are_named(capsys: pytest.CaptureFixture[str]) -> None:
-    """The node reports them, so an administrator need not ask each node."""
+    """Doctor warns of cached trees that a plugin cannot use, as listed in the node's status."""
     facts = ReportFacts(1, Capacity(), (), foreign=(f"sha256:{'0' * 64}",))
     store = {"kind": "NodeModelStore", "metadata": {"name": "a"}, "spec": STORE_SPEC}
     with Cluster() as cluster:
@@ -89,7 +89,10 @@ def test_trees_of_an_unknown_kind_are_named(capsys: pytest.CaptureFixture[str]) 
 
 
 def test_a_volume_that_no_container_mounts_is_not_lost(capsys: pytest.CaptureFixture[str]) -> None:
-    """KServe's scheduler has one, and its node never gets that model."""
+    """A model that is missing from a node is reported only for the Pods that mount its volume.
+
+    KServe's scheduler declares such a volume without mounting it, so its node never gets the model.
+    """
     since = {"lastTransitionTime": "2026-01-01T00:00:00Z", "status": "True", "message": ""}
     capacity = {"totalBytes": 1, "storedBytes": 0, "usedPercent": 0}
     status = {"conditions": [since | {"type": "Ready", "reason": "Serving"}], "capacity": capacity}

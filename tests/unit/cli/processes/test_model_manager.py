@@ -23,7 +23,7 @@ from tests.unit.node.harness import NodeHarness
 
 
 def parsed(*flags: str) -> argparse.Namespace:
-    """Return the plugin's arguments."""
+    """Parse these flags as the command line of `model-manager`."""
     parser = argparse.ArgumentParser()
     command.add_arguments(parser)
     return parser.parse_args(flags)
@@ -57,7 +57,7 @@ def test_direct_writes_are_opt_in(flags: tuple[str, ...], *, direct: bool) -> No
 
 @pytest.fixture
 def registry(node: NodeHarness) -> Path:
-    """Return kubelet's plugins_registry beside a running plugin."""
+    """Start the plugin, and create and return kubelet's `plugins_registry` folder."""
     node.start()
     directory = node.kubelet / "plugins_registry"
     directory.mkdir()
@@ -67,7 +67,7 @@ def registry(node: NodeHarness) -> Path:
 def test_the_registrar_recreates_its_socket_after_a_refusal(
     node: NodeHarness, registry: Path
 ) -> None:
-    """A kubelet that started before the plugin finds a socket that it has not tried yet."""
+    """After a failed registration, a new socket makes kubelet try again."""
     registrar = Registrar(node.socket, registry)
     stopping = threading.Event()
     thread = threading.Thread(target=registrar.run, args=(stopping,))

@@ -1,4 +1,4 @@
-"""`gpustack-delivery worker`: where its own token comes from."""
+"""How `gpustack-delivery worker` reads its own token from `--token-file`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which weights count as copies, and whether the suggested patterns leave out just those."""
+"""Warnings about weights that a repository has in several formats, and the suggested patterns."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ SHARDS = f"model-00001-of-00002.safetensors:50 model-00002-of-00002.safetensors:
 
 
 def listing(text):
-    """Read words of the form PATH or PATH:MIB; the default size is 100 MiB."""
+    """Return manifest entries for words of the form PATH or PATH:MIB; the default is 100 MiB."""
     words = (word.partition(":") for word in text.split())
     return tuple(
         ManifestEntry(path, int(size or 100) << 20, f"sha256:{0:064}") for path, _, size in words
@@ -32,13 +32,16 @@ def describe(files, written=EVERYTHING, **options):
 
 
 def follow_in_artifact(said, written):
-    """Replace the list that the advice names."""
+    """Return the patterns `written`, with the allow or ignore list that the warning suggests."""
     kind, patterns = re.search(r"(allow|ignore)Patterns: (.*)", said).groups()
     return replace(written, **{kind: tuple(yaml.safe_load(patterns))})
 
 
 def follow_in_command(said, written):
-    """Add the flags as a shell reads them, or use them in place of the earlier --allow."""
+    """Return the patterns `written`, changed by the flags that the warning `said` suggests.
+
+    Suggested --ignore flags are added, and suggested --allow flags replace the earlier ones.
+    """
     verb, flags = re.search(r": (add|use only) (--.*)", one_line(said)).groups()
     patterns = tuple(flag.partition("=")[2] for flag in shlex.split(flags))
     if verb == "add":
@@ -73,7 +76,7 @@ def follow_in_command(said, written):
     ],
 )
 def test_following_the_advice_leaves_out_the_copies_and_nothing_else(needed, copies, as_flags):
-    """That saves what the warning says, keeps the user's own choice, and ends the warnings."""
+    """The new patterns save the stated size, keep the user's exclusions, and end the warnings."""
     kept = listing(f"config.json:0 {needed}")
     dropped = listing(copies)
     files = kept + dropped + listing("notes.md ignored.json not-allowed.json")
@@ -89,7 +92,7 @@ def test_following_the_advice_leaves_out_the_copies_and_nothing_else(needed, cop
 
 
 def test_the_advice_names_the_loaders_that_need_the_omitted_format():
-    """Mistral's model cards ask for the flag that needs the other format."""
+    """Mistral's model cards recommend `--load-format mistral`, which needs the omitted files."""
     said = describe(listing(f"config.json:0 {SHARDS} consolidated.safetensors tf_model.h5"))
     assert "--load-format mistral), TensorFlow, you can keep" in said
 
@@ -129,7 +132,7 @@ def test_uncertain_duplicates_cause_no_warning(files):
     "incomplete", [f"model-00001-of-00002.safetensors {INDEX}", SHARDS.removesuffix(INDEX)]
 )
 def test_the_only_complete_weights_are_not_left_out(incomplete):
-    """The preferred format lacks a shard or its index."""
+    """The PyTorch weights are not called a duplicate if the safetensors lack a shard or index."""
     assert not describe(listing(f"config.json:0 pytorch_model.bin {incomplete}"))
 
 

@@ -37,7 +37,7 @@ def test_an_expected_digest_still_needs_its_secret() -> None:
 
 
 def test_a_rate_limit_is_not_an_outage() -> None:
-    """A 429 is waited out and restarts the minute of unreachability."""
+    """The fallback to the expected digest needs a minute of outage, which a 429 restarts."""
     lifecycle = ArtifactLifecycle(expected=DIGEST).mark_resolving()
     limited = StepFailure(
         ResolutionReason.SOURCE_UNAVAILABLE, "HTTP 429", answered=True, pause_seconds=301

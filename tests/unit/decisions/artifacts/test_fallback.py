@@ -37,14 +37,14 @@ def fallen_back(**counts: int) -> ArtifactLifecycle:
 
 
 def count(lifecycle: ArtifactLifecycle, **counts: int) -> None:
-    """Store node counts as the controller does."""
+    """Set the artifact's `status.nodes`, and update its conditions as the controller does."""
     status = replace(lifecycle.artifact.status, nodes=NodeCounts(**counts))
     status = with_availability(status, lifecycle.now)
     lifecycle.artifact = replace(lifecycle.artifact, status=status)
 
 
 def ask(lifecycle: ArtifactLifecycle, outcome: Outcome) -> float:
-    """Wait until the hub is asked, and conclude; return the wait."""
+    """Skip to the next hub request, apply `outcome` as its result; return the seconds skipped."""
     wait = lifecycle.plan().wait_seconds or 0.0
     lifecycle.now += wait
     assert lifecycle.plan() == Step(ResolutionAction.RESOLVE)
@@ -100,7 +100,10 @@ def test_a_fallback_is_degraded_while_no_node_has_a_copy() -> None:
 def test_no_response_of_the_hub_revokes_a_fallback(
     answer: Outcome, reason: str, *, keeps: bool
 ) -> None:
-    """An air-gapped cluster that gets a mirror keeps running."""
+    """A denial or a different digest makes an artifact on its expected digest only Degraded.
+
+    An air-gapped cluster that gets a mirror therefore keeps running.
+    """
     lifecycle = fallen_back(ready=1)
     lifecycle.keeps_refused = keeps
     before = lifecycle.resolved

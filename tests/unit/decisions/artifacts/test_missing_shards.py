@@ -53,7 +53,10 @@ def test_the_index_and_not_the_numbering_says_which_shards_are_missing(
 
 
 def test_a_leftover_index_does_not_hide_a_gap():
-    """ExLlamaV2 copies the original's index beside shards of its own."""
+    """If the index names none of the present shards, a gap in their numbers is still reported.
+
+    ExLlamaV2 copies the original model's index beside shards of its own.
+    """
     shards = ["output-1-of-3.safetensors", "output-2-of-3.safetensors"]
     said = warnings([INDEX, *shards], lambda _: index_of([shard(1)]))
     assert 'may lack "output-3-of-3.safetensors"' in said
@@ -67,7 +70,7 @@ def test_no_duplicate_is_reported_while_shards_are_missing():
 
 
 def test_a_shard_that_the_patterns_drop_is_not_blamed_on_the_source():
-    """Another warning names it."""
+    """The warning about patterns that leave out needed files covers it instead."""
     shards = [shard(1), shard(2)]
     said = warnings([INDEX, *shards], lambda _: index_of(shards), Patterns(ignore=(shard(2),)))
     assert said.startswith("the patterns keep weights but leave out")
@@ -114,7 +117,7 @@ def test_an_index_takes_little_memory(content):
 
 @pytest.mark.parametrize("indent", [None, 2])
 def test_only_the_weight_map_names_shards(indent):
-    """TensorFlow's tensors have a colon in their names."""
+    """Other keys of the index are ignored, and tensor names may have a colon, as in TensorFlow."""
     index = {"a": "a.bin", "weight_map": {"kernel:0": shard(1)}, "metadata": {"b": "b.bin"}}
     said = warnings([INDEX], lambda _: json.dumps(index, indent=indent).encode())
     assert re.findall(r'"([^"]+)"', said) == [shard(1)]
@@ -142,7 +145,7 @@ def test_a_failed_request_is_not_repeated_for_other_indexes():
     ],
 )
 def test_without_an_index_a_gap_is_a_guess(name, numbers, missing):
-    """A series may count from 0, and does not matter unless it is selected."""
+    """A gap in the numbers of selected shards gives a "may lack" warning. They may count from 0."""
     paths = ["other.gguf", *map(name.format, numbers)]
     guessed = re.findall(r'may lack "([^"]+)"', describe_patterns(EVERYTHING, paths))
     expected = [name.format(missing)] if missing else []

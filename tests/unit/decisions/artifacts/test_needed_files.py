@@ -32,7 +32,11 @@ PATHS = [
     ],
 )
 def test_needed_files_are_named(allow, ignore, named):
-    """A second format, a slow tokenizer beside a fast one, and a GGUF file alone need nothing."""
+    """The warning names each excluded file that the selected weights need.
+
+    It names neither a second weight format nor a slow tokenizer beside a fast one. A GGUF file
+    needs no other file here.
+    """
     assert re.findall(r'"([^"]+)"', describe_patterns(Patterns(allow, ignore), PATHS)) == named
 
 
@@ -79,7 +83,7 @@ def test_the_files_that_each_engine_needs_are_named(kept, needed, spare):
     assert re.findall(r'"([^"]+)"', said) == needed.split()
 
 
-def test_ignoring_the_only_weights_is_named():
+def test_ignoring_the_only_weights_causes_a_warning():
     """That happens when a list of patterns is copied to a repository without safetensors."""
     said = describe_patterns(Patterns(ignore=("*.bin",)), ["config.json", "pytorch_model.bin"])
     assert said == 'the patterns leave out all weights: "pytorch_model.bin"'
@@ -87,14 +91,14 @@ def test_ignoring_the_only_weights_is_named():
 
 @pytest.mark.parametrize(("allow", "named"), [(("*.json", "*.bin"), True), (("*.json",), False)])
 def test_an_allow_list_that_selects_no_weights_is_reported(allow, named):
-    """Its pattern matches a trainer's state file, so it is not reported as unused."""
+    """`*.bin` asks for weights but matches only training_args.bin. `*.json` alone is fine."""
     paths = ["config.json", "training_args.bin", "model.safetensors"]
     assert ("leave out all weights" in describe_patterns(Patterns(allow), paths)) is named
 
 
 @pytest.mark.parametrize("patterns", [Patterns(ignore=("*.safetensors",)), Patterns(("*.pt*",))])
 def test_the_state_of_a_trainer_is_not_taken_for_weights(patterns):
-    """A checkpoint's folder has such files, with the endings of weights."""
+    """Files such as optimizer.pt have the extensions of weights, but do not silence the warning."""
     state = ["optimizer.pt", "scheduler.pt", "scaler.pt", "last/rng_state_0.pth"]
     said = describe_patterns(patterns, ["config.json", "model.safetensors", *state])
     assert said == 'the patterns leave out all weights: "model.safetensors"'

@@ -1,4 +1,4 @@
-"""Counting nodes: states, the mean, and its steps."""
+"""The mean download progress in an artifact's `status.nodes`."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from gpustack_delivery.vocabulary.node_store import ModelEntry, ModelState
 
 
 def downloading(downloaded: int, size: int = 100) -> ModelEntry:
-    """Return a running download."""
+    """Return a node's status entry for a running download."""
     return ModelEntry("d", ModelState.DOWNLOADING, size, downloaded)
 
 

@@ -30,7 +30,7 @@ HUB = {"huggingFace": {"repository": "a/b"}}
 
 
 def entry(state: ModelState, size: int = 0, received: int = 0, reason: str = "") -> ModelEntry:
-    """Return a node's entry."""
+    """Return an entry of a node's `status.models`."""
     return ModelEntry(DIGEST, state, size, received, reason=reason)
 
 
@@ -51,8 +51,8 @@ def test_an_artifact_without_progress_gives_the_reason(found: ModelArtifact) -> 
     assert "downloadingPercent" not in wire
 
 
-def test_counts_by_state_and_reason() -> None:
-    """Percent is rounded down, bytes beyond the size count once, reasons are sorted."""
+def test_progress_counts_nodes_by_state_and_failure_reason() -> None:
+    """The percentage is capped for each node and rounded down, and the reasons are sorted."""
     entries = {
         "a": entry(ModelState.READY),
         "b": entry(ModelState.DOWNLOADING, received=999),

@@ -73,7 +73,7 @@ def test_an_initial_denial_leaves_the_artifact_unresolved(
 
 @pytest.mark.parametrize("source", [HUB, {"oci": {"reference": "registry.example/a/b:v1"}}])
 @pytest.mark.parametrize("way", ["revoked", "kept", "never resolved", "changing reasons"])
-def test_a_refusal_is_asked_about_less_often_as_it_ages(source: dict, way: str) -> None:
+def test_a_refused_source_is_retried_less_often_over_time(source: dict, way: str) -> None:
     """The delay is one minute at first, in case of an outage, and grows to ten minutes."""
     lifecycle = ArtifactLifecycle(source, keeps_refused=way == "kept").mark_resolving()
     if way != "never resolved":
@@ -99,7 +99,10 @@ def test_a_shorter_revalidation_interval_applies_at_once() -> None:
 
 
 def test_a_refused_source_is_kept_if_the_setting_is_keep() -> None:
-    """It stays mountable and says why, until the hub has it again or the Setting is reverted."""
+    """With the refused-source Setting at Keep, an artifact that the hub denies is only Degraded.
+
+    It recovers when the hub allows it again, and is revoked if the Setting returns to Revoke.
+    """
     lifecycle = settled()
     lifecycle.keeps_refused = True
     assert lifecycle.conclude(DENIED).requeue_seconds == 60
@@ -125,7 +128,7 @@ def test_a_refused_source_is_kept_if_the_setting_is_keep() -> None:
 
 
 def test_a_refused_source_with_a_secret_is_revoked_all_the_same() -> None:
-    """Keep applies neither to artifacts with a Secret nor to a digest mismatch."""
+    """The refused-source Setting's Keep covers neither private artifacts nor a digest mismatch."""
     private = {"huggingFace": HUB["huggingFace"] | {"secretRef": {"name": "hf"}}}
     mismatch = StepFailure(ResolutionReason.DIGEST_MISMATCH, "other files")
     for source, refusal in ((private, DENIED), (HUB, mismatch)):
@@ -168,7 +171,7 @@ def test_outages_never_revoke(refusal: StepFailure) -> None:
 
 
 def test_missing_secret_revokes_at_once() -> None:
-    """A Secret that is gone needs no confirmation; its return is noticed at once."""
+    """Unlike a hub's denial, it needs no second check. The Secret's return is noticed at once."""
     lifecycle = settled(credential=SecretLookup("7"))
     lifecycle.credential = SecretLookup(refusal=NO_SECRET)
     assert lifecycle.plan() == Step(ResolutionAction.CONCLUDE, NO_SECRET)
@@ -180,8 +183,7 @@ def test_missing_secret_revokes_at_once() -> None:
     assert lifecycle.condition_summary == HEALTHY
 
 
-def test_unreadable_secret_before_the_first_resolution() -> None:
-    """A Kubernetes API failure leaves the artifact in Resolving."""
+def test_an_unreadable_secret_leaves_a_new_artifact_resolving() -> None:
     lifecycle = ArtifactLifecycle().mark_resolving()
     assert lifecycle.conclude(UNREADABLE).requeue_seconds == 60
     assert lifecycle.condition_summary == "Unknown/Resolving True/SourceUnavailable"
@@ -206,7 +208,7 @@ def test_an_artifact_without_a_due_time_waits_for_a_change() -> None:
 
 
 def test_a_refusal_slightly_in_the_future_counts_as_new() -> None:
-    """After the clock is set back, confirmation still takes one minute."""
+    """After the clock is set back a little, the check that confirms a denial is due in a minute."""
     lifecycle = settled()
     lifecycle.conclude(DENIED)
     lifecycle.now -= 500
@@ -230,7 +232,7 @@ def test_a_clock_that_was_set_back_postpones_nothing(last: Outcome) -> None:
     ids=["facts", "nothing"],
 )
 def test_a_cleared_status_is_rebuilt_at_once(action: ResolutionAction, *, left: bool) -> None:
-    """The old schedule does not apply to it."""
+    """The worker does not wait for the revalidation that it had scheduled before."""
     lifecycle = settled()
     resolved = lifecycle.resolved if left else None
     lifecycle.artifact = replace(lifecycle.artifact, status=ArtifactStatus(resolved=resolved))
@@ -240,7 +242,7 @@ def test_a_cleared_status_is_rebuilt_at_once(action: ResolutionAction, *, left: 
 
 
 def test_a_refusal_noted_ahead_of_the_clock_is_confirmed() -> None:
-    """A transition time far in the future counts as past; a small skew is waited out."""
+    """A second denial revokes if the first is dated far in the future, not just by seconds."""
     lifecycle = ArtifactLifecycle(now=400 * DAY).mark_resolving()
     lifecycle.conclude(LISTING)
     lifecycle.conclude(DENIED)

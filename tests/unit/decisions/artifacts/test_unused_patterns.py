@@ -67,7 +67,7 @@ def test_an_unmatched_pattern_is_reported_with_any_suggestion(pattern: str, cure
     ],
 )
 def test_following_a_correction_selects_the_files(pattern: str, selected: set[str]) -> None:
-    """It is worded as a guess, and causes no further warning."""
+    """The pattern suggested after "perhaps write" matches the intended files without a warning."""
     advice = describe_unused(Patterns((pattern,)), FILES).partition("perhaps write ")[2]
     corrected = Patterns(tuple(map(json.loads, advice.split(" and "))))
     assert set(filter(corrected.keeps, FILES)) == selected
@@ -75,13 +75,13 @@ def test_following_a_correction_selects_the_files(pattern: str, selected: set[st
 
 
 def test_a_file_name_cannot_control_the_terminal() -> None:
-    """The warning quotes a name that differs only in case."""
+    """Control characters are escaped in a file name that the warning quotes."""
     warning = describe_unused(Patterns(("a*",)), ["A\x9b\u202e"])
     assert warning.endswith('as in "A\\u009b\\u202e"')
 
 
 def test_double_star_misses_files_at_the_root() -> None:
-    """This is reported unless another pattern matches them."""
+    """A warning says that `**/*.json` skips top-level files, unless another pattern has them."""
     expected = describe_unused(Patterns(allow=("**/*.json",)), FILES)
     assert expected.endswith('misses "config.json", which is in no folder: add "*.json"')
     assert describe_unused(Patterns(allow=("**/*.json", "*.json")), FILES) == ""

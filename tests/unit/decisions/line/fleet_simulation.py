@@ -38,7 +38,7 @@ from tests.network.faults import Link, Way
 from tests.unit.decisions.line.simulated_network import ANSWERS, LINK, SILENT, Network, Node, beyond
 
 TICK: Final = 0.25
-"""The default, which keeps the tests quick. Between real plugins a hop takes `HOP_SECONDS`."""
+"""The default seconds per simulation step, which keeps tests quick; a real hop is shorter."""
 _PEER_TIMEOUT_SECONDS: Final = 5
 _OVERDUE_SECONDS: Final = 1
 _API_TIMEOUT_SECONDS: Final = 10
@@ -52,11 +52,13 @@ class _Blocked(Exception):
 
 
 class Fleet(Network):
-    """The simulated nodes, sorted by rank in `nodes`. Set `zones` before they start.
+    """A simulation of `count` nodes that download one tree from the hub and from each other.
+
+    `nodes` lists them in the order of their line, ignoring zones. Set `zones` before they start.
 
     Args:
         seconds: how long the tree takes through one link.
-        hub_rate: what the hub sends to all nodes together.
+        hub_rate: the bytes per second that the hub sends to all nodes together.
     """
 
     def __init__(
@@ -132,7 +134,7 @@ class Fleet(Network):
         return self.now
 
     def run_until(self, seconds: float) -> None:
-        """Let time pass."""
+        """Run the simulation, tick by tick, until its clock reaches `seconds`."""
         while self.now < seconds:
             alive = [node for node in self.nodes if self._alive(node)]
             running = [node for node in alive if not node.done]
@@ -163,7 +165,7 @@ class Fleet(Network):
             raise _Blocked
 
     def _answers(self, node: Node, other: Node) -> bool:
-        """Send a small request to a peer, and skip that peer for a while if it fails."""
+        """Return whether a peer answers a small request; one that fails gets a cooldown."""
         if node.skipped.get(other.name, 0) > self.now or self._peers_lack_api_server(node):
             return False
         since = node.silent_since.pop(other.name, self.now)
@@ -272,7 +274,10 @@ class Fleet(Network):
         self._block(node, seconds)
 
     def _poll(self, node: Node) -> None:
-        """Poll a node's source and helpers, and choose new sources if one does not respond."""
+        """Let a node poll the peer that it follows, or else its helpers, for their progress.
+
+        The node must choose its sources again if one fails, or if the followed peer turns slow.
+        """
         if node.state is None or node.must_choose:
             return
         followed = node.state.sources.followed

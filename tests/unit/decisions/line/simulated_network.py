@@ -19,15 +19,15 @@ from gpustack_delivery.decisions.line.state import (
 from tests.network.faults import Fault, Link, Way
 
 LINK: Final = 1e9
-"""Bytes a second, in each direction."""
+"""The default speed of a node's link in bytes per second, in each direction."""
 HUB: Final = "hub"
 SILENT: Final = (Way.DROPPED, Way.ONE_DIRECTION)
-ANSWERS: Final = (None, Way.CRAWLING, Way.LARGE_LOST)  # to a small request
+ANSWERS: Final = (None, Way.CRAWLING, Way.LARGE_LOST)  # a small request still succeeds
 
 
 @dataclass(eq=False)
 class Node:
-    """One node. `down`, `up` and `from_hub` are its links' rates."""
+    """The state of a simulated node. `down`, `up` and `from_hub` are speeds in bytes per second."""
 
     name: str
     place: int
@@ -42,7 +42,7 @@ class Node:
     held: int = 0
     offsets: tuple[int, ...] = ()
     hub_sent: float = 0
-    extra_hub_bytes: float = 0  # for a share or a trial
+    extra_hub_bytes: float = 0  # from the hub while mainly using peers, as a helper or to try it
     done: bool = False
     done_at: float = inf
     status: str = ""
@@ -87,7 +87,10 @@ class Node:
 
 
 class Network:
-    """Moves one tick's bytes from the sources that the nodes use. `Fleet` sets the attributes."""
+    """The part of `Fleet` that transfers bytes in each tick, within the links' bandwidth.
+
+    `Fleet` sets the attributes.
+    """
 
     now: float
     tick: float
@@ -106,7 +109,10 @@ class Network:
         return node.faults[link].way_at(self.now) if link in node.faults else None
 
     def _way_between(self, client: Node, server: Node) -> Way | None:
-        """Return how a request to a peer fails. A server needs the API server to review tokens."""
+        """Return how a request from one node to another fails, or None if it works.
+
+        It also fails if the server must review the client's token and cannot reach the API server.
+        """
         if self.now >= server.dies_at:
             return Way.DROPPED
         if self.now < server.starts_at:
@@ -123,7 +129,7 @@ class Network:
         return self._way(server, Link.PEER) or (None if only_serving else own)
 
     def _peers(self, node: Node) -> dict[str, tuple[int, ...]]:
-        """Return what each peer that a node reads from has announced to it."""
+        """Return, for each peer that a node reads from, the bytes that it offers of each file."""
         polled = (node.in_use[0].followed, *node.helpers.values())
         peers = {name: self._by_name[name].offsets for one in node.in_use for name in one.nodes}
         return peers | {name: node.announced.get(name, node.offsets) for name in polled if name}
@@ -155,7 +161,7 @@ class Network:
             yield HUB, [ceil(size * part) for size in missing], rate
 
     def _move(self, running: list[Node]) -> None:
-        """Share each sender's link among its readers, and each reader's among its senders."""
+        """Transfer one tick's bytes, dividing each link's bandwidth evenly among its users."""
         offers = {node: [*self._offers(node)] for node in running}
         asked = {
             node: {name: min(sum(new), rate * self.tick) for name, new, rate in offers[node]}
@@ -206,7 +212,7 @@ class Network:
 
 
 def _fair(capacity: float, wanted: dict) -> dict:
-    """Divide a link evenly. What one connection does not need goes to the others."""
+    """Return each connection's even part of `capacity`. What one leaves goes to the others."""
     if sum(wanted.values()) <= capacity:
         return wanted
     given = {}

@@ -112,7 +112,7 @@ def with_deaths(fleet: Fleet) -> None:
 
 
 def with_late_joins(fleet: Fleet, count: int) -> None:
-    """Have some nodes start within half a minute."""
+    """Make `count` random nodes start late, at random times in the first 30 seconds."""
     for node in fleet.random.sample(fleet.nodes, count):
         node.starts_at = fleet.random.uniform(0, 30)
 
@@ -156,7 +156,10 @@ def test_an_api_server_outage_causes_no_second_hub_download(down: tuple[float, f
 
 @pytest.mark.parametrize("sharded", [False, True])
 def test_ready_nodes_feed_many_lines(sharded):
-    """In a single line, the last of 120 nodes would wait for twelve seconds."""
+    """If 80 nodes have the tree, the other 120 read it in parallel lines and not from the hub.
+
+    In a single line, the last of them would wait for twelve seconds.
+    """
     fleet = simulate(200, 16, DEFAULTS, ready=80, sharded=sharded)
     assert slowest(fleet) <= 0.6 * 16e9 / DEFAULTS.hub
     assert fleet.copies == 0
@@ -164,7 +167,10 @@ def test_ready_nodes_feed_many_lines(sharded):
 
 @pytest.mark.parametrize(("seconds", "branches"), [(4, True), (30, False)])
 def test_a_line_branches_only_if_its_delays_outlast_the_download(seconds, branches):
-    """All links are equally fast, so a fork halves the speed. The delays add up to 20 seconds."""
+    """A node gets a second follower only if the hops would take longer than the download.
+
+    All links are equally fast, so a fork halves the speed. The 200 hops add up to 20 seconds.
+    """
     fleet = simulate(200, seconds, Rates(LINK, LINK), sharded=False)
     assert any(node.state.sources.branch for node in fleet.nodes) == branches
     assert slowest(fleet) <= min(2 * seconds + 8, seconds + 23)
@@ -215,7 +221,10 @@ def test_sharing_continues_after_the_helpers_bypass_a_slow_node(place):
 
 
 def test_sharing_goes_on_after_a_slow_start():
-    """When the hub speeds up, the line's usual delay looks like a lag for a moment."""
+    """Helpers still shorten the download after a slow hub has recovered.
+
+    When the hub speeds up, the line's usual delay briefly makes them seem to fall behind.
+    """
     fleet = limited_by_the_hub(8)
     for node in fleet.nodes:
         node.faults[Link.HUB] = Fault(Way.CRAWLING, ends_at=90, crawl_rate=LINK / 200)
@@ -223,14 +232,17 @@ def test_sharing_goes_on_after_a_slow_start():
 
 
 def test_sharing_ends_if_it_overloads_the_links():
-    """The hub alone fills a node's link, and a late node takes the last helper's spare uplink."""
+    """Helpers do not slow a download if the hub alone can fill a node's link.
+
+    Here a node that joins late also takes the last helper's spare upload bandwidth.
+    """
     fleet = Fleet(1, 5, 600, hub_rate=100 * LINK, sharded=True)
     fleet.nodes[-1].starts_at = 10
     assert fleet.run(fleet.nodes) <= 1.05 * 600
 
 
 def view(*others: Neighbour, **changed: Any) -> View:
-    """Return the view of a node that has a tenth of the tree, with others that download it."""
+    """Return the input to `choose` for a node that has a tenth of the tree, with these peers."""
     known = {other.node: other for other in others}
     made = View("own", 0, 1000, 100, 100, True, [*known], [], known.get, 1, lambda: True)  # noqa: FBT003
     return replace(made, **changed)
@@ -238,7 +250,7 @@ def view(*others: Neighbour, **changed: Any) -> View:
 
 @pytest.mark.parametrize(("read_ahead_mib", "stays"), [(0, False), (24, True)])
 def test_what_a_helper_has_read_ahead_counts_as_progress(read_ahead_mib, stays):
-    """In ten seconds the head gets 30 MiB of its own share, and nothing from the helper."""
+    """A head keeps a helper that has sent nothing for ten seconds only if it has buffered bytes."""
     helper = Neighbour("b", precedes=False, can_help=True, read_ahead_bytes=read_ahead_mib << 20)
     state = LineState(0, sources=Sources(hub=True))
     for now, own_mib in [(0, 88), (8, 64), (18, 34)]:
@@ -262,7 +274,10 @@ def test_a_new_head_takes_over_the_helpers_of_the_one_it_replaces():
     [([0, 9, 17, 33], [0, 8, 40, 41], False), ([0, 2, 4, 20], [0, 2, 4, 6], True)],
 )
 def test_a_head_is_replaced_for_its_speed_and_not_for_a_burst(own_bytes, heads_bytes, replaced):
-    """The first figures are the MiB of real plugins that share one link to the hub."""
+    """A follower takes over from its head only if it is really faster when it tries the hub.
+
+    The first case has the MiB that were measured on real plugins that share one link to the hub.
+    """
     state = LineState(0, sources=Sources("head"))
     for now, own, theirs in zip((0, 2, 4, 6), own_bytes, heads_bytes, strict=True):
         head = Neighbour("head", precedes=True, held_bytes=theirs, head=True)
@@ -272,7 +287,10 @@ def test_a_head_is_replaced_for_its_speed_and_not_for_a_burst(own_bytes, heads_b
 
 @pytest.mark.parametrize(("trial_bytes", "replaced"), [(11, False), (30, True)])
 def test_a_head_is_not_blamed_for_helpers_that_have_just_begun(trial_bytes, replaced):
-    """A trial adds the second node's new share to what the head sends, and doubles its speed."""
+    """A follower that doubles its speed by trying the hub does not replace a head with new helpers.
+
+    Its own new share explains that gain. It takes over only if it gains much more.
+    """
     state = LineState(0, sources=Sources("head"))
     for now, own in zip((0, 2, 4, 6), (0, 6, 12, 12 + trial_bytes), strict=True):
         head = Neighbour("head", precedes=True, held_bytes=3 * now, head=True, has_helpers=now > 2)
@@ -292,7 +310,7 @@ def test_a_former_helper_that_is_ahead_does_not_displace_its_head(its_source, st
 
 @pytest.mark.parametrize(("end_bytes", "followed"), [(95, "end"), (10, "second")])
 def test_a_node_joins_the_end_of_a_line_unless_the_end_is_far_behind(end_bytes, followed):
-    """The node has received 100 bytes in ten seconds, and the head already has a follower."""
+    """If the head has a follower, a node follows the last node, or an earlier one if that lags."""
     ahead = {"precedes": True, "held_bytes": 110, "has_new_bytes": True}
     line = view(
         Neighbour("head", **ahead, head=True, follower="second", last="end"),

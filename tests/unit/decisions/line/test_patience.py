@@ -8,7 +8,10 @@ SIZE = 100_000_000
 
 
 def test_lost_time_is_not_counted_twice_while_a_line_recovers():
-    """The head has left its slow peer, but its first bytes from the hub arrive out of order."""
+    """The time that a follower counts as lost never exceeds the time that has passed.
+
+    The head has switched from a slow peer to the hub, but passes on the first bytes seconds later.
+    """
     patience = Patience()
     received = 0
     for now, speed in enumerate([20e3] * 14 + [12e6] * 5):

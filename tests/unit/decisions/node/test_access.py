@@ -1,4 +1,4 @@
-"""Who may have a tree, and for whom a new one is recorded."""
+"""Which namespaces may mount a cached tree, and which audience is recorded for a new tree."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def only(*namespaces: str) -> Audience:
 
 
 def grant(namespace: str, commit: str = "", secret: str = "") -> MountGrant:
-    """Return a grant; without a commit its digest is only expected."""
+    """Return a mount grant. Without a commit, its digest is an unverified `expectedDigest`."""
     source = HubSource(HubKind.HUGGING_FACE, "org/name", "main", secret)
     return MountGrant("uid", source, Patterns(), Resolved(0, DIGEST, revision=commit), namespace)
 
@@ -29,7 +29,7 @@ def grant(namespace: str, commit: str = "", secret: str = "") -> MountGrant:
 def artifact(
     namespace: str, secret: str, commit: str = COMMIT, resolved: str = "True", digest: str = DIGEST
 ) -> ModelArtifact:
-    """Return another artifact of the cluster."""
+    """Return an artifact in this namespace, which is public if `secret` is empty."""
     source = {"huggingFace": {"repository": "org/name", "secretRef": {"name": secret}}}
     status = {
         "resolved": {"manifestDigest": digest, "revision": commit},
@@ -61,7 +61,12 @@ def artifact(
 def test_an_expected_digest_alone_gives_no_access_to_a_tree(
     audience: Audience, others: list[ModelArtifact], *, allowed: bool
 ) -> None:
-    """The tree's audience must include the namespace, or another artifact must prove the digest."""
+    """A namespace that only names a digest must be in the tree's audience.
+
+    It also gets access if the hub resolved that digest for a public artifact or for one of its own,
+    or if expected digests are trusted. A tree with no recorded audience is open unless only private
+    artifacts have resolved to it.
+    """
     assert may_have(grant("b"), audience, others, trusts_digests=False) is allowed
     assert may_have(grant("b"), audience, others, trusts_digests=True)
     assert may_have(grant("b", COMMIT, "hub"), audience, others, trusts_digests=False)
@@ -81,7 +86,10 @@ def test_an_expected_digest_alone_gives_no_access_to_a_tree(
 def test_only_proof_widens_an_audience(
     grants: list[MountGrant], of_peers: list[Audience], expected: Audience
 ) -> None:
-    """A tree's audience has the namespaces that proved its digest, and the audiences from peers."""
+    """A new tree is open to the namespaces for which the hub resolved it, and to peers' audiences.
+
+    It is open to everyone if the hub resolved it without a Secret.
+    """
     assert audience_of(grants, of_peers) == expected
     assert Audience.from_wire(expected.to_wire()) == expected
 

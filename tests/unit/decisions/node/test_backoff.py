@@ -1,4 +1,4 @@
-"""Backoff: one minute, doubling to one hour; two reasons are exempt."""
+"""The backoff after a failed download: one minute, doubling up to one hour."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Capacity: exact boundaries, reservations, and the cap beside kubelet."""
+"""Whether a download fits on the disk, and how kubelet's disk thresholds cap the watermarks."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def test_usage_is_reported_in_steps_of_five(used: int, total: int, percent: int)
 def test_the_cap_stays_below_kubelets_lowest_threshold(
     thresholds: KubeletThresholds | None, cap: int
 ) -> None:
-    """The filesystem has 1000 GiB. The cap is never less than 2 percent."""
+    """The high watermark is capped 5 points below where kubelet frees disk, but not below 2%."""
     capped = effective(Watermarks(95, 1), thresholds, 1000 * GIB)
     assert capped.watermarks.high_percent == cap
     assert f"capped at {cap}%" in capped.note
@@ -89,7 +89,7 @@ def test_uncapped_watermarks_need_no_note() -> None:
 def test_assumptions_are_reported_even_without_a_cap(
     thresholds: KubeletThresholds | None, expected: str
 ) -> None:
-    """The note says which threshold was assumed."""
+    """The status note mentions kubelet thresholds that are unknown, invalid or leave no room."""
     assert expected in effective(Watermarks(2, 1), thresholds, 1000 * GIB).note
 
 
@@ -98,6 +98,6 @@ def test_a_quantity_falls_back_to_the_default_without_a_filesystem_size() -> Non
 
 
 def test_a_disabled_signal_caps_nothing() -> None:
-    """An earlier worker passes kubelet's 100% on as it is."""
+    """A kubelet eviction threshold of 100% means disabled, and older workers pass it on."""
     disabled = KubeletThresholds("100%", "100%", 100)
     assert effective(Watermarks(80, 70), disabled, 100 * GIB).watermarks == Watermarks(80, 70)

@@ -14,7 +14,7 @@ DAY = 24 * 3600.0
 
 
 def chosen(*trees: StoredTree, **kept: set[str]) -> list[str]:
-    """Return the digests chosen at NOW with the given sets kept."""
+    """Return the digests that garbage collection may remove at NOW, in order of removal."""
     sets = {"referenced": set[str](), "pinned": set[str](), "downloading": set[str]()} | kept
     return [tree.digest for tree in choose_trees(trees, **sets, now=NOW)]
 
@@ -30,7 +30,7 @@ def test_trees_in_use_pinned_or_downloading_are_no_candidates() -> None:
 
 
 def test_a_tree_has_ten_minutes_of_grace() -> None:
-    """It is removable after exactly 600 seconds."""
+    """It may be collected from exactly 600 seconds after its last use."""
     young = StoredTree("young", 1, NOW - 599.0)
     ripe = StoredTree("ripe", 1, NOW - 600.0)
     assert chosen(young, ripe) == ["ripe"]

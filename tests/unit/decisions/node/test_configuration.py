@@ -1,4 +1,4 @@
-"""Configuration: the merge of the layers, and the check."""
+"""How Settings and ModelStores merge into a NodeModelStore's spec, and how that is validated."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def store(name: str, selector: dict[str, object], **spec: object) -> ModelStore:
 
 
 def test_store_overrides_what_it_states() -> None:
-    """A stated field wins, 0 included; a field left out keeps the Setting's."""
+    """A field that a ModelStore sets, even to 0, overrides the cluster's Setting; others do not."""
     pool = store("a", {}, watermarks={"highPercent": 60, "lowPercent": 50})
     spec = merge(DEFAULTS, [pool], GPU, None, None).spec
     assert spec == replace(DEFAULT_SPEC, watermarks=Watermarks(60, 50), store="a")
@@ -56,7 +56,7 @@ def test_store_overrides_what_it_states() -> None:
 
 
 def test_the_settings_can_be_read_back_from_a_spec() -> None:
-    """A pool's limits are not taken for the cluster's."""
+    """Limits that may come from a ModelStore are not read back as the cluster's Settings."""
     hub = HubAccess("https://a", "https://b", "http://c", "d", "e")
     spec = NodeStoreSpec(Watermarks(66, 55), DownloadLimits(3, 7), hub, peer_sync_enabled=False)
     assert merge(settings_of(spec), [], GPU, None, None).spec == spec
@@ -107,7 +107,7 @@ def test_check_names_the_field(spec: NodeStoreSpec, expected: str) -> None:
 
 
 def test_check_reports_everything() -> None:
-    """All faults are reported together; a valid kubelet adds none."""
+    """All invalid fields are reported together, and valid kubelet thresholds pass."""
     spec = replace(DEFAULT_SPEC, watermarks=Watermarks(0, 0), download=DownloadLimits(0, -1))
     assert len(check(spec)) == 3
     assert check(replace(DEFAULT_SPEC, kubelet=KubeletThresholds("12.5%", "20Gi", 85))) == ()

@@ -22,5 +22,8 @@ from gpustack_delivery.decisions.node.download_order import next_namespace
     ],
 )
 def test_each_namespace_gets_its_share(running: str, waiting: str, expected: str | None) -> None:
-    """The namespace with the fewest downloads starts, even without a slot if below its share."""
+    """The waiting namespace with the fewest running downloads goes next.
+
+    If all four slots are taken, it starts only while it has less than an equal part of them.
+    """
     assert next_namespace(Counter(running), waiting, 4) == expected

@@ -1,4 +1,4 @@
-"""Reporting: what the status says, and when it is written."""
+"""What a plugin reports in its NodeModelStore's status, and when it writes that status."""
 
 from __future__ import annotations
 
@@ -33,12 +33,12 @@ NOW = 1_800_000_000.5
 
 
 def entry(name: str, state: ModelState = ModelState.READY, **fields: object) -> ModelEntry:
-    """Return an entry whose digest is `name`."""
+    """Return an entry of `status.models` whose digest is `name`."""
     return ModelEntry(name, state, **fields)  # type: ignore[arg-type]
 
 
 def facts(*models: ModelEntry, **fields: object) -> ReportFacts:
-    """Return the facts of a serving node with these entries."""
+    """Return the input to the status report of a healthy node that has these models."""
     return replace(ReportFacts(3, Capacity(1000, 100, 40), models), **fields)  # type: ignore[arg-type]
 
 
@@ -59,7 +59,7 @@ def test_a_serving_node_reports_only_ready_and_capacity_low() -> None:
 
 
 def test_transition_times_stay_while_the_status_stays() -> None:
-    """A condition of another writer is dropped: the status is replaced whole."""
+    """A transition time changes only with its condition's status, not with its message."""
     first = content(facts(), (Condition("Foreign", "True", "x"),), now=NOW).conditions
     again = content(facts(cap_note="capped"), first, now=NOW + 60).conditions
     assert [c.transition_time for c in again] == [c.transition_time for c in first]
@@ -202,7 +202,7 @@ def test_a_crd_that_drops_zone_aware_causes_no_writes():
 
 
 def test_the_notes_of_the_ready_message_keep_their_wording_and_are_read_back() -> None:
-    """Plugins and readers of different releases meet during an upgrade."""
+    """Other components parse this message, and may be of another release during an upgrade."""
     ports = ("10.0.0.1:32445", "[fd00::1]:32445")
     status = content(facts(closed_ports=ports, foreign=("sha256:ab",)), (), now=NOW)
     assert message(status) == (

@@ -1,4 +1,4 @@
-"""When a request counts as far slower than its source's others."""
+"""When a request counts as a straggler: far slower than the other requests to its source."""
 
 from __future__ import annotations
 
@@ -12,7 +12,10 @@ FAST = 16_000_000
 
 
 def measured(gains: list[int], *, seconds: float = 1, excused: float = 0) -> Pace:
-    """Return the pace of a request that gained these bytes, one number for each measurement."""
+    """Return the speed record of a request that received `gains[i]` bytes in interval i.
+
+    Each interval lasts `seconds`, of which `excused` were local waits, such as for the disk.
+    """
     pace = Pace()
     for number in range(1, len(gains) + 1):
         pace.measure(sum(gains[:number]), number * seconds, number * excused)
@@ -60,7 +63,7 @@ def test_exactly_the_bad_connections_straggle_however_fast_the_source_was() -> N
             assert is_straggler(pace, usual, 5, FAST) is (number < bad), seed
 
 
-def test_a_distant_source_and_a_renewal_that_did_not_help_lengthen_the_window() -> None:
+def test_high_latency_and_earlier_reconnects_lengthen_the_measuring_window() -> None:
     baseline = Baseline()
     assert [baseline.window_seconds(renewals) for renewals in range(3)] == [5, 10, 20]
     baseline.ended.extend(Ended(FAST, latency, 0) for latency in (3, 3, 25))

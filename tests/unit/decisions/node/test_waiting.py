@@ -39,7 +39,10 @@ def calls(download_seconds: float, *, known: bool = True) -> tuple[float, list[f
 
 @pytest.mark.parametrize("known", [True, False])
 def test_a_download_ends_during_a_call(*, known: bool) -> None:
-    """This holds from one second to three hours, even if the first backoff is unknown."""
+    """A Pod gets its mount within a second of the download's end, despite kubelet's backoff.
+
+    This holds for downloads of one second to three hours, even if the first backoff is unknown.
+    """
     late = {seconds: calls(seconds, known=known)[0] for seconds in DURATIONS}
     assert {seconds: by for seconds, by in late.items() if by > 1} == {}
 
@@ -52,7 +55,7 @@ def test_a_call_usually_takes_at_most_half_a_minute() -> None:
 
 
 def test_a_call_goes_on_if_the_end_would_fall_into_the_backoff() -> None:
-    """A download that has slowed down still starts its Pod with the last byte."""
+    """A mount call waits past 30 seconds if the download would end in kubelet's next backoff."""
     assert WaitingCall(CALL_SECONDS, 122).seconds_left(30, 40) == 85
     assert WaitingCall(CALL_SECONDS, 1).seconds_left(30, 40) == 0
 
@@ -81,6 +84,9 @@ def test_a_caller_with_a_short_timeout_does_not_wait() -> None:
 
 @pytest.mark.parametrize("pause", [0.5, 1, 2, 4])
 def test_no_call_is_shortened_while_the_backoff_is_short(pause: float) -> None:
-    """Early estimates are poor on a shared link, and each response doubles the pause."""
+    """While kubelet retries within seconds, every mount call waits for at least 30 seconds.
+
+    Early estimates of the download's end are poor, and each failed call doubles kubelet's backoff.
+    """
     call = WaitingCall(CALL_SECONDS, pause)
     assert min(call.seconds_left(0, needed) for needed in DURATIONS) == 30

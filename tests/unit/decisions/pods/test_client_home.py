@@ -1,4 +1,4 @@
-"""Which containers are suspected of hiding the Hugging Face client's home, and when they fail."""
+"""Advice for containers that mount a read-only model over the Hugging Face client's HF_HOME."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ HOME = "/root/.cache/huggingface"
 
 
 def spec(path: str = HOME, kind: str = "containers", **fields: Any) -> Json:
-    """Return a Pod's spec; the fields in capitals are the container's variables."""
+    """Return a Pod spec that mounts a model at `path`; upper-case keywords become env variables."""
     variables = [{"name": key, "value": fields.pop(key)} for key in [*fields] if key.isupper()]
     mounts = [{"name": "model", "mountPath": path}, *fields.pop("mounts", ())]
     container = {"name": "engine", "env": variables, "volumeMounts": mounts, **fields}

@@ -1,4 +1,4 @@
-"""Completing inline volumes: what is filled in, what is left alone, and what is refused."""
+"""How the Pod webhook fills in the UID, digest and Secret of a model volume, or denies the Pod."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ PRIVATE = {"huggingFace": {"repository": "acme/tiny", "secretRef": {"name": "hub
 
 
 def pod(*attributes: Json, **source: Any) -> Json:
-    """Return a Pod with a volume of ours for each set of attributes, after one of another kind."""
+    """Return a Pod with an emptyDir, followed by one model volume for each set of attributes."""
     csi = {"driver": "model.csi.gpustack.ai", **source}
     volumes = [
         {"name": f"v{n}", "csi": csi | {"volumeAttributes": a}} for n, a in enumerate(attributes)
@@ -28,7 +28,7 @@ def pod(*attributes: Json, **source: Any) -> Json:
 
 
 def artifact(source: Json = HUB, status: str = "True", reason: str = "Resolved") -> ModelArtifact:
-    """Return an artifact that was resolved once."""
+    """Return an artifact with a digest, and a Resolved condition with this status and reason."""
     return ModelArtifact.from_wire(
         {
             "metadata": {"name": "tiny", "namespace": "team-a", "uid": "u-1"},
@@ -42,7 +42,7 @@ def artifact(source: Json = HUB, status: str = "True", reason: str = "Resolved")
 
 
 def patched(body: Json, found: ModelArtifact | None = None) -> Any:
-    """Complete a Pod's only incomplete volume."""
+    """Return the JSON patch, or the denial, for a Pod's only incomplete model volume."""
     (volume,) = incomplete_volumes(body)
     return complete(volume, found or artifact(), "team-a")
 
@@ -143,7 +143,7 @@ def test_an_invalid_name_is_never_looked_up(name: str) -> None:
 
 
 def test_a_name_in_both_forms_is_denied() -> None:
-    """The node would refuse the volume however it is completed."""
+    """The plugin would refuse a volume that has both `artifact` and `artifactName`."""
     (volume,) = incomplete_volumes(pod(NAME_ONLY | {"artifactName": "tiny"}))
     denial = name_denial(volume)
     assert denial is not None

@@ -52,7 +52,7 @@ IMAGE = use({"image": {"reference": "r@sha256:" + "0" * 64}}, "imaged")
 
 
 def preferred(pod: dict[str, Any]) -> Any:
-    """Return a Pod's preferred terms."""
+    """Return a Pod's preferred node affinity terms."""
     affinity = pod["spec"].get("affinity", {}).get("nodeAffinity", {})
     return affinity.get("preferredDuringSchedulingIgnoredDuringExecution", [])
 

@@ -1,4 +1,4 @@
-"""Pods: the volume of an artifact, the Pod that warms a node, and how such a Pod is read back."""
+"""Rendering an artifact's volume and a prefetch's warm-up Pods, and parsing such Pods."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ DEDICATED = Taint("dedicated", "gpu", "NoSchedule")
 
 
 def rendered(name: str = "warm", node: str = "node-a", attempt: int = 1, **how: Any) -> Any:
-    """Return a rendered Pod."""
+    """Return the warm-up Pod that a prefetch creates to download its model to a node."""
     return warm_up(prefetch(name), node, attempt, rendering(**how))
 
 
@@ -80,7 +80,7 @@ def test_names_are_bounded_and_tell_attempts_apart() -> None:
 
 
 def test_only_permanent_taints_are_tolerated() -> None:
-    """Taints of unhealthy, starting or terminating nodes are not."""
+    """A warm-up Pod does not tolerate the taints of unhealthy, starting or terminating nodes."""
     keys = (
         "node.kubernetes.io/unschedulable",
         "node.cloudprovider.kubernetes.io/shutdown",
@@ -165,7 +165,7 @@ def test_a_rendered_pod_is_parsed_back_before_and_after_scheduling() -> None:
 
 
 def test_an_injected_volume_hides_no_digest() -> None:
-    """Policies add volumes of other drivers to every Pod, some before ours."""
+    """A warm-up Pod's digest is still found if a webhook inserts another CSI volume before ours."""
     body = rendered()
     secrets = {"driver": "secrets-store.csi.k8s.io", "volumeAttributes": {"class": "vault"}}
     body["spec"]["volumes"].insert(0, {"name": "secrets", "csi": secrets})

@@ -107,7 +107,7 @@ def test_min_ready_is_at_most_the_target_count() -> None:
 
 
 def test_the_denial_for_an_empty_pool_says_how_to_warm_future_nodes() -> None:
-    """An autoscaler's pool has no node yet, although the placement is right."""
+    """It advises omitting minReady, because an autoscaler's pool may have no node yet."""
     (denial,) = validate_targets(PrefetchSpec("m", "g", min_ready=1), [], NODES, [GPU])
     assert "zero nodes, leave minReady out" in denial.message
 

@@ -25,7 +25,7 @@ FAILURE = entry(ModelState.FAILED, reason="DigestMismatch", message="a file diff
 def summary(
     *states: TargetState, fault: str = "", of: ModelArtifact | None = None
 ) -> TargetSummary:
-    """Return targets n0, n1, … in these states."""
+    """Return the summary of a prefetch whose target nodes n0, n1, … are in these states."""
     named = {f"n{number}": state for number, state in enumerate(states)}
     entries = {name: FAILURE for name, found in named.items() if found is FAILED}
     return TargetSummary(of or artifact(), named, entries, fault)
@@ -103,7 +103,7 @@ def test_available_needs_min_ready_nodes(
 
 
 def test_a_missing_artifact_shows_in_three_conditions() -> None:
-    """No node counts as downloading."""
+    """Progressing, Available and Degraded say ArtifactMissing. No node counts as downloading."""
     missing = TargetSummary(None, {"n0": WAITING}, {})
     status = describe(prefetch(), missing, NOW)
     assert status.desired_nodes == 1

@@ -1,4 +1,4 @@
-"""Measured and projected usage, and a binding's status."""
+"""The disk space that a namespace's models use, and its ModelStoreBinding's quota status."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ FAILED = entry(ModelState.FAILED, size_bytes=0)
 
 
 def held(digest: str) -> Sequence[ModelEntry]:
-    """Return two nodes' entries of one digest, one of them failed, and one of the other."""
+    """Return a digest's node status entries: ready and failed for DIGEST, ready for OTHER."""
     return {DIGEST: (entry(), FAILED), OTHER: (entry(),)}.get(digest, ())
 
 
@@ -34,7 +34,7 @@ def test_an_unresolved_artifact_makes_usage_unknown(missing: object) -> None:
 
 
 def test_an_expected_digest_takes_its_size_from_the_nodes() -> None:
-    """Usage is zero without entries, and unknown while no entry has a size."""
+    """Quota usage is zero while no node lists the model, and unknown while none has its size."""
     expected = artifact(digest_source="Expected", size=0)
     assert measure({"a": expected}, held) == Footprint(2 * SIZE)
     assert measure({"a": expected}, lambda _digest: ()) == Footprint(0)

@@ -1,4 +1,4 @@
-"""Placement by flavor, selector or deployments, and invalid placements."""
+"""Which nodes a prefetch targets: by instance type, by selector, or by its model's deployments."""
 
 from __future__ import annotations
 

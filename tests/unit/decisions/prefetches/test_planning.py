@@ -37,7 +37,7 @@ def facts(
     targets: Sequence[str] = ("node-a",),
     **more: Any,
 ) -> PrefetchFacts:
-    """Return the facts of a prefetch of one resolved artifact."""
+    """Return the input to `plan` for a prefetch with these node status entries and warm-up Pods."""
     usual: dict[str, Any] = {
         "prefetch": prefetch(),
         "artifact": artifact(),
@@ -48,7 +48,7 @@ def facts(
 
 
 def created(plan: PrefetchPlan) -> list[tuple[str, int]]:
-    """Return the Pods to create: node and number."""
+    """Return the node and the attempt number of each Pod that the plan creates."""
     return [(attempt.node, attempt.number) for attempt in plan.create]
 
 
@@ -66,7 +66,7 @@ def test_every_waiting_target_gets_one_pod() -> None:
 
 
 def test_many_targets_come_in_batches() -> None:
-    """Eight Pods per reconcile, in order, with an early requeue."""
+    """One reconcile creates at most eight Pods, in order, and requeues soon for the rest."""
     names = [f"node-{number:02}" for number in range(20)]
     planned = plan(facts(targets=names), NOW)
     assert created(planned) == [(name, 1) for name in names[:PODS_PER_RECONCILE]]
@@ -139,7 +139,7 @@ def test_backoff_starts_now_without_a_finish_time() -> None:
 
 
 def test_a_failed_nodes_retry_time_is_respected() -> None:
-    """No Pod comes before the node would try again; then one does."""
+    """No warm-up Pod is created before the node's retry time, unless that is absurdly far off."""
     entries = {"node-a": entry(FAILED, retry_time=NOW + 60.0)}
     planned = plan(facts(entries), NOW)
     assert planned.create == ()
@@ -151,7 +151,7 @@ def test_a_failed_nodes_retry_time_is_respected() -> None:
 
 
 def test_pods_of_ready_and_lapsed_targets_are_deleted() -> None:
-    """A live Pod may finish on a ready node, but not on a lapsed one."""
+    """A running warm-up Pod may finish on a ready node, but not where the TTL has expired."""
     pods = [
         pod("node-a", "Succeeded", finished_at=NOW),
         pod("node-a", attempt=2),
@@ -175,7 +175,7 @@ def test_an_outdated_pod_is_replaced_only_while_pending() -> None:
 
 
 def test_no_pods_for_an_unmountable_artifact() -> None:
-    """Without a fingerprint, Pods are neither created, replaced nor deleted."""
+    """While there is no Pod template, warm-up Pods are neither created, replaced nor deleted."""
     nothing: dict[str, Any] = {"fingerprints": {}}
     assert plan(facts(**nothing), NOW).create == ()
     pending = [pod("node-a", "Pending", fingerprint="before")]
@@ -208,7 +208,7 @@ def test_only_a_stalled_pod_is_replaced() -> None:
 
 
 def test_a_stalled_pod_on_a_ready_node_is_deleted() -> None:
-    """The stall timer also limits reading the files."""
+    """A warm-up Pod that hangs after the download, while it reads the files, also times out."""
     pods = [pod("node-a")]
     first = plan(facts({"node-a": entry()}, pods), NOW)
     assert deleted(first) == []
@@ -257,7 +257,10 @@ def test_a_revoked_artifact_keeps_its_pins() -> None:
 def test_a_copy_lapses_an_hour_after_its_ttl(
     used: float | None, more: dict[str, Any], *, lapsed: bool
 ) -> None:
-    """The extra hour makes up for truncated times; mounted and never used copies stay."""
+    """A node's copy loses its pin an hour after `ttlAfterLastUse`, unless mounted or never used.
+
+    The extra hour is needed because nodes round the time of last use down to the hour.
+    """
     last = None if used is None else NOW - used
     subject = prefetch(retention={"pinned": True, "ttlAfterLastUse": "48h"})
     planned = plan(facts({"node-a": entry(last_used_time=last, **more)}, prefetch=subject), NOW)
@@ -277,7 +280,7 @@ def test_the_plan_requeues_for_the_earliest_lapse() -> None:
 
 
 def with_lapsed_node(generation: int = 1, **retention: Any) -> Any:
-    """Return a prefetch whose status remembers a lapse under a generation."""
+    """Return a prefetch whose status, written for `generation`, lists node-a in `lapsedNodes`."""
     status = {"observedGeneration": generation, "lapsedNodes": ["node-a"]}
     return prefetch(status=status, retention=retention)
 

@@ -15,7 +15,7 @@ GPU = {"pool": "gpu"}
 
 
 def store(name: str, labels: dict[str, str] | None = None, **spec: Any) -> ModelStore:
-    """Return a ModelStore over some labels."""
+    """Return a ModelStore that selects the nodes with these labels."""
     selector = {"matchLabels": labels or {}}
     body = {"metadata": {"name": name}, "spec": {"nodeSelector": selector, **spec}}
     return ModelStore.from_wire(body)
@@ -24,7 +24,7 @@ def store(name: str, labels: dict[str, str] | None = None, **spec: Any) -> Model
 def node(
     winner: str = "", *, labels: dict[str, str] | None = None, total: int = 0, concurrency: int = 8
 ) -> PoolNode:
-    """Return a node with an object that names the winning store."""
+    """Return a node whose NodeModelStore is configured by the ModelStore named `winner`."""
     spec = {
         "watermarks": {"highPercent": 80, "lowPercent": 70},
         "download": {"concurrency": concurrency},
@@ -90,7 +90,7 @@ def test_overrides_are_applied_when_every_node_follows_them() -> None:
 
 
 def test_both_stores_report_an_overlap_and_the_first_name_wins() -> None:
-    """The winner keeps Applied; the message names a few of many."""
+    """The alphabetically first store stays Applied. A message names at most three other stores."""
     nodes = {"a": node("a"), "b": node("b", labels={"x": "y"})}
     first = store("a", GPU)
     second = store("b")
