@@ -34,7 +34,7 @@ def unverified_tls_context() -> ssl.SSLContext:
 
 @dataclass
 class Installation:
-    """One installation; the clock moves only when a test moves it."""
+    """The chart installed on an emulated cluster, whose clock moves only when a test moves it."""
 
     cluster: Cluster
     clock: ManualClock
@@ -56,7 +56,7 @@ class Installation:
         self.cluster.client.patch("v1", "Secret", "gpustack-settings", patch, namespace=NAMESPACE)
 
     def artifact(self, name: str, namespace: str, repository: str = "acme/tiny") -> Json:
-        """Create an artifact of a repository; return it as the server does."""
+        """Create a ModelArtifact for a Hugging Face repository; return the stored object."""
         source = {"huggingFace": {"repository": repository, "revision": "main"}}
         metadata = {"name": name, "namespace": namespace}
         body = {"apiVersion": API, "kind": "ModelArtifact", "metadata": metadata}

@@ -20,7 +20,10 @@ CONCURRENCY = "model-store-download-concurrency"
 
 @pytest.fixture
 def warming(implementation: Implementation) -> Iterator[PrefetchWorld]:
-    """Yield a worker with a default concurrency of 5, a node without a plugin, and a binding."""
+    """Yield a world with a worker, a ModelStoreBinding and a node without a plugin.
+
+    The worker's environment sets the download concurrency to 5.
+    """
     seeds = {"GPUSTACK_MODEL_STORE_DOWNLOAD_CONCURRENCY": "5"}
     options = WorldOptions(worker=True, plugins=False, seeds=seeds)
     with InProcess(implementation).world(options) as world:
@@ -101,7 +104,7 @@ def test_warm_up_pods_get_a_changed_image_and_are_deleted_with_the_artifact(warm
     world.expect("images", images, [])
 
 
-def test_changing_a_prefetch_downloads_an_expired_copy_again(warming):
+def test_changing_a_lapsed_prefetch_starts_a_warm_up_pod_again(warming):
     artifact = warming.world.artifact()
     warming.prefetch(artifact, retention={"ttlAfterLastUse": "48h"})
     warming.report("node-a", warming.entry(artifact, unused_hours=90))

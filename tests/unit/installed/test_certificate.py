@@ -19,7 +19,7 @@ SERVICES = ("gpustack-delivery-worker", "gpustack-delivery-public-api")
 
 
 def create_old_secret(cluster: Cluster) -> None:
-    """Create the Secret of a worker that served no public API."""
+    """Create the worker's TLS Secret with a certificate that lacks the public API's host name."""
     made = generate_identity([f"{SERVICES[0]}.{NAMESPACE}.svc", "old.example.io"])
     data = tls_secret_data(made)
     metadata = {"name": SECRET, "namespace": NAMESPACE}

@@ -67,7 +67,7 @@ def advice(installation: Installation, pod: Json) -> list[str]:
 def test_only_a_pod_that_fails_gets_the_warning_event(
     installation: Installation, source: Json, metadata: Json
 ) -> None:
-    """A Pod with the same spec can work, because its image may set HF_HUB_CACHE."""
+    """The spec alone does not prove a mistake, because the image may set HF_HUB_CACHE."""
     works, fails = (create(installation, source, metadata) for _ in range(2))
     assert fails["metadata"]["labels"] == metadata.get("labels", {}) | {LABEL: "true"}
     report(installation, works, {"running": {}})

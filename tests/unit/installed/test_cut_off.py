@@ -1,4 +1,4 @@
-"""A node loses the API server or its peers, and everything that counts nodes has to notice."""
+"""How statuses, metrics and commands report a node that loses the API server or its peers."""
 
 from __future__ import annotations
 
@@ -41,7 +41,10 @@ ACCOUNT = f"system:serviceaccount:{NAMESPACE}:{PLUGIN_ACCOUNT}"
 
 
 class Link:
-    """A TCP relay with a fault. Lost data arrives after the fault, as TCP would send it again."""
+    """A TCP relay to the API server that can refuse connections, or stall or slow their data.
+
+    Stalled data arrives when the fault ends, as TCP would retransmit it.
+    """
 
     def __init__(self) -> None:
         self._fault = ""
@@ -60,7 +63,7 @@ class Link:
         return connect(kubeconfig)
 
     def set(self, fault: str) -> None:
-        """Set the fault. Each call lets a crawling connection deliver one more byte."""
+        """Set the network fault, or "" for none. With "crawling", each call passes one byte."""
         with self._changed:
             self._fault = fault
             self._changed.notify_all()
@@ -113,7 +116,7 @@ def set_plugin_ready(env: Installation, node: str, *, ready: bool) -> None:
 
 
 class WarmNode:
-    """node-a, with a pinned model and a `Link` to the API server."""
+    """A node with a mounted, pinned model, whose plugin reaches the API server through a `Link`."""
 
     def __init__(self, env: Installation, link: Link) -> None:
         self.env = env
@@ -144,7 +147,10 @@ class WarmNode:
             return client.getresponse().status == 200
 
     def live(self, seconds: int, fault: str = "") -> None:
-        """Let time pass with a fault. Like kubelet, notice a failing probe within 15 seconds."""
+        """Advance the clock under a fault, and probe the plugin's readiness every 15 seconds.
+
+        `fault` is a fault of `Link`, "flapping", or an HTTP status for the API server to return.
+        """
         self.env.cluster.faults.clear()
         if fault.isdecimal():  # open watches outlive this, as they do on a real server
             self.env.cluster.faults.add(Refuse(int(fault)), user=ACCOUNT)
@@ -160,7 +166,7 @@ class WarmNode:
                 set_plugin_ready(self.env, "node-a", ready=self.probes[-1])
 
     def counted_by(self, capsys: Capture) -> set[str]:
-        """Return everything that counts the node as ready."""
+        """Return the names of the statuses, commands and metrics that count the node as ready."""
         cluster = self.env.cluster
         worker = self.env.embedded._worker
         assert worker is not None
@@ -211,10 +217,10 @@ def warm() -> Iterator[WarmNode]:
         ("flapping", False),
     ],
 )
-def test_a_plugin_loses_the_api_server(
+def test_a_node_stops_counting_as_ready_only_during_a_long_api_outage(
     warm: WarmNode, capsys: Capture, fault: str, *, cut_off: bool
 ) -> None:
-    """A short outage changes nothing, a long one shows in five minutes, and the node recovers."""
+    """Five minutes of outage count; 90 seconds, throttling and a flapping link do not."""
     client = warm.env.cluster.client
     warm.live(90, fault)
     warm.live(60)
@@ -242,7 +248,7 @@ def change_leader(env: Installation) -> None:
 
 
 def test_an_upgrade_changes_no_status(warm: WarmNode, capsys: Capture) -> None:
-    """The node has no Pod for a while, then an unready one, and the leader changes meanwhile."""
+    """The plugin's Pod is first missing and then unready, and the leading worker changes."""
     env = warm.env
     client = warm.env.cluster.client
     before = client.list(API, "ModelArtifact"), client.list(API, "ModelPrefetch")
@@ -264,7 +270,7 @@ def test_an_upgrade_changes_no_status(warm: WarmNode, capsys: Capture) -> None:
 def test_a_node_without_a_ready_plugin_stops_counting_as_ready(
     warm: WarmNode, capsys: Capture
 ) -> None:
-    """Neither a new leader nor a new Pod that never gets ready renews the grace period."""
+    """Neither a new leading worker nor a new, unready plugin Pod restarts the grace period."""
     env = warm.env
     warm.delete_plugin()
     env.clock.advance(150)
@@ -339,7 +345,7 @@ def test_a_working_heartbeat_does_not_hide_failing_watches_or_status_writes(
 
 
 def doctor_on(env: Installation, node: Node, capsys: Capture) -> dict[str, str]:
-    """Run doctor as in a plugin's Pod, without the checks of the machine."""
+    """Run `doctor` as in a plugin's Pod, without host checks; return its findings by check."""
     flags = f"--kubeconfig={env.cluster.kubeconfig(ACCOUNT)}", f"--node-name={node.name}"
     paths = f"--kubelet-dir={node.kubelet_dir}", f"--cache-root={node.cache_root}"
     with pytest.MonkeyPatch.context() as patch:

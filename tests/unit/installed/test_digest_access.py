@@ -28,7 +28,10 @@ def create(installation: Installation, kind: str, name: str, namespace: str, **b
 
 @pytest.fixture
 def installation() -> Iterator[Installation]:
-    """Give three nodes that cannot reach ModelScope; team-a runs its private model on the first."""
+    """Yield an installation with three nodes, where team-a mounts a private model on the first.
+
+    ModelScope is unreachable.
+    """
     settings = {"model-artifact-modelscope-endpoint": f"http://127.0.0.1:{free_port()}"}
     with installed({"modelManager": {"port": free_port()}}, settings=settings) as made:
         for name in ("node-a", "node-b", "node-c"):

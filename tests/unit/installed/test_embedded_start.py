@@ -32,7 +32,7 @@ def test_a_long_poll_to_a_peer_does_not_time_out_under_a_manual_clock():
 
 
 def test_the_peer_address_is_awaited_although_the_cluster_looks_idle(monkeypatch):
-    """Kubelet starts the plugin's Pod only after `settle` has returned too early."""
+    """The plugin gets its Pod's IP even if `Cluster.settle` returns before the Pod has started."""
     settled = threading.Event()
     run = PodWorker._run_containers
     monkeypatch.setattr(PodWorker, "_run_containers", lambda pod: settled.wait(60) and run(pod))

@@ -40,7 +40,7 @@ def test_a_signature_policy_survives_the_loss_of_its_secret_and_a_restart():
 
 
 def test_the_backup_of_the_settings_is_rewritten_when_its_object_is_replaced():
-    """`helm upgrade --force` replaces the object, and then stops the leader."""
+    """The backup is stored on a webhook configuration, which `helm upgrade --force` replaces."""
     with installed(settings={POLICY: policy()}) as run:
         client = run.cluster.client
         holder = ("admissionregistration.k8s.io/v1", "ValidatingWebhookConfiguration", RELEASE)

@@ -27,7 +27,7 @@ def body(kind, name, spec, version=API):
 
 
 def store_as_the_operator(cluster):
-    """Store the objects while none of our webhooks is registered."""
+    """Create objects with unsupported fields, with our validating webhooks briefly removed."""
     kind = ("admissionregistration.k8s.io/v1", "ValidatingWebhookConfiguration")
     webhooks = cluster.client.get(*kind, "gpustack-delivery")["webhooks"]
     cluster.client.patch(*kind, "gpustack-delivery", {"webhooks": []})

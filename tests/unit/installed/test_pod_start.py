@@ -1,4 +1,4 @@
-"""What a Pod is told about its start, with the chart's roles, kubelets and peers."""
+"""The Events that a starting Pod gets about its image and its model, in a full installation."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Claim names and the preference for warm nodes, from the chart's defaults to a stored Pod."""
+"""The Pod webhooks that turn claims into model volumes and prefer nodes that have the model."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def artifact(installation, name, source):
 
 @pytest.fixture(scope="module")
 def installation():
-    """Two nodes, of which node-a has mounted the artifact tiny by a claim's name."""
+    """Yield an installation with two nodes, of which node-a has mounted the artifact `tiny`."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(operator, "LOOKUP_TIMEOUT_SECONDS", 60.0)
         with installed() as one:
@@ -132,7 +132,7 @@ def test_the_node_preference_is_appended_to_the_pods_own_affinity(installation, 
 
 
 def test_some_pods_get_no_node_preference(installation):
-    """A Pod gets none if it declines, is placed otherwise, or names another namespace's digest."""
+    """A Pod gets none if it opts out, sets its node or topology, or names no local artifact."""
     attributes = {"artifactName": "tiny", "manifestDigest": installation.resolved("tiny", "team-a")}
     for body in (
         pod(INLINE, metadata={"labels": {PREFER_LABEL: "false"}}),

@@ -46,7 +46,7 @@ def installation() -> Iterator[Installation]:
 
 
 class Kubectl:
-    """Runs the real kubectl; whatever it prints to stderr fails the test."""
+    """Runs the real kubectl as the administrator of the emulated cluster."""
 
     def __init__(self, installation: Installation, home: Path) -> None:
         self._command = ["kubectl", "--kubeconfig", str(installation.cluster.kubeconfig())]
@@ -92,7 +92,7 @@ def kubectl(installation: Installation, tmp_path: Path) -> Kubectl:
 
 
 def artifact(name: str, **labels: str) -> Json:
-    """Return an artifact of the public version."""
+    """Return the body of a ModelArtifact in the public API's version, v1."""
     source = {"huggingFace": {"repository": "acme/tiny", "revision": "main"}}
     metadata = {"name": name, "namespace": "team-a", "labels": labels}
     body = {"apiVersion": PUBLIC, "kind": "ModelArtifact", "metadata": metadata}
@@ -269,7 +269,7 @@ def _status(
     path: str,
     fields: list[tuple[str, str]],
 ) -> int:
-    """Return the status of a GET that asks for a server name, with fields that may repeat."""
+    """Send the worker a GET with a TLS server name and repeatable headers; return the status."""
     context = unverified_tls_context()
     if pair is not None:
         pair.present(context)
@@ -283,7 +283,7 @@ def _status(
 
 
 def test_watches_leave_room_for_probes(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The API refuses requests beyond its share of the port, until a watch ends."""
+    """Too many open watches get 429 from the public API, while /livez on its port still answers."""
     monkeypatch.setattr(service, "MAX_OPEN_REQUESTS", 4)
     with installed() as installation, ExitStack() as watches:
         pair = installation.cluster.front_proxy.pair
@@ -320,7 +320,7 @@ def test_settings_support_metadata_only_requests(installation: Installation) -> 
 
 
 def test_settings_follow_the_api_conventions(installation: Installation) -> None:
-    """The contract says nothing about a Setting's verbs, RBAC, resourceVersion or watch."""
+    """Verbs, RBAC, conflicts and watches work as usual, though the contract does not require it."""
     admin, reader = (UserClient(installation.cluster.kubeconfig(), u, {}) for u in ("", "reader"))
     settings = f"/apis/gpustack.ai/v1/namespaces/{NAMESPACE}/settings"
     name = "model-artifact-https-proxy"
@@ -366,7 +366,7 @@ def test_a_setting_can_be_applied_twice(kubectl: Kubectl) -> None:
 
 @pytest.mark.needs("kubectl")
 def test_settings_are_selected_by_several_fields(kubectl: Kubectl) -> None:
-    """Every term counts, and an unknown field is an error rather than an empty list."""
+    """All terms of a field selector apply, and an unknown field is an error, not an empty list."""
     name = SETTING["metadata"]["name"]
     get = ("get", "settings", "-A", "-oname", "--field-selector")
     found = kubectl(*get, f"metadata.name={name},metadata.namespace=={NAMESPACE}")

@@ -1,4 +1,4 @@
-"""A public repository is deleted by its author, and an administrator chose `Keep` for that case."""
+"""With the refused-source Setting at `Keep`, a model outlives the deletion of its repository."""
 
 from __future__ import annotations
 

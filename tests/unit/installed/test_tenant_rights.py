@@ -1,4 +1,4 @@
-"""Tests each row of the security page's table, as a user who has only that permission."""
+"""Tests each row of the permissions table in docs/security.md, as a user with only that right."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ def bind(client, name, subject, *rules):
 
 
 class Team:
-    """The namespace team-a, with the accounts dev and prod and a Secret for the keys of each."""
+    """The namespace team-a, with ServiceAccounts dev and prod and a Secret of S3 keys for each."""
 
     def __init__(self, installation):
         self.installation = installation
@@ -82,7 +82,7 @@ class Team:
         self.installation.until(lambda: self.key("lake-dev") and self.key("lake-prod"), "keys")
 
     def answer(self, seen, wire):
-        """Answer as an unavailable bucket, or as a token service that names keys after accounts."""
+        """Act as an STS that names keys after ServiceAccounts, and as an unavailable bucket."""
         if seen.method != "POST":
             self.logins.append(seen.headers.get("authorization"))
             return wire.respond(503)
@@ -114,7 +114,7 @@ class Team:
 
 @pytest.fixture(scope="module")
 def team():
-    """Yield the installation that all tests of this module share."""
+    """Yield the `Team` that all tests of this module share, with its fake S3 and STS server."""
     with installed() as installation:
         made = Team(installation)
         with Origin(made.answer) as server:
@@ -202,7 +202,7 @@ def test_a_prefetch_needs_a_binding(team):
 
 
 @row("write Roles and RoleBindings")
-def test_a_role_pairs_an_account_of_its_own_namespace(team):
+def test_a_role_gets_s3_keys_only_for_a_service_account_of_its_own_namespace(team):
     """Unlike Kubernetes, the emulator does not check that a Role's author has its permissions."""
     user = team.user("gus", rule(RBAC, "roles rolebindings", "create"))
     create(team.admin, "v1", "ServiceAccount", "builder", namespace="team-b")

@@ -190,7 +190,7 @@ def test_a_policy_that_names_a_missing_namespace_gets_a_warning(capsys):
 
 
 def test_a_new_leader_looks_for_the_signatures_of_new_signers():
-    """A policy in worker.env changes only with a restart."""
+    """A signer added while no worker runs is noticed, as when the chart's `worker.env` changes."""
     old = Key("old")
     new = Key("new")
     with installed(settings={POLICY: policy(old.signer)}) as run:

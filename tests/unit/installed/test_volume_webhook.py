@@ -1,4 +1,4 @@
-"""The webhook that completes volumes, from the chart's values to a mounted Pod."""
+"""The webhook that adds an artifact's UID and digest to a Pod's volume, in a full installation."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def installation() -> Iterator[Installation]:
 
 
 def pod(name: str, *artifacts: str, namespace: str = "team-a", **attributes: str) -> Json:
-    """Return a Pod with an incomplete volume for each artifact."""
+    """Return a Pod with a CSI volume for each artifact, by default without UID and digest."""
     volumes: list[dict[str, Any]] = [
         {
             "name": f"model-{number}",
@@ -127,7 +127,7 @@ def test_the_operators_own_namespace_is_left_alone(installation: Installation) -
 
 
 def test_many_reviews_at_once_are_all_answered(installation: Installation) -> None:
-    """Each of 256 reviews, sent 64 at a time, gets its own response."""
+    """Each of 256 AdmissionReviews, sent 64 at a time, gets its own response."""
     host, port = installation.cluster.webhooks.routes[NAMESPACE, "gpustack-delivery-worker"]
     tls = unverified_tls_context()
     wrong = {"spec": {"source": {"huggingFace": {"repository": "a b"}}}}
@@ -170,7 +170,7 @@ def test_many_reviews_at_once_are_all_answered(installation: Installation) -> No
 
 
 def test_the_webhook_is_off_by_default() -> None:
-    """The chart does not register it, and a stray review mutates nothing."""
+    """The chart does not register it, and the worker leaves a Pod unchanged if called anyway."""
     with installed() as installation:
         client = installation.cluster.client
         api = "admissionregistration.k8s.io/v1"
@@ -193,7 +193,7 @@ def test_the_webhook_is_off_by_default() -> None:
 
 
 def reviews(installation: Installation) -> list[str]:
-    """Return the worker's counts of reviews of Pods."""
+    """Return the lines of the worker's metrics that count AdmissionReviews of Pods."""
     _, port = installation.cluster.webhooks.routes[NAMESPACE, "gpustack-delivery-worker"]
     code, text = fetch(f"https://127.0.0.1:{port}/metrics")
     assert code == 200

@@ -29,7 +29,7 @@ def status(installation: Installation, path: str) -> int:
 
 
 def test_a_missing_front_proxy_affects_only_the_public_api() -> None:
-    """Only v1 is unavailable, and it recovers within a minute of the repair."""
+    """Without the front proxy's ConfigMap only v1 fails; it recovers a minute after the repair."""
     saved: list[Json] = []
 
     def without_front_proxy(cluster: Cluster) -> None:

@@ -38,7 +38,7 @@ def json_response(body: object, status: int = 200) -> Response:
 
 
 class Api:
-    """A TLS server with scripted responses that records its requests."""
+    """A fake Kubernetes API server over TLS that sends scripted responses and records requests."""
 
     def __init__(self) -> None:
         authority = Authority("test")
@@ -256,7 +256,7 @@ def test_a_response_that_is_not_an_object_is_unreachable(api: Api, kube: KubeCli
 
 
 def test_within_sets_a_shorter_timeout(api: Api, kube: KubeClient) -> None:
-    """The original client stays usable."""
+    """`within` returns a client that times out sooner, and the original client stays usable."""
     release = threading.Event()
 
     def late(_request: Request) -> Response:
@@ -284,7 +284,7 @@ def watching(api: Api, *lines: bytes, hold: threading.Event | None = None) -> No
 
 
 def event(kind: str, body: object) -> bytes:
-    """Return a line of a watch."""
+    """Return a watch event as a line of JSON."""
     return json.dumps({"type": kind, "object": body}).encode() + b"\n"
 
 

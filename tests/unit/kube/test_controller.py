@@ -20,7 +20,7 @@ B: Key = ("ns", "b")
 
 
 class RecordingObserver:
-    """Records reconciles."""
+    """A controller's observer that records whether each reconcile failed."""
 
     def __init__(self) -> None:
         self.reconciles: list[tuple[str, bool]] = []
@@ -54,7 +54,7 @@ def test_every_key_is_reconciled_and_observed() -> None:
 
 
 def test_namespaces_take_turns() -> None:
-    """A key does not wait for all that another namespace has queued before it."""
+    """A key does not wait behind the whole backlog of another namespace."""
     seen: list[Key] = []
     controller = Controller("test", seen.append, ManualClock(), RecordingObserver(), threads=1)
     controller.start([A, B, ("other", "a")])

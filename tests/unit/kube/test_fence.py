@@ -1,4 +1,4 @@
-"""The fence: a replica that does not lead reads and never writes."""
+"""`FencedKube` lets every worker replica read, but only the leader write."""
 
 from __future__ import annotations
 

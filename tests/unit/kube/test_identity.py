@@ -1,4 +1,4 @@
-"""The in-cluster configuration."""
+"""The Kubernetes client's in-cluster configuration."""
 
 from __future__ import annotations
 

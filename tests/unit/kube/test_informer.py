@@ -25,7 +25,7 @@ def config_map(name: str, value: str) -> Json:
 
 
 def value_of(body: Json) -> str:
-    """Decode a ConfigMap into its value; one without it cannot be read."""
+    """Return a ConfigMap's `data.value`; a missing one raises, as an undecodable object does."""
     value: str = body["data"]["value"]
     return value
 
@@ -41,7 +41,7 @@ class InformerHarness:
         self.informer.subscribe(lambda key, old, new: self.seen.append((key, old, new)))
 
     def start(self) -> None:
-        """Start and wait until it watches."""
+        """Start the informer and wait until its watch is open."""
         self.informer.start()
         eventually(lambda: self.kube.watches and self.kube.watchers_idle, "a watch")
 
@@ -85,7 +85,7 @@ def test_changes_reach_cache_and_listeners(harness: InformerHarness) -> None:
 
 
 def test_a_watch_resumes_from_the_last_version(harness: InformerHarness) -> None:
-    """Bookmarks move the version too, and nothing is listed again."""
+    """A bookmark also advances the resourceVersion, and nothing is listed again."""
     harness.start()
     bookmark = WatchEvent("BOOKMARK", {"metadata": {"resourceVersion": "777"}})
     harness.kube.break_watches(bookmark)
@@ -188,8 +188,9 @@ def test_stop_is_idempotent_and_safe_before_start() -> None:
     started.informer.stop()
 
 
-def test_a_cache_miss_restarts_the_watch(harness: InformerHarness) -> None:
-    """Restarts are rate-limited."""
+def test_restart_watch_replaces_a_silent_watch_and_is_rate_limited(
+    harness: InformerHarness,
+) -> None:
     harness.start()
     harness.kube.watches[0].silent = True
     harness.kube.put(CONFIG_MAPS, config_map("a", "1"))

@@ -54,7 +54,7 @@ def good() -> Iterator[dict[str, Any]]:
 
 
 def refusal(path: str) -> str:
-    """Return the error message for a kubeconfig."""
+    """Return the error message for an invalid kubeconfig, after checking that it has no token."""
     with pytest.raises(ConfigurationFault) as caught:
         connect(path)
     message = str(caught.value)
@@ -118,7 +118,7 @@ def test_a_wrong_entry_is_named(
 
 
 @pytest.mark.parametrize("key", ["client-certificate", "tokenFile"])
-def test_a_file_in_a_closed_folder_is_named(key, good, tmp_path, monkeypatch):
+def test_the_error_names_a_file_in_an_inaccessible_folder(key, good, tmp_path, monkeypatch):
     """A kubeconfig that was copied from root may still name files in root's home."""
     closed = tmp_path / "closed/file"
     fail(monkeypatch, "stat", closed, errno.EACCES)
@@ -168,7 +168,7 @@ def test_an_unreachable_server_is_named(good: dict[str, Any], tmp_path: Path) ->
 
 
 def with_user(good: dict[str, Any], path: Path, user: dict[str, Any]) -> str:
-    """Write a kubeconfig with another user."""
+    """Write the valid kubeconfig with its user's credentials replaced; return its path."""
     path.write_text(yaml.safe_dump(good | {"users": [{"name": "u", "user": user}]}))
     return str(path)
 

@@ -1,4 +1,4 @@
-"""Leader election: one at a time, by the replicas' own clocks, with a clean hand-over."""
+"""Leader election: one leader at a time, tolerance of clock skew, and a graceful hand-over."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ LONGEST_RETRY = 2.4
 
 
 class Candidate:
-    """One elector and its leadership transitions."""
+    """A replica that runs for leader and records each time that it wins or loses."""
 
     def __init__(self, kube: EmulatedKube, clock: Clock, name: str) -> None:
         self.kube = PartitionedKube(kube)
@@ -35,7 +35,7 @@ class Candidate:
 
 
 class PartitionedKube:
-    """One replica's client, which fails while `cut` is set."""
+    """A Kubernetes client whose calls raise Unreachable while the event `cut` is set."""
 
     def __init__(self, kube: EmulatedKube) -> None:
         self.cut = threading.Event()

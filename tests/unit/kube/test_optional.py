@@ -1,4 +1,4 @@
-"""Optional CRDs: an empty cache that fills when they are installed."""
+"""The informer of an optional CRD is empty while the CRD is missing, and fills once it exists."""
 
 from __future__ import annotations
 

@@ -23,7 +23,7 @@ class FakeResponse:
         self.closed = False
 
     def stream(self, _size: int) -> Iterator[bytes]:
-        """Yield the change, then raise."""
+        """Yield one watch event, then raise the configured error."""
         yield EVENT
         raise self._error
 

@@ -43,7 +43,7 @@ def connect(version: ssl.TLSVersion) -> tuple[ssl.SSLSocket, ssl.SSLSocket]:
 
 @pytest.fixture(params=["TLSv1_2", "TLSv1_3", "record by record"])
 def ends(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[Ends]:
-    """Yield a server's socket and a reader whose header buffer is drained."""
+    """Yield the server's socket and the client's `BodyReader` of a TLS connection."""
     if request.param == "record by record":
         monkeypatch.setattr(tls_records, "_openssl", None)
     server, client = connect(getattr(ssl.TLSVersion, request.param, ssl.TLSVersion.TLSv1_3))

@@ -55,14 +55,14 @@ class Host:
 
 @pytest.fixture
 def host(monkeypatch: pytest.MonkeyPatch) -> Iterator[Host]:
-    """Return a host without addresses, and clear the remembered failures."""
+    """Yield a fake host without addresses, and clear the process's record of failed addresses."""
     monkeypatch.setattr(connecting, "_failed_addresses", connecting._FailedAddresses())
     with ExitStack() as stack:
         yield Host(stack, monkeypatch)
 
 
 def connected_port(seconds: float | None = 60.0) -> int:
-    """Connect; return the port that accepted."""
+    """Connect to the fake host; return the port of the address that accepted."""
     connection, address = open_connection((HOST, 1), seconds, ())
     with connection:
         assert connection.getpeername() == address

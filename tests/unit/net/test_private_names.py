@@ -1,6 +1,7 @@
 """Lists the private names of CPython and of libraries that the product uses, and tests each use.
 
-tests/unit/host/test_hashing.py tests `_hashlib`, and `test_bash_completes` tests `_actions`.
+tests/unit/host/test_hashing.py tests `_hashlib`, and
+tests/unit/cli/test_command_line.py tests `_actions`.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ with_shared_openssl = pytest.mark.skipif(
 
 
 def test_the_product_reads_no_unlisted_private_name() -> None:
-    """A new one needs a version bound or a fallback, a test, and a row in decision 0002."""
+    """A new name needs a version bound or a fallback, a test, and a row in decision 0002."""
     defined = set()
     used = set()
     for source in sources("gpustack_delivery"):
@@ -97,7 +98,7 @@ def test_urllib3_connects_through_our_function(https, via, monkeypatch) -> None:
 
 @with_shared_openssl
 def test_a_download_reads_many_tls_records_at_once(https) -> None:
-    """This fails on a Python that needs the fallback, which would otherwise only be slower."""
+    """This detects a Python on which downloads silently fall back to one record per read."""
     http, origin = https
     with closing(http.stream(origin.url)) as stream:
         assert isinstance(stream._reader._records, TlsRecords)

@@ -64,7 +64,7 @@ def test_rate_limit_headers_are_parsed_and_malformed_ones_ignored(
 
 
 def test_no_request_is_sent_before_the_reset() -> None:
-    """All clients share the limit; downloads and other tokens have their own."""
+    """Clients share the hub API's rate limit; downloads and other tokens have separate limits."""
 
     def handler(seen: ReceivedRequest, wire: ResponseWriter) -> None:
         spent = seen.target.startswith("/api/models/") and "authorization" not in seen.headers

@@ -52,7 +52,7 @@ def sign(
     address: str = "",
     years: tuple[int, int] = (2020, 2099),
 ) -> Signed:
-    """Sign a server's certificate for an address, or an authority's without one."""
+    """Return a server certificate for the IP `address`, or a CA certificate if there is none."""
     key = ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
     builder = (
@@ -104,7 +104,7 @@ def request_cluster(url: str, bundle: str, tmp: Path) -> None:
 
 @pytest.fixture(params=[request_hub, request_cluster], ids=["hub", "cluster"])
 def send_request(request: pytest.FixtureRequest, tmp_path: Path) -> Callable[[Signed, str], None]:
-    """Return a function that requests a server with a certificate, trusting a bundle."""
+    """Return a function that serves a certificate and sends a request that trusts a CA bundle."""
 
     def send(certificate: Signed, bundle: str) -> None:
         tls = server_context(certificate.pair)
@@ -116,7 +116,7 @@ def send_request(request: pytest.FixtureRequest, tmp_path: Path) -> Callable[[Si
 
 @pytest.fixture
 def newest(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Turn strict verification on by default, as Python 3.13 does."""
+    """Turn strict X.509 verification on by default, as Python 3.13 does."""
 
     def strict(make: Callable[..., ssl.SSLContext]) -> Callable[..., ssl.SSLContext]:
         def made(*args: Any, **named: Any) -> ssl.SSLContext:

@@ -1,4 +1,4 @@
-"""An in-memory hub whose downloads block until the test sets its `gate` event."""
+"""An in-memory hub whose downloads pause halfway while a test keeps its `gate` event cleared."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from gpustack_delivery.vocabulary.sources import HubKind
 
 
 def manifest_of(files: dict[str, bytes]) -> Manifest:
-    """Return the manifest of some files, all as LFS."""
+    """Return the manifest of files given by path and content, each with a SHA-256 digest."""
     return Manifest.of(
         ManifestEntry(path, len(content), "sha256:" + hashlib.sha256(content).hexdigest())
         for path, content in files.items()
@@ -27,7 +27,7 @@ def manifest_of(files: dict[str, bytes]) -> Manifest:
 
 
 class FakeHub:
-    """Lists and downloads in-memory repositories, and records the calls."""
+    """A fake hub that lists and serves in-memory repositories, and records the calls."""
 
     def __init__(self) -> None:
         self.lock = threading.Lock()
@@ -46,7 +46,7 @@ class FakeHub:
         self.closed = 0
 
     def hub(self, kind: HubKind) -> FakeHub:
-        """Return this hub for every kind."""
+        """Return this fake hub for every kind of source."""
         return self
 
     def list_tree(
@@ -75,7 +75,7 @@ class FakeHub:
     def origin(
         self, url_of: Callable[[ManifestEntry], str], credential: Callable[[], Token | None]
     ) -> FakeOrigin:
-        """Return a repository as a source."""
+        """Return a download source that reads files from this fake hub."""
         return FakeOrigin(self, url_of, credential)
 
     def sample(self, content: bytes, start: int, end: int) -> bytes:
@@ -87,13 +87,13 @@ class FakeHub:
 
     @property
     def fetching(self) -> int:
-        """Return how many downloads have a request open."""
+        """Return how many downloads have a request open that has reached the hub's `gate`."""
         with self.lock:
             return len(set(self.open_requests))
 
 
 class FakeOrigin:
-    """A source that sends one file at a time for each download."""
+    """A download source that serves a `FakeHub`'s files and samples over a single stream."""
 
     kind = ByteSource.HUB
     streams = 1
@@ -132,7 +132,7 @@ class _Sample(io.BytesIO):
 
 
 class _Download:
-    """Sends half of a file, and the rest once the gate is open."""
+    """A fake response body that sends half of a file, and the rest once `FakeHub.gate` is set."""
 
     delimited = True
 
@@ -167,7 +167,7 @@ class _Download:
                 hub.open_requests.append(self._origin)
         while not hub.gate.wait(0.01):
             if self._wanted.open_request.aborted:
-                raise TransferAborted  # no failure: after a stall it is asked again without a pause
+                raise TransferAborted  # not a failure: a stalled request is retried at once
         if hub.fetch_fault is not None:
             raise AttemptFault(hub.fetch_fault.reason, str(hub.fetch_fault))
 
@@ -187,5 +187,5 @@ class FakeHubClient:
         return getattr(self._hub, name)
 
     def close(self) -> None:
-        """Count the closed clients."""
+        """Count this call in `FakeHub.closed`."""
         self._hub.closed += 1

@@ -46,7 +46,7 @@ def read_files(folder: Path) -> dict[str, bytes]:
 
 
 class NodeHarness:
-    """One node and its plugin."""
+    """Acts as kubelet for a real plugin with a fake API server, mount table, disk and hub."""
 
     def __init__(self) -> None:
         self.root = Path(tempfile.mkdtemp(prefix="node-"))
@@ -101,7 +101,10 @@ class NodeHarness:
             eventually(self._is_started, "the watches and the first configuration")
 
     def _is_started(self) -> bool:
-        """Say whether the watches are open and the spec is applied; readiness needs neither."""
+        """Return whether the plugin's watches are open and its NodeModelStore is applied.
+
+        Readiness implies neither.
+        """
         plugin = self.plugin
         informers = (plugin._artifacts, plugin._reporter._stores, plugin._reporter._bundles)
         has_spec = self.kube.find(NODE_MODEL_STORES, NODE) is not None
@@ -116,7 +119,7 @@ class NodeHarness:
         return digest
 
     def start_blocked_download(self) -> str:
-        """Start, with a Pod whose download blocks on `hub.gate`; return its digest."""
+        """Start a plugin and a download that blocks on `hub.gate`; return the model's digest."""
         digest = self.add_artifact()
         self.hub.gate.clear()
         self.start()
@@ -136,7 +139,7 @@ class NodeHarness:
         self.start()
 
     def close(self) -> None:
-        """Stop, and remove every file."""
+        """Stop the plugin, and delete the node's temporary folder."""
         self.hub.gate.set()
         self.stop()
         remove_folder(self.root)
@@ -195,7 +198,7 @@ class NodeHarness:
         return digest
 
     def target(self, pod: str = "u1") -> Path:
-        """Return a Pod's target, its parent made as kubelet does."""
+        """Return the mount path of a Pod's volume, and create its parent folder as kubelet does."""
         target = self.pods / pod / "volumes" / "kubernetes.io~csi" / "model" / "mount"
         target.parent.mkdir(parents=True, exist_ok=True)
         return target
@@ -211,9 +214,10 @@ class NodeHarness:
         layout: str = "",
         **changes: object,
     ) -> tuple[str, str]:
-        """Call NodePublishVolume; return the code's name and the message.
+        """Call NodePublishVolume; return the name of the gRPC status code and the message.
 
-        `changes` are fields of the request, or `attributes` in place of the contract's three.
+        `changes` override fields of the request. The key `attributes` replaces the volume
+        attributes `artifact`, `artifactUID` and `manifestDigest`.
         """
         uid = f"uid-{namespace}-{name}"
         attributes: Any = changes.pop("attributes", None)
@@ -250,7 +254,7 @@ class NodeHarness:
             return call(b"", timeout=20, wait_for_ready=True)
 
     def call(self, method: str, request: Any) -> tuple[str, str]:
-        """Call the driver over its socket; return the code's name and the message."""
+        """Call an RPC of the CSI Node service; return the gRPC code's name and the message."""
         with grpc.insecure_channel(f"unix:{self.socket}") as channel:
             call = channel.unary_unary(f"/csi.v1.Node/{method}")
             try:
@@ -277,11 +281,11 @@ class NodeHarness:
             return responses[-1][0] == "OK"
 
         eventually(done, "a mount", instead=lambda: responses[-1])
-        # Otherwise the reporter would write it while the test looks at the cache.
+        # Write the last-use time now, or the reporter would while the test reads the cache.
         self.plugin._cache.digest_records.write_uses()
 
     def wait_for_attempts(self) -> None:
-        """Wait until no attempt runs: one records a last use after its tree can be mounted."""
+        """Wait until all attempts have ended; they still write records after publishing a tree."""
         eventually(lambda: not self.plugin._attempts.running(), "the end of all attempts")
 
     def cache_holds(self, name: str) -> bool:
@@ -290,7 +294,7 @@ class NodeHarness:
         return any(name in folders + files for _, folders, files in os.walk(self.cache))
 
     def collect(self) -> CollectionResult:
-        """Run a collection now."""
+        """Run the cache's garbage collection now."""
         return self.plugin._collector.collect()
 
     def https(self, path: str, method: str = "GET") -> tuple[int, bytes]:
@@ -327,11 +331,11 @@ class NodeHarness:
         return found
 
     def model(self, digest: str) -> Json:
-        """Return the status entry of a digest, empty if there is none."""
+        """Return a digest's entry in the NodeModelStore's status, or {} if there is none."""
         return next((m for m in self.status().get("models", []) if m["digest"] == digest), {})
 
     def condition(self, kind: str) -> Json:
-        """Return a condition of the status, empty if there is none."""
+        """Return the NodeModelStore's condition of a type, or {} if there is none."""
         return next((c for c in self.status().get("conditions", []) if c["type"] == kind), {})
 
     def events(self, reason: str) -> list[Json]:

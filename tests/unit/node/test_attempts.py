@@ -220,7 +220,7 @@ def test_one_namespace_cannot_take_all_download_slots(
 def test_a_rate_limit_shows_in_the_progress(
     node: NodeHarness, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """The Pod's event and the log say until when the listing waits."""
+    """The mount call's error and the log say that the listing waits for the hub's rate limit."""
     digest = node.add_artifact()
     reason = ResolutionReason.SOURCE_UNAVAILABLE
     node.hub.listing_fault = HubFault(reason, "HTTP 429", pause_seconds=100)
@@ -230,7 +230,7 @@ def test_a_rate_limit_shows_in_the_progress(
 
 
 def test_only_the_pod_learns_which_file_is_wrong(node: NodeHarness) -> None:
-    """The node's status and the mount's error, which repeats it, name no file."""
+    """The Pod's Event names the file, but the cluster-wide NodeModelStore status does not."""
     digest = node.add_artifact(files={"weights/model.bin": b"weights"})
     node.hub.fetch_fault = AttemptFault(FailureReason.INTEGRITY_MISMATCH, "other bytes")
     node.start()

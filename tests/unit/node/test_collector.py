@@ -1,4 +1,4 @@
-"""Collection and reservations on a real cache folder."""
+"""Garbage collection of trees and reservation of disk space, on a real cache folder."""
 
 from __future__ import annotations
 
@@ -210,7 +210,10 @@ def test_a_model_larger_than_the_disk_removes_nothing(node: NodeHarness) -> None
 
 
 def unused_models(node: NodeHarness, *names: str, reporting: bool = False) -> list[str]:
-    """Start a plugin with unused models. Unless `reporting`, it never collects by itself."""
+    """Start a plugin with unmounted trees past their grace period; return their digests.
+
+    Unless `reporting`, the reporter thread is stopped, so no collection runs by itself.
+    """
     digests = [add_model(node, name) for name in names]
     node.start()
     for digest, name in zip(digests, names, strict=True):
@@ -256,7 +259,7 @@ def test_unused_trees_are_removed_when_inodes_are_short(
 
 
 def test_a_tree_without_its_marker_goes_once_no_pod_mounts_it(node: NodeHarness) -> None:
-    """The documented repair removes the marker, and the plugin may restart before the Pod ends."""
+    """The manual repairs a tree by deleting its `marker` file, possibly while a Pod mounts it."""
     tree = node.tree(node.start_with_mount())
     (tree.parent / "marker").unlink()
     node.restart()
@@ -304,7 +307,7 @@ def test_an_unremovable_tree_does_not_end_the_collection(
 
 @contextmanager
 def slow_collection(node: NodeHarness, oldest: str) -> Iterator[None]:
-    """Fill the disk, and hold the plugin's own collection after it has removed one tree."""
+    """Fill the disk, and pause the background collection once it has removed the tree `oldest`."""
     held = threading.Event()
     released = threading.Event()
 
@@ -324,7 +327,7 @@ def slow_collection(node: NodeHarness, oldest: str) -> Iterator[None]:
 
 
 def test_a_collection_does_not_delay_a_finished_download(node: NodeHarness) -> None:
-    """Deleting large trees takes long, and the Pod's call returns with the last byte."""
+    """Deleting large trees takes long, so a waiting mount call must succeed in the meantime."""
     (old,) = unused_models(node, "old", reporting=True)
     new = add_model(node, "qwen")
     node.hub.gate.clear()

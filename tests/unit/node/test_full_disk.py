@@ -52,7 +52,7 @@ finally:
 
 @pytest.mark.needs("kernel-mounts")
 def test_a_disk_without_a_free_block_names_other_data() -> None:
-    """The attempt fails at its first record, before it tries to reserve space."""
+    """Errors mention data outside the cache even if the attempt fails before it reserves space."""
     run_in_mount_namespace(_ON_A_DISK_WITHOUT_A_FREE_BLOCK)
 
 

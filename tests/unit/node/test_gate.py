@@ -1,4 +1,4 @@
-"""A tree that came with a credential stays closed to a namespace that only names its digest."""
+"""A namespace cannot mount another's private tree just by naming its digest."""
 
 from __future__ import annotations
 
@@ -18,7 +18,10 @@ REFUSED = ("PERMISSION_DENIED", REFUSAL)
 
 @pytest.fixture
 def digest(node: NodeHarness) -> str:
-    """Start a plugin. team-a has resolved a digest with a Secret, and team-b only expects it."""
+    """Start a plugin; return a digest that team-a has resolved with a Secret.
+
+    The artifact of team-b has the same digest, but only as its `expectedDigest`.
+    """
     node.add_artifact(namespace="team-b", revision="")
     digest = node.add_artifact(secret="hub")
     node.start()
@@ -26,12 +29,12 @@ def digest(node: NodeHarness) -> str:
 
 
 def ask(node: NodeHarness, digest: str) -> tuple[str, str]:
-    """Mount for team-b."""
+    """Send a mount call for a Pod of team-b; return the gRPC code's name and the message."""
     return node.publish(digest, "b", namespace="team-b")
 
 
 def withdraw_proof(node: NodeHarness) -> None:
-    """Replace the artifact that resolved the digest at the hub by one that only expects it."""
+    """Replace team-a's artifact, resolved at the hub, by one that only has an `expectedDigest`."""
     node.add_artifact(revision="")
 
 

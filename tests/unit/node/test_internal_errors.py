@@ -75,7 +75,7 @@ def test_an_exception_does_not_stop_the_reporter(
 
 
 def test_a_reported_reference_is_withdrawn_when_the_mount_fails(node: NodeHarness) -> None:
-    """A status written between the record and the bind mount is corrected afterwards."""
+    """The status shows `referenced` before the bind mount fails, and is corrected afterwards."""
     digest = node.start_with_mount()
     assert node.unpublish() == ("OK", "")
     eventually(lambda: node.model(digest) and not node.model(digest).get("referenced"))
@@ -91,7 +91,7 @@ def test_a_reported_reference_is_withdrawn_when_the_mount_fails(node: NodeHarnes
 
 
 def test_unmounting_stacked_mounts_is_bounded(node: NodeHarness) -> None:
-    """A table that never empties is an error, not an endless loop."""
+    """A mount that stays in the mount table after each unmount is an error, not an endless loop."""
     node.start_with_mount()
     with patch.object(node.mounts, "unmount"):
         code, message = node.unpublish()

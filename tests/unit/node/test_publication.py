@@ -152,7 +152,7 @@ def test_a_publication_wakes_a_waiting_mount_call(node, monkeypatch):
 
 @pytest.mark.parametrize("moment", ["during the import", "before the download has stopped"])
 def test_a_model_that_arrives_twice_gets_no_other_model_collected(node, monkeypatch, moment):
-    """Either copy fits under the high watermark beside the other model, but not both."""
+    """A model that is downloaded and imported at once counts once toward the high watermark."""
     files = {"weights": b"w" * 40_000}
     other = {"other": b"o" * 20_000}
     digest = node.add_artifact(files=files)

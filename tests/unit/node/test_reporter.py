@@ -1,4 +1,4 @@
-"""The reporter: applying the spec, and when the status is written."""
+"""How the plugin applies its NodeModelStore's spec, and when it writes the status."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.unit.node.harness import NODE, NodeHarness
 
 
 def start_serving(node: NodeHarness) -> None:
-    """Start, and wait for the first report."""
+    """Start the plugin, and wait until its NodeModelStore reports Ready."""
     node.start()
     eventually(lambda: node.condition("Ready").get("reason") == "Serving")
 
@@ -118,7 +118,7 @@ def test_repeated_conflicts_trigger_another_reconcile(node: NodeHarness) -> None
 def test_a_conflict_reports_no_generation_that_is_not_applied(
     node: NodeHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The spec becomes invalid between a reconcile's read and its write."""
+    """An invalid spec that arrives during a status write is never reported as Ready."""
     update = node.kube.update
 
     def change_spec_first(*arguments, **keywords):

@@ -37,7 +37,7 @@ def test_a_restarted_plugin_resumes_without_a_mount_call(node: NodeHarness, dige
 def test_a_download_resumes_before_the_cache_is_inspected(
     node: NodeHarness, digest: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """After a reboot, the inspection has to read thousands of files' metadata from the disk."""
+    """The startup check of the cache is slow after a reboot, as it reads every file's metadata."""
     resumed = threading.Event()
     run = Inspection.run
     monkeypatch.setattr(Inspection, "run", lambda *a: resumed.wait(60) and run(*a))
@@ -98,7 +98,7 @@ def test_a_corrected_hub_configuration_is_tried_at_once(node: NodeHarness) -> No
 
 
 def test_a_correction_while_the_plugin_is_down_ends_the_backoff(node: NodeHarness) -> None:
-    """A restart without a change keeps the backoff."""
+    """A changed hub endpoint ends the backoff, but a restart alone does not."""
     digest = node.add_artifact()
     node.hub.listing_fault = HubFault(ResolutionReason.SOURCE_UNAVAILABLE, "HTTP 503")
     node.start()
@@ -145,7 +145,7 @@ def test_turning_peer_sync_on_ends_the_backoff_of_a_model_without_a_source(
 
 
 def change_hub(node: NodeHarness) -> None:
-    """Change the endpoint, and wait until the plugin has applied it."""
+    """Change the node's Hugging Face endpoint, and wait until the plugin has applied it."""
     node.configure(generation=2, hub={"huggingFaceEndpoint": "https://mirror.example"})
     eventually(lambda: node.status().get("observedGeneration") == 2, "the new spec")
 
@@ -168,7 +168,7 @@ def test_a_failure_of_the_previous_hub_starts_no_backoff(node: NodeHarness) -> N
 
 
 def test_a_clock_that_is_behind_removes_no_partial(node: NodeHarness, digest: str) -> None:
-    """A request time in the future does not make a partial download stale."""
+    """A partial is not stale just because the time of its last mount call lies in the future."""
     (path,) = (node.cache / "ledger" / "digests").iterdir()
     record = json.loads(path.read_bytes()) | {"lastAskedTime": "2040-01-01T00:00:00.000000Z"}
     path.write_text(json.dumps(record))

@@ -39,7 +39,7 @@ def decay(path, content):
 
 
 def rot(node: NodeHarness, files: dict[str, bytes] = FILES) -> str:
-    """Start with a mounted tree, and change a file in a way that no mount notices."""
+    """Start a plugin with a mounted tree, silently corrupt its file `bad`; return the digest."""
     digest = node.add_artifact(files=files)
     node.start(scrub_bytes_per_second=1000)
     node.mount(digest)
@@ -216,7 +216,7 @@ def test_a_removal_in_the_pause_of_a_check_is_no_damage(node):
 
 
 def test_a_view_that_loses_a_file_during_a_check_does_not_discard_the_tree(node):
-    """The next mount rebuilds the layout from the tree, with no download."""
+    """A view is the tree in the Hugging Face cache layout, and is rebuilt without a download."""
     digest = node.start_with_mount({"m.onnx": noise(2 << 20)})
     node.mount(digest, "u2", layout="HuggingFaceCache")
     trees = node.plugin._cache.trees
@@ -299,7 +299,7 @@ def test_a_check_reads_past_the_page_cache(node: NodeHarness) -> None:
 
 @pytest.mark.needs("direct-writes")
 def test_a_refused_direct_read_is_no_damage(tmp_path, monkeypatch):
-    """A filesystem may take the flag and refuse the read."""
+    """A filesystem may accept O_DIRECT and then fail the read with EINVAL."""
 
     class Refusing(io.FileIO):
         def readinto(self, buffer):

@@ -29,7 +29,7 @@ def fail(node: NodeHarness, digest: str, pod: str = "u1", **fields: Any) -> floa
 
 
 def only_good(token: Token | None) -> HubFault | None:
-    """Refuse every token but one."""
+    """Return an access denial for every token except "good", and None for that one."""
     if token == Token("good"):
         return None
     return HubFault(ResolutionReason.ACCESS_DENIED, "HTTP 403")

@@ -29,7 +29,7 @@ def assert_start_fails(node: NodeHarness, match: str, **options: Any) -> None:
     assert "\n" not in str(caught.value)
 
 
-def test_a_new_root_gets_the_layout(node: NodeHarness) -> None:
+def test_a_new_cache_root_gets_its_layout_file(node: NodeHarness) -> None:
     """`lost+found` and the temporary file of an interrupted first start are ignored."""
     (node.cache / "lost+found").mkdir(parents=True)
     (node.cache / "layout.tmp").write_text("gpu")
@@ -144,7 +144,9 @@ def test_leftovers_of_a_kill_are_deleted(node: NodeHarness) -> None:
     eventually(lambda: node.model(digest).get("state") == "Ready")
 
 
-def test_a_mount_wins_over_a_record_that_disagrees(node: NodeHarness) -> None:
+def test_a_start_corrects_a_reference_that_disagrees_with_the_mount_table(
+    node: NodeHarness,
+) -> None:
     digest = node.add_artifact()
     other = node.add_artifact("other", repository="org/o", files={"a": b"other"})
     node.start()

@@ -16,7 +16,7 @@ from tests.unit.silent import SilentServer
 
 
 class EndlessHub:
-    """Serves every page with one more file and a link to the next, a moment later."""
+    """A fake hub's request handler whose file listing always links to one more page."""
 
     def __init__(self) -> None:
         self._numbers = itertools.count()

@@ -38,7 +38,7 @@ FILES: Final = {"a.bin": pattern(40 * PIECE + 5, 1), "b/c.bin": pattern(9 * PIEC
 
 
 def manifest_of(files: dict[str, bytes]) -> Manifest:
-    """Return the listing of some files."""
+    """Return the manifest of files given by path and content."""
     return Manifest.of(entry(path, content) for path, content in files.items())
 
 
@@ -47,7 +47,7 @@ SIZE: Final = MANIFEST.size_bytes
 SMALL_FILES: Final = SIZE - len(FILES["a.bin"])
 HALF: Final = 20 * PIECE
 NAMES: Final = sorted((f"node-{n}" for n in range(4)), key=lambda n: rank(MANIFEST.digest, n))
-"""In the order of the line of `FILES`."""
+"""Four node names, in the order in which they form the line for the model `FILES`."""
 
 
 def put_plugin(kube: EmulatedKube, node: str, port: int, address: str = "127.0.0.1") -> None:
@@ -61,7 +61,7 @@ def put_plugin(kube: EmulatedKube, node: str, port: int, address: str = "127.0.0
 
 
 def put_status(kube: EmulatedKube, node: str, *models: Json, zone="", zone_aware=True) -> None:
-    """Write a node's status."""
+    """Write a node's NodeModelStore, with its zone label and these models in its status."""
     metadata = {"name": node, "labels": {ZONE_LABEL: zone} if zone else {}}
     status = {"models": list(models), "zoneAware": zone_aware}
     kube.put(NODE_MODEL_STORES, {"metadata": metadata, "status": status})
@@ -71,9 +71,9 @@ class Node:
     """A node that runs the plugin's download code and serves its peers.
 
     Attributes:
-        hub: what it gets from the hub; None for an artifact without one.
-        reports: whether it writes its status.
-        received: all bytes, with those that were thrown away.
+        hub: the node's in-memory hub, or None if the model can come only from peers.
+        reports: whether the node writes its NodeModelStore status.
+        received: the number of bytes received from each kind of source, including discarded ones.
     """
 
     def __init__(self, cluster: Cluster, name: str) -> None:
@@ -114,12 +114,12 @@ class Node:
 
     @property
     def from_hub(self) -> int:
-        """Return the bytes that the hub has sent it."""
+        """Return how many bytes this node has received from the hub."""
         return self.received[ByteSource.HUB]
 
     @property
     def from_peers(self) -> int:
-        """Return the bytes that peers have sent it."""
+        """Return how many bytes this node has received from peers."""
         return self.received[ByteSource.PEER]
 
     @property
@@ -128,7 +128,7 @@ class Node:
         return self._thread is not None and not self._thread.is_alive()
 
     def start(self, files: dict[str, bytes] = FILES) -> None:
-        """Begin an attempt."""
+        """Start downloading these files on a background thread."""
         self.manifest = manifest_of(files)
         if self.hub and self.hub.files is FILES:
             self.hub.files = files
@@ -156,13 +156,13 @@ class Node:
             put_status(self._cluster.kube, self.name, model, zone=self.zone)
 
     def file(self, path: str) -> Path:
-        """Return a file of its published tree."""
+        """Return the path of a file in the node's published tree."""
         directory = self.trees.directory(self.manifest.digest)
         assert directory is not None, self.fault
         return directory / "tree" / path
 
     def stop(self) -> None:
-        """End the attempt and the listener; the status stays."""
+        """Stop the node's download and peer server, but leave its NodeModelStore as it is."""
         self._cancellation.cancel()
         if self._thread:
             self._thread.join()
@@ -253,25 +253,25 @@ class Cluster(ExitStack):
 
 
 def hub_of(node: Node) -> MemorySource:
-    """Return a node's view of the hub."""
+    """Return a node's own in-memory hub, which must exist."""
     assert node.hub
     return node.hub
 
 
 def pause_hub(nodes: list[Node]) -> None:
-    """Have the hub send only half of the large file."""
+    """Make these nodes' hubs stall halfway through `a.bin`, the model's largest file."""
     for node in nodes:
         hub_of(node).prefixes["a.bin"] = HALF
 
 
 def resume_hub(nodes: list[Node]) -> None:
-    """Have the hub send the rest."""
+    """Let these nodes' hubs send whole files again, after `pause_hub`."""
     for node in nodes:
         hub_of(node).prefixes.clear()
 
 
 def start_half(cluster: Cluster, nodes: list[Node]) -> None:
-    """Start the nodes with the hub paused halfway through the large file."""
+    """Start the nodes' downloads, and run them until the hub stalls halfway through `a.bin`."""
     pause_hub(nodes)
     for node in nodes:
         node.start()
@@ -279,12 +279,12 @@ def start_half(cluster: Cluster, nodes: list[Node]) -> None:
 
 
 def hub_total(nodes: list[Node]) -> int:
-    """Return what the hub has sent."""
+    """Return how many bytes these nodes together have received from the hub."""
     return sum(node.from_hub for node in nodes)
 
 
 def through(monkeypatch: pytest.MonkeyPatch, node: Node, instead: Callable[[Wanted], Body]) -> None:
-    """Replace the answers that a node gives to requests for ranges."""
+    """Make `instead` answer all byte-range requests that peers send to `node`."""
     real = PeerSource.open
     monkeypatch.setattr(
         PeerSource,

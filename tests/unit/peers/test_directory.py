@@ -30,7 +30,7 @@ def directory_of(cluster: Cluster, node: str = "own") -> Directory:
 
 
 def fill(cluster: Cluster) -> None:
-    """Make the fleet large, with nodes that have the tree and come last in every list."""
+    """Add more than `SMALL_FLEET` nodes that report the tree as Ready and whose names sort last."""
     port = free_port()
     for number in range(SMALL_FLEET + 4):
         put_plugin(cluster.kube, f"z{number}", port)
@@ -94,7 +94,7 @@ def test_lookups_in_a_large_fleet_share_one_list_request(cluster: Cluster) -> No
 
 
 def test_a_node_queries_the_api_server_if_no_plugin_lists_for_it(cluster: Cluster) -> None:
-    """The plugins that should list the fleet may be down, or from an earlier release."""
+    """In a large cluster a few plugins list peers for all nodes, but may be down or too old."""
     fill(cluster)
     assert len(directory_of(cluster).look_up(DIGEST).ready) == SMALL_FLEET + 4
 
@@ -127,7 +127,7 @@ def test_a_lookup_fails_if_the_api_server_fails_the_listing_plugin(cluster: Clus
 
 
 def test_a_cancelled_lookup_blames_no_lister(cluster: Cluster) -> None:
-    """The node sends no list request of its own, and its next lookup asks the same plugin."""
+    """The plugin that was asked to list peers gets no cooldown, and the API server is not asked."""
     lister = cluster.node("a")
     fill(cluster)
     directory = directory_of(cluster)
@@ -141,7 +141,7 @@ def test_a_cancelled_lookup_blames_no_lister(cluster: Cluster) -> None:
 
 
 def test_a_roster_reveals_no_digest(cluster: Cluster) -> None:
-    """Anyone with a peer token can read a tree once they know its digest."""
+    """A list of peers names no other digest, since a digest and a peer token unlock a tree."""
     node = cluster.node("a")
     node.hold()
     cluster.node("b")

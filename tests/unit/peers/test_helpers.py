@@ -98,7 +98,7 @@ def test_older_plugins_get_no_share(cluster, line, monkeypatch):
 def test_long_reports_slow_the_polls_of_a_head_and_its_helpers(
     cluster, line, monkeypatch, pace_seconds
 ):
-    """A report lists every file. The leases must still be renewed in time."""
+    """Progress reports of many files are polled less often, but helpers still keep their shares."""
     monkeypatch.setattr(served_downloads, "_FILES_PER_SECOND", len(SHARDS) / pace_seconds)
     reports = []
     progress = ServedDownload._progress

@@ -144,7 +144,7 @@ def test_a_node_that_cannot_start_its_watchdog_uses_the_hub(cluster, monkeypatch
 
 
 def test_a_slow_hub_is_not_blamed_on_peers(cluster):
-    """The line pauses for five seconds after every few files."""
+    """The hub takes five seconds for each response, but still sends the model only about once."""
     files = {f"file-{number}": pattern(PIECE, number) for number in range(48)}
     nodes = cluster.nodes(4)
     for node in nodes:

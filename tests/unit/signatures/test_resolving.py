@@ -33,7 +33,10 @@ REFUSED = "False/NotSigned True/NotSigned"
 
 
 class SignedHub(FakeHub):
-    """A hub with a signature for `FILES`. Like Hugging Face, it has SHA-256 only for weights."""
+    """A fake hub that serves the given files, and a `model.sig` that always signs `FILES`.
+
+    Like Hugging Face, it lists a SHA-256 only for weights.
+    """
 
     def __init__(self, files: Mapping[str, bytes]) -> None:
         super().__init__()
@@ -175,7 +178,7 @@ def test_signers_recorded_by_an_earlier_release_are_verified_again(
 
 
 def test_seeking_a_second_signer_does_not_replace_the_check_of_access() -> None:
-    """A repository that has become gated is still listed."""
+    """Lost access is reported although the listing for further signatures still succeeds."""
     with running(SignedHub(FILES), trusting(KEY, Key("other"))) as run:
         run.create()
         run.hub.probe_fault = DENIED
@@ -217,7 +220,7 @@ def test_a_file_that_differs_from_the_signature_is_named(
 
 
 def test_a_hub_cannot_show_the_signed_file_and_list_another() -> None:
-    """Nodes would accept the listed one."""
+    """Nodes verify downloads against the listing, so they would accept the unsigned file."""
     hub = SignedHub(FILES | {"config.json": b"[]\n"})
     hub.files |= FILES
     with running(hub) as run:
@@ -242,7 +245,7 @@ def test_a_new_policy_applies_to_resolved_artifacts_until_it_is_removed(
     "text", [trusting(), trusting(Key("release")), trusting(KEY)[:-1]], ids=["gone", "new", "cut"]
 )
 def test_a_withdrawn_key_revokes_without_the_hub(text: str) -> None:
-    """A replaced key and an invalid policy revoke too, even with the Setting value `Keep`."""
+    """A replaced key or invalid policy also revokes, even if refused sources are set to `Keep`."""
     with running(SignedHub(FILES)) as run:
         run.create()
         run.hub.down()

@@ -34,7 +34,7 @@ every_check = pytest.mark.parametrize("check", CHECKS.values(), ids=CHECKS)
 
 @pytest.fixture(params=["gated", "private", "ModelScope"])
 def hub(request: pytest.FixtureRequest, http: Http, web: responses.RequestsMock) -> Hub:
-    """Return a mirror that lists a restricted repository to everybody, from its cache."""
+    """Return a client of a mocked mirror that lists a restricted repository to everybody."""
     web.assert_all_requests_are_fired = False
     if request.param == "ModelScope":
         blobs = [{"Type": "blob", "Path": path, "Size": 1, "Sha256": "b" * 64} for path in SIZES]
@@ -48,7 +48,7 @@ def hub(request: pytest.FixtureRequest, http: Http, web: responses.RequestsMock)
 
 
 def answer(web: responses.RequestsMock, url: str, status: int, **headers: str) -> None:
-    """Answer HEAD and GET alike."""
+    """Mock the same response to HEAD and GET requests for a URL."""
     for method in ("HEAD", "GET"):
         web.add(method, url, status=status, headers=headers)
 

@@ -30,7 +30,7 @@ def sha(content: bytes) -> str:
 
 
 def read(folder: Path, patterns: Patterns | None = None) -> list[ManifestEntry]:
-    """Read a folder."""
+    """Hash a folder's files, and return their manifest entries."""
     return list(read_folder(folder, patterns or Patterns()))
 
 

@@ -1,4 +1,4 @@
-"""Proxies and authorities, as Python's hub clients take them from the environment."""
+"""Proxies and CA bundles are read from the environment as Python's hub clients read them."""
 
 from __future__ import annotations
 

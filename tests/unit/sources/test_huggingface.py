@@ -38,12 +38,12 @@ def hub(http: Http) -> Hub:
 
 
 def file(path: str, **more: Any) -> dict[str, Any]:
-    """Return a tree entry of a plain file."""
+    """Return a plain file's entry in a Hugging Face listing."""
     return {"type": "file", "oid": BLOB, "size": 3, "path": path, **more}
 
 
 def large(path: str, oid: str = SHA256, size: int = 3) -> dict[str, Any]:
-    """Return a tree entry of a file in large file storage."""
+    """Return a Git LFS file's entry in a Hugging Face listing."""
     return file(path, lfs={"oid": oid, "size": size, "pointerSize": 130})
 
 
@@ -200,7 +200,7 @@ def test_probe_uses_a_subfolder_if_the_root_has_no_files(
 
 
 def test_probe_passes_over_the_model_card(hub: Hub, web: responses.RequestsMock) -> None:
-    """A gated repository shows its README to everybody."""
+    """The access check skips the README, which a gated repository shows to everybody."""
     card = [file("LICENSE.txt"), file("README.md"), file("banner.png")]
     web.get(TREE, json=card, match=[responses.matchers.query_param_matcher({})])
     web.get(f"{TREE}?recursive=true", json=[*card, file("unet/config.json")])

@@ -56,7 +56,7 @@ def test_a_link_to_the_public_hub_is_rewritten_to_the_mirror(
 def test_a_mirrors_token_does_not_follow_a_link_to_the_public_hub(
     hub: Hub, web: responses.RequestsMock
 ) -> None:
-    """A link outside the API cannot be rewritten and is rejected."""
+    """A next-page link outside the API cannot be rewritten to the mirror, so it is rejected."""
     link = "<https://huggingface.co/login?next=2>; rel=next"
     web.get(TREE, json=[file("1")], headers={"Link": link})
     with pytest.raises(HubFault, match="on another host"):
@@ -64,7 +64,7 @@ def test_a_mirrors_token_does_not_follow_a_link_to_the_public_hub(
 
 
 def folder(path: str) -> dict[str, Any]:
-    """Return a tree entry of a folder."""
+    """Return a folder's entry in a Hugging Face listing."""
     return {"type": "directory", "oid": BLOB, "size": 0, "path": path}
 
 

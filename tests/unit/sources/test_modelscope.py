@@ -38,27 +38,27 @@ def hub(http: Http) -> Hub:
 
 
 def envelope(data: object, code: int = 200) -> dict[str, object]:
-    """Return a JSON response's envelope."""
+    """Wrap data in the JSON envelope that ModelScope's API responses have."""
     return {"Code": code, "Message": "innards", "Data": data, "Success": code == 200}
 
 
 def commits(*ids: object) -> dict[str, object]:
-    """Return the response of the commits call."""
+    """Return ModelScope's response that lists these commit IDs."""
     return envelope({"Commit": [{"Id": one} for one in ids]})
 
 
 def blob(path: str, **more: Any) -> dict[str, Any]:
-    """Return a listing's entry of a file."""
+    """Return a file's entry in a ModelScope listing."""
     return {"Type": "blob", "Path": path, "Size": 3, "Sha256": SHA256, **more}
 
 
 def tree(path: str) -> dict[str, Any]:
-    """Return a listing's entry of a folder."""
+    """Return a folder's entry in a ModelScope listing."""
     return {"Type": "tree", "Path": path, "Size": 0, "Sha256": ""}
 
 
 def advertise(*lines: str) -> bytes:
-    """Return git's response with some refs, each given as `<commit> <name>`."""
+    """Return git's `info/refs` response for refs that are each given as `<commit> <name>`."""
     body = b"001e# service=git-upload-pack\n0000"
     for number, line in enumerate(lines):
         text = f"{line}\n"

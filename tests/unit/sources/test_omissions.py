@@ -1,4 +1,4 @@
-"""Tests the warnings about objects and layers that a mount will lack."""
+"""The warnings about S3 objects and OCI layers that a mounted model will lack."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def _dummy_keys(monkeypatch):
 
 
 def serve_bucket(web, sizes):
-    """Serve objects by their sizes, and a checksum file that names w.gguf."""
+    """Mock a bucket that lists objects of these keys and sizes, and a SHA256SUMS for w.gguf."""
 
     def listing(request):
         prefix = parse_qs(urlsplit(request.url).query).get("prefix", [""])[0]

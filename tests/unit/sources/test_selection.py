@@ -121,7 +121,7 @@ def test_a_revision_that_names_too_many_files_resolves(http: Http, web: Web) -> 
 
 
 def test_a_folder_that_model_scope_cannot_list_is_not_opened(http: Http, web: Web) -> None:
-    """The hub cuts off a listing at a fixed length."""
+    """A folder that exceeds ModelScope's listing limit does no harm if the patterns ignore it."""
     full = blobs([f"data/{number}" for number in range(PAGE_ENTRIES)])
     for files in (full, [*blobs(["w.gguf"]), {"Type": "tree", "Path": "data"}]):
         web.get(LISTING, json={"Code": 200, "Data": {"Files": files}})

@@ -104,7 +104,7 @@ def test_every_storage_host_is_checked(http):
 
 @pytest.mark.parametrize("form", ['{}, Basic realm="Gitea, too"', 'Basic realm="x",{}'])
 def test_login_works_with_two_challenges_and_a_multiline_password(http, form):
-    """Gitea offers two schemes, Google's password is a key file, and modctl has older names."""
+    """Gitea offers both Basic and Bearer, and Google's password is a JSON key file."""
     password = '{\n  "type": "service_account"\n}'
     auth = base64.b64encode(f"_json_key:{password}".encode()).decode()
     secret = {".dockercfg": json.dumps({"r": {"auth": auth}})}
@@ -142,7 +142,7 @@ def test_vendor_specific_registry_errors_are_understood(http, status, body, said
 
 @pytest.mark.parametrize("kind", ["Notation", "cosign 2"])
 def test_an_unsupported_signature_format_is_named(http, kind):
-    """GHCR has been seen to redirect the referrers API to a web page."""
+    """The error names Notation or cosign 2, even if the referrers API redirects as on GHCR."""
     notation = json.dumps({"artifactType": "application/vnd.cncf.notary.signature"}).encode()
     digest = f"sha256:{hashlib.sha256(notation).hexdigest()}"
     index = json.dumps({"manifests": [{"digest": digest}]}).encode()
@@ -189,7 +189,10 @@ def test_a_buckets_error_text_is_shown_only_to_the_owner(http, status, code, rea
     [(200, {"Content_Type": "text/html"}), (200, {"Content_Encoding": "gzip"}), (301, {})],
 )
 def test_a_checksum_file_elsewhere_cannot_feign_an_outage(http, status, headers):
-    """An outage keeps an artifact resolved, even after the model's owner has revoked access."""
+    """A bad response for a tenant's own checksum file is InvalidManifest, not an outage.
+
+    An outage would keep the artifact resolved after the model's owner has revoked access.
+    """
 
     def answer(seen, wire):
         if seen.target.startswith("/own/"):

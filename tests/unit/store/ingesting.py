@@ -1,4 +1,4 @@
-"""An ingest on a temporary folder, with small pieces."""
+"""Test helpers that run an ingest on a temporary folder, with small pieces."""
 
 from __future__ import annotations
 
@@ -24,12 +24,12 @@ HASHING: Final = Hashing()
 
 
 def noise(size: int, seed: int = 0) -> bytes:
-    """Return bytes in which no piece equals another."""
+    """Return reproducible random bytes, so that no two pieces of a file are equal."""
     return random.Random(seed).randbytes(size)  # noqa: S311 - test data
 
 
 class Folder:
-    """The folder that some files are ingested into."""
+    """A test model's download folder, with methods that feed the model's files to an ingest."""
 
     def __init__(self, path: Path, files: Mapping[str, bytes]) -> None:
         self.path = path
@@ -55,7 +55,7 @@ class Folder:
         return self.state.verified(self.entries[name])
 
     def open(self) -> Ingest:
-        """Return an ingest to enter."""
+        """Return a new ingest of this folder, for use in a `with` statement."""
         return Ingest(self.path, self.manifest, self.workers)
 
     def send(self, ingest: Ingest, name: str, start: int = 0, end: int | None = None) -> None:
@@ -76,7 +76,7 @@ class Folder:
         return ingest.seal(published_at=0)
 
     def complete(self) -> dict[str, bytes]:
-        """Finish in a new ingest; return the sealed files."""
+        """Finish the download in a new ingest; return the content of the tree's files by path."""
         with self.open() as ingest:
             tree = self.finish(ingest).directory / "tree"
         files = (path for path in tree.rglob("*") if path.is_file())

@@ -14,7 +14,10 @@ from tests.unit.node.csi.test_waiting_calls import waiting_calls
 
 @pytest.fixture
 def digests(node, monkeypatch):
-    """Three unused trees of five files, on a node whose inspection has a budget of seven."""
+    """Publish three unused trees of five files; return their digests.
+
+    The periodic check of the cache is limited to seven files per pass.
+    """
     monkeypatch.setattr(inspection, "FILES_PER_PASS", 7)
     monkeypatch.setattr(sharing, "MEASURED_FILES", 4)
     node.start()

@@ -80,7 +80,7 @@ def test_a_publication_that_cannot_be_synced_is_a_partial_again(node: NodeHarnes
 def test_an_unwritable_outcome_is_kept_in_memory(
     node: NodeHarness, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """The backoff applies from memory, and the failed write is logged."""
+    """If an attempt's failure cannot be saved, that is logged and its backoff still applies."""
     digest = node.add_artifact()
     node.start()
 
@@ -121,7 +121,7 @@ def test_an_unremovable_reference_blocks_no_unmount(node: NodeHarness) -> None:
 def test_an_unreadable_folder_is_reported_with_its_error(
     node: NodeHarness, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, place: str
 ) -> None:
-    """While the plugin runs nothing is collected, and a start waits until it can be read."""
+    """A starting plugin waits for the folder, and an unreadable `partial` also stops collection."""
     digest = node.start_with_mount()
     scandir = os.scandir
 

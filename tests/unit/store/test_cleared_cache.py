@@ -1,4 +1,4 @@
-"""An administrator frees the disk by hand while the plugin runs."""
+"""The plugin recovers when an administrator deletes all or part of the cache by hand."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from tests.unit.node.harness import NodeHarness
 
 
 def remove(path: Path) -> None:
-    """Delete a path, again if the plugin has written below it meanwhile."""
+    """Delete a path recursively, and retry if the plugin writes below it meanwhile."""
 
     def removed() -> bool:
         with suppress(OSError):

@@ -136,7 +136,7 @@ def test_a_download_whose_modes_are_lost_is_not_published(
 
 
 def test_a_late_check_does_not_overwrite_a_newer_marker(node: NodeHarness) -> None:
-    """The newer marker may be of another copy, or allow other namespaces."""
+    """The tree's newer `marker` file may describe a replacement tree, or allow other namespaces."""
     digest = node.start_with_mount()
     trees = node.plugin._cache.trees
     current = trees.marker(digest)
@@ -156,7 +156,7 @@ def test_only_the_latest_failed_volumes_are_remembered(
 
 
 def test_temporary_records_are_removed_at_the_start(node: NodeHarness) -> None:
-    """A temporary record may never be overwritten, if its target or digest is not used again."""
+    """A crash's `.tmp` file would stay forever if its mount path or digest is never used again."""
     node.start()
     node.stop()
     ledger = node.cache / "ledger"
@@ -169,7 +169,7 @@ def test_temporary_records_are_removed_at_the_start(node: NodeHarness) -> None:
 
 @pytest.mark.parametrize("what", ["a symlink", "a dangling symlink", "a hard link", "a FIFO"])
 def test_a_special_file_at_a_records_path_is_replaced(tmp_path: Path, what: str) -> None:
-    """Nothing outside is written or made, and a FIFO does not block."""
+    """Writing a record follows no link and blocks on no FIFO at its temporary path."""
     outside = tmp_path / "outside"
     outside.write_text("precious")
     temporary = tmp_path / "r.json.tmp"
@@ -242,7 +242,7 @@ def test_only_one_of_two_concurrent_first_starts_gets_the_root(tmp_path: Path) -
 
 
 def test_the_cache_layout_is_synced(node: NodeHarness) -> None:
-    """A tree is as durable as the folder that holds `published`."""
+    """A power cut would lose published trees if the cache's own folders were not fsynced."""
     node.start()
     assert {node.cache, node.cache / "ledger"} <= set(node.disk.synced)
 

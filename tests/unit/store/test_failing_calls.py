@@ -1,4 +1,4 @@
-"""A short form of `make soak`'s failing system calls."""
+"""Failing system calls publish no wrong bytes and lose no tree; a short form of `make soak`."""
 
 import random
 

@@ -1,7 +1,7 @@
-"""Records on a full disk, and folders that a user without privileges may not write to.
+"""Writing the cache's JSON records on a full disk, and deleting read-only folders without root.
 
-Most tests use pyfakefs: it can be full and can refuse root's tests, without a mount or a second
-user.
+Most tests use pyfakefs: it simulates a full disk and a user other than root, without a real mount
+or account.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ def test_a_full_disk_leaves_the_previous_record_and_nothing_else(
 
 @pytest.fixture
 def protected(fs: FakeFilesystem) -> Path:
-    """Return a tree with the modes of earlier versions, as its owner, who is not root."""
+    """Return a read-only tree as earlier releases wrote it, and act as its non-root owner."""
     fs.create_dir("/cache", perm_bits=0o777, apply_umask=False)
     set_uid(1000)
     tree = Path("/cache/attempt/tree")
@@ -93,8 +93,8 @@ def test_a_deletion_finishes_when_another_process_is_ahead(tmp_path, monkeypatch
     assert not tree.exists()
 
 
-def test_a_write_protected_partial_is_taken_in(protected: Path) -> None:
-    """An earlier version may have been killed while it sealed."""
+def test_a_write_protected_partial_is_moved_into_the_state_folder(protected: Path) -> None:
+    """An earlier release may have been killed while it made a finished download read-only."""
     state = StateFolder(protected.parent, manifest_of({"d/listed": b""}))
     state.path.mkdir()
     (content,) = state.take_in(protected).values()

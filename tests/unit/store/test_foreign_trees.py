@@ -1,4 +1,7 @@
-"""A tree of an unknown kind is neither served nor deleted, until an administrator removes it."""
+"""A foreign tree is neither served nor deleted, until an administrator removes it.
+
+A tree is foreign if its `marker` file names a kind or source that this plugin does not know.
+"""
 
 import errno
 import json
@@ -47,7 +50,7 @@ def unused_model(node):
 
 
 def start_on_foreign_tree(node, digest, fields=None):
-    """Restart the plugin on a tree that has become foreign; return the content of its folder."""
+    """Give a tree's marker an unknown source and restart the plugin; return the folder's files."""
     node.stop()
     directory = node.tree(digest).parent
     rewrite_marker(directory, fields or {"source": "Forge"})

@@ -33,7 +33,7 @@ def rewrite(path):
 
 
 def restore_another(path):
-    """Change the content as `cp -p` or `rsync -a` do, which bring an old time along."""
+    """Change a file's content and backdate its mtime, as `cp -p` or `rsync -a` would."""
     sealed_ns = (path.parents[2] / "marker").stat().st_ctime_ns
     eventually(lambda: path.touch() or path.stat().st_ctime_ns > sealed_ns, "the kernel's tick")
     path.write_bytes(path.read_bytes()[::-1])
@@ -41,7 +41,7 @@ def restore_another(path):
 
 
 def everywhere(change):
-    """Return a change of the whole cache, as `chmod -R` and `chown -R` make it."""
+    """Return a function that applies `change` to everything under `published`, like `chmod -R`."""
 
     def changed(path):
         top = next(parent for parent in path.parents if parent.name == "published")
@@ -200,7 +200,7 @@ def test_a_filesystem_that_refuses_the_owner_still_gets_models(node, monkeypatch
 
 @pytest.fixture
 def bad_sectors(monkeypatch):
-    """Return a set of paths whose content cannot be read."""
+    """Return an empty set; integrity checks get EIO when they read a path that is added to it."""
     paths = set()
     read = comparing._read
 
@@ -258,7 +258,7 @@ def test_a_lasting_read_error_is_damage_only_if_the_disk_works(node, bad_sectors
 
 
 def test_errors_before_and_after_an_outage_are_not_a_lasting_error(node, bad_sectors):
-    """Nothing reads the tree in between, because the plugin checks no tree on an unusable disk."""
+    """Read errors with a long gap between them do not count as damage, so the tree is kept."""
     digest = with_unreadable_file(node, bad_sectors)
     node.plugin._scrubber.stop()
     for seconds in (0, 0, 0, 0, 0, 2 * LASTING_SECONDS):

@@ -1,4 +1,4 @@
-"""Only bytes with the listed digest are sealed, in whatever order and process they arrive."""
+"""An ingest completes a tree only with the manifest's bytes, in any order and across restarts."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ def test_a_sealed_tree_has_the_modes_of_a_hub_clients_folder_whatever_the_umask(
 
 
 def test_files_get_the_group_of_a_setgid_folder(tmp_path: Path) -> None:
-    """The tree's own folders have the mode that a mount expects."""
+    """The tree's folders still get mode 0755, without the setgid bit, as a mount expects."""
     group = 4321 if os.geteuid() == 0 else os.getegid()
     os.chown(tmp_path, -1, group)
     tmp_path.chmod(0o2775)
@@ -202,7 +202,7 @@ CHANGES: dict[str, Callable[[Path], object]] = {
 def test_a_verified_file_that_changes_is_fetched_again(
     folder: Folder, change: str, when: str
 ) -> None:
-    """A write shows in its modification time."""
+    """An edit after verification is detected by the file's modification time."""
     with folder.open() as ingest:
         folder.send(ingest, "small")
         folder.send(ingest, "w/large")
@@ -344,7 +344,7 @@ def test_a_slow_disk_writes_only_the_newest_checkpoint(tmp_path: Path) -> None:
 def test_small_files_are_synced_together_and_while_they_are_open(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Several syncs run at once, none on the sender's thread, in few of the descriptors."""
+    """Several fsyncs run at once, off the sender's thread, and few files are open at a time."""
     monkeypatch.setattr(workers.resource, "getrlimit", lambda _: (256, 256))
     folder = Folder(tmp_path, {f"f{number}": b"x" for number in range(64)})
     together = threading.Barrier(8, timeout=20)
@@ -409,7 +409,7 @@ def test_a_file_can_be_read_while_it_arrives_once_verified_and_after_the_seal(
 
 @pytest.fixture
 def copy(tmp_path: Path) -> Copy:
-    """Return the large file in another tree."""
+    """Return a reusable copy of the large test file, as if another tree held it."""
     path = tmp_path / "other"
     path.write_bytes(LARGE)
     path.chmod(0o644)
@@ -440,7 +440,7 @@ def test_a_damaged_copy_is_not_reused(folder: Folder, copy: Copy) -> None:
 def test_a_reused_file_that_is_damaged_before_the_seal_is_not_sealed(
     folder: Folder, copy: Copy, how: str
 ) -> None:
-    """The rest of a download may take hours."""
+    """A hard-linked file is checked again at the end, since the download may take hours."""
     os.utime(copy.path, (1, 1))
     with folder.open() as ingest:
         ingest.reuse(folder.entries["w/large"], copy)
@@ -456,7 +456,7 @@ def test_a_reused_file_that_is_damaged_before_the_seal_is_not_sealed(
 
 
 def test_a_reused_file_survives_the_collection_of_its_tree(folder: Folder, copy: Copy) -> None:
-    """Making room for the rest may remove that tree."""
+    """Making room for the download may remove the tree that the file was reused from."""
     with folder.open() as ingest:
         ingest.reuse(folder.entries["w/large"], copy)
         copy.path.unlink()

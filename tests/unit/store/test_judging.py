@@ -1,4 +1,4 @@
-"""The result of a check cannot be taken for "intact" by accident."""
+"""The result of a tree's integrity check cannot be taken for "intact" by accident."""
 
 import errno
 from unittest.mock import Mock

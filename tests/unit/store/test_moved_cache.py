@@ -100,7 +100,7 @@ AGAIN = replace(TREE, published_at=2000.0)
 def test_a_cache_counts_as_moved_only_if_models_were_left_behind(
     tmp_path, changed, before, after, required, told, *, stays
 ):
-    """A renumbered disk or a copied cache is no move; removing the record accepts a move."""
+    """A renumbered disk or copied cache is no move; deleting the location record accepts a move."""
     file = tmp_path / "place.json"
     said = []
     place = CachePlace(tmp_path, FakeDisk(), file, required=required, tell=said.append)
@@ -159,7 +159,7 @@ def test_the_plugin_waits_for_a_required_mount(node):
 
 
 def test_a_required_mount_must_be_the_one_that_the_plugin_sees(tmp_path, monkeypatch):
-    """A container keeps the folder that it was started with."""
+    """A disk that the host mounts after the container has started requires a restart."""
     disk = tmp_path / "disk"
     host = tmp_path / "host"
     point = host / disk.relative_to("/")
@@ -180,6 +180,6 @@ def test_a_required_mount_must_be_the_one_that_the_plugin_sees(tmp_path, monkeyp
 
 
 def test_a_required_mount_that_fails_is_not_called_missing(tmp_path, monkeypatch):
-    """The probe of the cache reports the real error."""
+    """An I/O error at the mount point is left for the cache's health check to report."""
     monkeypatch.setattr(Path, "lstat", Mock(side_effect=OSError(errno.EIO, "")))
     RequiredMount(tmp_path).check(tmp_path)

@@ -63,7 +63,7 @@ def test_nothing_changes_without_the_lock(node):
 
 @pytest.mark.parametrize("case", ["long path", "no socket file", "no ledger", "replaced root"])
 def test_a_command_reaches_the_plugin(node, monkeypatch, case):
-    """Only the plugin knows the pins here, so only the plugin can have removed the model."""
+    """The removal proves the connection: only the plugin knows which models are pinned."""
     if case == "long path":
         node.cache /= "x" * 200
     if case == "no socket file":
@@ -161,7 +161,7 @@ def test_a_removal_whose_files_stay_is_no_success(node, monkeypatch):
 
 
 def test_a_stopping_plugin_does_not_report_a_tree_as_unmountable(node):
-    """A stopping plugin cuts its checks short, so the command must ask the next owner."""
+    """It cuts its checks short, so the command must ask the next holder of the cache's lock."""
     digest = unused_model(node)
     node.plugin._cache.trees.checker.stop()
     with pytest.raises(NotReady, match="is stopping"):

@@ -16,7 +16,7 @@ from tests.unit.store.ingesting import PIECE, Folder, noise
 
 @pytest.fixture
 def folder(tmp_path: Path) -> Folder:
-    """Return the files to download."""
+    """Return a test model with one large and one small file."""
     return Folder(tmp_path / "unused", {"large": noise(3 * PIECE), "small": b"small"})
 
 
@@ -30,7 +30,7 @@ def partials(tmp_path: Path, folder: Folder) -> Partials:
 def test_a_symlink_is_not_followed(
     tmp_path: Path, folder: Folder, partials: Partials, name: str
 ) -> None:
-    """The attempt gets a folder of its own."""
+    """A symlink in place of a partial's folder does not lead the next attempt outside the cache."""
     outside = tmp_path / "outside"
     digest = folder.manifest.digest
     link = tmp_path / "partial" / hex_of(digest) / name

@@ -30,7 +30,7 @@ def test_a_checkpoint_is_not_applied_to_discarded_content_that_a_power_cut_resto
 
 
 def test_a_sealed_file_is_hashed_and_kept(tmp_path):
-    """The power fails before the publication, and the file's checkpoint comes back."""
+    """A finished, unpublished file is kept although a power cut brings its old checkpoint back."""
     folder = Folder(tmp_path / "1", FILES)
     with folder.open() as ingest:
         folder.send(ingest, "w/large", 0, PIECE)
@@ -41,7 +41,7 @@ def test_a_sealed_file_is_hashed_and_kept(tmp_path):
 
 
 def test_another_revision_keeps_only_the_files_that_are_the_same_in_both(tmp_path):
-    """`pull` takes a folder over by renaming it, and a power cut may undo that."""
+    """`pull` reuses another revision's partial by renaming it, and a power cut may undo that."""
     kept = {"same": b"same"}
     first = Folder(tmp_path, FILES | kept)
     second = Folder(tmp_path, {"w/large": FILES["w/large"][::-1]} | kept)

@@ -1,4 +1,4 @@
-"""Random histories of one cache: whatever came before, a published tree has the right bytes."""
+"""Random sequences of operations and faults on a cache never publish a tree with wrong bytes."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ FAULTS = {
 
 
 class History:
-    """A cache, and the steps that change it."""
+    """A real cache, with a method for each operation that the random test applies to it."""
 
     def __init__(self, root: Path, seed: int) -> None:
         self.random = random.Random(seed)  # noqa: S311 - must be reproducible
@@ -66,7 +66,7 @@ class History:
         self.cache.open()
 
     def download(self, digest: str, *, faulty: bool = True) -> None:
-        """Run one attempt."""
+        """Try once to download a tree that the cache lacks, with random faults if `faulty`."""
         if self.cache.trees.has(digest):
             return
         self.faults = [name for name, p in FAULTS.items() if faulty and self.random.random() < p]

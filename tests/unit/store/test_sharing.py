@@ -1,4 +1,4 @@
-"""A mounted tree looks the same whatever else the node holds, on any filesystem."""
+"""Trees share equal files by reflink, hard link or copy, without changing what a Pod reads."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ ONNX = PLAIN | {"onnx/model.onnx": b"graph"}
 
 
 def add(node: NodeHarness, name: str, files: dict[str, bytes], layout: str = "") -> Path:
-    """Mount some files for a Pod of their own; return the folder that it finds them in."""
+    """Create an artifact of these files and mount it for a new Pod; return the files' folder."""
     digest = node.add_artifact(name, repository=f"org/{name}", files=files)
     node.mount(digest, name, name=name, layout=layout)
     (mount,) = node.mounts.at(node.target(name))
@@ -45,7 +45,7 @@ def looks(folder: Path) -> set[tuple[int, int]]:
 
 
 def refuse(*_: object, **__: object) -> None:
-    """Fail as a filesystem without the feature does."""
+    """Raise EPERM, as a filesystem without hard links or reflinks does."""
     raise OSError(errno.EPERM, os.strerror(errno.EPERM))
 
 
@@ -118,7 +118,7 @@ def test_a_view_that_fails_leaves_nothing(started: NodeHarness, lack: str) -> No
 def test_a_write_protected_tree_mounts_and_passes_its_mode_only_to_weights(
     started: NodeHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Earlier versions left 0444 and 0555; such a tree is not changed."""
+    """An earlier release's 0444 files keep their mode, and new trees hard-link only large ones."""
     monkeypatch.setattr(upgrades, "WEIGHTS_BYTES", len(WEIGHTS))
     files = PLAIN | {"code/model.py": noise(5000, 1)}
     old = add(started, "old", files)
@@ -161,7 +161,7 @@ def test_a_deep_tree_works_in_every_command(
 
 
 def test_a_tree_that_was_measured_while_it_was_gone_is_measured_again(started):
-    """A report lists the trees first, and a collection may remove one before it is measured."""
+    """A tree that is collected during a status report must not count as empty when it returns."""
     add(started, "old", PLAIN)
     started.wait_for_attempts()
     started.unpublish("old")
@@ -275,7 +275,10 @@ def test_a_separate_copy_of_a_damaged_file_is_not_discarded(started):
 
 
 def share_by_reflinks(node: NodeHarness) -> None:
-    """Run in a mount namespace, with the node's cache on XFS."""
+    """Check that two trees and a Hugging Face cache layout share their blocks by reflinks.
+
+    The node's cache must be on XFS.
+    """
     files = ONNX | {"data": noise(4 << 20)}
     node.configure()
     node.start()

@@ -34,7 +34,7 @@ PLANS = [
 
 @pytest.fixture
 def cluster() -> Iterator[SoakCluster]:
-    """Yield an API, a hub and the test models."""
+    """Yield the soak test's emulated API server and hub, with the test models."""
     with scenario_cluster() as cluster:
         yield cluster
 
@@ -56,7 +56,7 @@ def test_power_cuts_mount_no_wrong_byte(cluster: SoakCluster) -> None:
 
 
 def test_a_power_cut_keeps_every_synced_name_of_a_file(tmp_path: Path) -> None:
-    """A repaired tree shares its files with the damaged one in the trash."""
+    """The simulated power cut keeps hard links, which a repaired tree shares with the old one."""
     cache = tmp_path / "cache"
     journal = tmp_path / "journal"
     for folder in (cache, journal):
@@ -70,7 +70,7 @@ def test_a_power_cut_keeps_every_synced_name_of_a_file(tmp_path: Path) -> None:
 
 @pytest.mark.needs("kernel-mounts")
 def test_concurrent_pods_and_kills_keep_the_invariants() -> None:
-    """Each Pod runs a few iterations of the race."""
+    """A few iterations of the `race` mode of `make soak` pass."""
     turns = iter(range(12))
     summary = race(lambda: next(turns, None) is None, random.Random(1))  # noqa: S311 - repeatable
     assert " kills" in summary

@@ -1,4 +1,4 @@
-"""A disk that sets the pace of downloads, and one that is too small."""
+"""Detecting a disk that limits the download speed, or is so small that it keeps evicting models."""
 
 from __future__ import annotations
 

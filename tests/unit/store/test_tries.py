@@ -48,7 +48,7 @@ def test_a_leftover_part_file_beside_the_verified_file_is_deleted(folder):
 
 
 def test_a_file_that_cannot_be_truncated_to_its_checkpoint_does_not_resume(folder, monkeypatch):
-    """Some mounts of a bucket cannot truncate."""
+    """Some FUSE mounts of buckets cannot truncate, so the file is downloaded from its start."""
     with folder.part("f").open("ab") as part:
         part.write(b"never synced")
     monkeypatch.setattr(os, "truncate", Mock(side_effect=OSError(errno.EOPNOTSUPP, "")))

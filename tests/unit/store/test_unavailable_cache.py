@@ -27,7 +27,7 @@ _CALLS = ("open", "stat", "lstat", "statvfs", "scandir", "mkdir", "rename", "rep
 
 @contextmanager
 def failing_filesystem(node: NodeHarness, number: int) -> Iterator[list[str]]:
-    """Let every call on the cache's filesystem fail; yield the names of those that were tried."""
+    """Fail file operations below the cache with errno `number`; yield a list of failed calls."""
     tried: list[str] = []
 
     def refuse(name: str, path: object) -> None:

@@ -25,8 +25,8 @@ SPOILED = bytes(3000) + FILES["tokenizer.json"][3000:]
 @pytest.mark.parametrize(
     ("unfinished", "whole"), [("tree", "tree"), ("state/incoming", "state/verified")]
 )
-def test_a_partial_of_a_release_is_converted(tmp_path, monkeypatch, unfinished, whole):
-    """Checkpoints of large files count; whole files are hashed, and links are dropped."""
+def test_a_partial_of_an_earlier_release_is_converted(tmp_path, monkeypatch, unfinished, whole):
+    """Only large files resume from checkpoints; complete files are hashed, hard links dropped."""
     monkeypatch.setattr(upgrades, "AT_RISK_BYTES", 10_000)
     files = FILES | {"d/large": noise(20_000, 2), "good": b"good", "linked": noise(5000, 3)}
     folder = Folder(tmp_path / "1", files)
@@ -89,7 +89,7 @@ def test_a_tree_with_zeros_is_found_without_a_mount(node):
 
 
 def test_small_files_are_hashed_on_one_thread(node, monkeypatch):
-    """More threads would take the interpreter from downloads and mounts."""
+    """More threads would compete with downloads and mounts for the GIL."""
     digest = cached_by_first_writer(node, FILES["tokenizer.json"])
     threads = []
     monkeypatch.setattr(tree_check, "HASHERS", 16)
@@ -110,7 +110,7 @@ def test_an_intact_tree_is_hashed_once(node):
 
 
 def test_the_check_of_one_tree_holds_up_no_mount_of_another(node, monkeypatch):
-    """A model of many small files takes minutes."""
+    """Hashing an earlier release's tree of many small files can take minutes."""
     small = cached_by_first_writer(node, FILES["tokenizer.json"])
     many = node.add_artifact("many", repository="org/many", files={"slow": b"slow"})
     node.start()

@@ -1,4 +1,4 @@
-"""The Hugging Face cache layout: its client finds the model, and the tree is unchanged."""
+"""Views present a tree in the Hugging Face cache layout, without changing the tree."""
 
 from __future__ import annotations
 
@@ -110,7 +110,7 @@ def test_a_modified_view_is_rebuilt(node: NodeHarness) -> None:
 
 @pytest.mark.parametrize("change", ["another commit", "no commit", "symlink"])
 def test_a_view_whose_ref_has_changed_is_rebuilt(node: NodeHarness, change: str) -> None:
-    """The ref decides which folder the hub's client loads."""
+    """The file `refs/main` decides which snapshot `huggingface_hub` loads."""
     digest = node.add_artifact()
     node.start()
     cache = mount_view(node, digest)

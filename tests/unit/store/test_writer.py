@@ -32,13 +32,13 @@ OUTCOMES = {
 
 @pytest.fixture
 def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Folder:
-    """Return a folder for one file of several extents."""
+    """Return the download folder for one file whose space is preallocated in several steps."""
     monkeypatch.setattr(writer, "EXTENT_BYTES", 2 * PIECE)
     return Folder(tmp_path, {"f": CONTENT})
 
 
 def failing(call: Callable[..., object], number: int, when: Callable[..., bool]) -> object:
-    """Return a system call that fails for some arguments."""
+    """Wrap a system call so that it fails with errno `number` if `when` accepts its arguments."""
 
     def wrapped(*args: object, **kwargs: object) -> object:
         if when(*args):
@@ -139,7 +139,7 @@ def is_direct(descriptor: int, *_: object) -> bool:
 
 @pytest.fixture
 def direct(monkeypatch: pytest.MonkeyPatch) -> list[tuple[int, int]]:
-    """Return the offset and length of every direct write."""
+    """Return a list that collects the offset and length of every O_DIRECT write."""
     writes = []
     write = os.write
 

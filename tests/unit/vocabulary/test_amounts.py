@@ -1,4 +1,4 @@
-"""Quantities, durations and times: exact, bounded, and equal by value."""
+"""Parsing and formatting Kubernetes quantities, Go durations and timestamps."""
 
 from __future__ import annotations
 

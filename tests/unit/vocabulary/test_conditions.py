@@ -1,4 +1,4 @@
-"""Conditions: order, transition times and the wire."""
+"""Status conditions: their order, transition times and JSON form."""
 
 from __future__ import annotations
 
@@ -45,12 +45,11 @@ def test_restamp_renews_the_time_of_an_unchanged_status() -> None:
 
 
 def test_new_type_is_appended() -> None:
-    """Types this writer does not know are kept."""
+    """Existing conditions of other types keep their place."""
     assert assign((LOW,), READY, now=9)[0] == LOW
 
 
-def test_find_and_holds() -> None:
-    """`find` returns None for an absent type, and `holds` requires the status True."""
+def test_find_returns_none_for_an_absent_type_and_holds_requires_true() -> None:
     assert find((READY,), "CapacityLow") is None
     assert holds((READY, LOW), "Ready")
     assert not holds((READY, LOW), "CapacityLow")

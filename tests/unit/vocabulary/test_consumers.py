@@ -1,4 +1,4 @@
-"""Consumers: the few fields that rules read."""
+"""The fields that are read from ModelDeployments, Instances and InstanceTypes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The schemas under chart/crds and the records name the same fields, with the same bounds."""
+"""The schemas under chart/crds and our dataclasses have the same fields and bounds."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ SAMPLES: dict[str, Any] = {
 
 
 def load(plural: str) -> Json:
-    """Return a CRD."""
+    """Return the CRD with this plural name from chart/crds."""
     crd: Json = yaml.safe_load((CRDS / f"{plural}.yaml").read_text())
     return crd
 
@@ -132,7 +132,7 @@ def without_each_field(wire: Json) -> Iterator[Json]:
     ],
 )
 def test_every_spec_field_is_read(plural: str, source: str, read: Callable[[Json], object]) -> None:
-    """These specs are never written, so omitting a field must change the record."""
+    """Omitting any field changes the dataclass. These specs have no round trip to test instead."""
     wire = sample("spec", schema(plural)["properties"]["spec"])
     if source:
         wire["source"] = {source: wire["source"][source]}
@@ -147,7 +147,7 @@ def test_every_spec_field_is_read(plural: str, source: str, read: Callable[[Json
 def test_records_need_only_required_fields(
     plural: str, part: str, round_trip: Callable[[Json], Json]
 ) -> None:
-    """An object with required fields only reads, and nothing optional is written back."""
+    """An object with only its required fields is parsed, and nothing optional is written back."""
     node = schema(plural)["properties"][part]
     wire = _required(part, node)
     back = round_trip(wire)
@@ -186,7 +186,7 @@ def test_each_crd_has_the_expected_names_scope_and_subresource(plural: str) -> N
 
 
 def nodes(path: str, node: Json) -> Iterator[tuple[str, Json]]:
-    """Walk a schema."""
+    """Yield a schema and all its nested schemas, each with its field path."""
     yield path, node
     for name, child in node.get("properties", {}).items():
         yield from nodes(f"{path}.{name}", child)

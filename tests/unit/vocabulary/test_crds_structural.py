@@ -20,7 +20,7 @@ CRDS: Final = [item for key, item in ours({}).items() if key.startswith("CustomR
 
 
 def nodes(schema: dict[str, Any], path: str = "") -> Iterator[tuple[str, dict[str, Any]]]:
-    """Yield every schema of a schema with its path."""
+    """Yield a schema and all its nested schemas, each with its field path."""
     yield path or "the root", schema
     for name, below in schema.get("properties", {}).items():
         yield from nodes(below, f"{path}.{name}")
@@ -31,7 +31,7 @@ def nodes(schema: dict[str, Any], path: str = "") -> Iterator[tuple[str, dict[st
 
 
 def faults(path: str, node: dict[str, Any]) -> Iterator[str]:
-    """Yield the violations of one schema node."""
+    """Yield a message for each rule of structural schemas that one schema node breaks."""
     free = node.get("x-kubernetes-int-or-string") or (
         node.get("x-kubernetes-preserve-unknown-fields") and "type" not in node
     )

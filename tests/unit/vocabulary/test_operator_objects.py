@@ -1,4 +1,4 @@
-"""The CRDs accept, and the records read, what gpustack-operator's Go types can write."""
+"""Our CRDs accept, and our dataclasses read, what gpustack-operator's Go types can write."""
 
 import pytest
 
@@ -90,7 +90,7 @@ def test_every_duration_of_go_is_a_ttl(kube, duration, seconds):
 
 
 def test_node_counts_are_written_together():
-    """The operator's CRD requires all three."""
+    """gpustack-operator's CRD requires `ready`, `downloading` and `failed`, even if zero."""
     assert NodeCounts(ready=1).to_wire() == {"ready": 1, "downloading": 0, "failed": 0}
     assert NodeCounts().to_wire() == {}
 

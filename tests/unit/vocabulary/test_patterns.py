@@ -1,4 +1,4 @@
-"""Patterns: the semantics of fnmatchcase, plus trailing slashes."""
+"""Allow and ignore patterns match like `fnmatchcase`, and a trailing slash matches a folder."""
 
 from __future__ import annotations
 
@@ -16,8 +16,9 @@ from gpustack_delivery.vocabulary.patterns import Patterns
     st.text("ab[]!-*?/^\\é", min_size=1, max_size=8).filter(lambda p: not p.endswith("/")),
     st.text("ab[]!-/^\\é", max_size=6),
 )
-def test_same_as_fnmatchcase(pattern: str, name: str) -> None:
-    """Without a trailing slash a pattern means exactly what fnmatchcase makes of it."""
+def test_a_pattern_without_a_trailing_slash_matches_like_fnmatchcase(
+    pattern: str, name: str
+) -> None:
     assert Patterns(allow=(pattern,)).keeps(name) is fnmatchcase(name, pattern)
 
 

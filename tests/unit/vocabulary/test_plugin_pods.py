@@ -1,4 +1,4 @@
-"""What is read of a plugin's Pod."""
+"""Reading the node, address, peer port and readiness from a plugin's Pod."""
 
 from __future__ import annotations
 

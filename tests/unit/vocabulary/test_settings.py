@@ -1,4 +1,4 @@
-"""Settings: names, seeds and the Secret."""
+"""The Settings' names, and how they are read from their Secret and from environment variables."""
 
 from __future__ import annotations
 

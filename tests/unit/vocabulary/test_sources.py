@@ -57,7 +57,7 @@ def test_an_invalid_source_is_denied_by_field(kind: str, field: str, value: str)
     assert denial.field == f"spec.source.{kind}.{field}"
 
 
-def test_the_setting_is_normalized() -> None:
+def test_the_s3_endpoints_setting_is_normalized() -> None:
     """Entries may be on separate lines, and one without a name is named after its host."""
     text = "a=https://S3.example/  region=eu\n http://minio:9000,\n"
     normal = "a=https://s3.example region=eu, minio:9000=http://minio:9000"

@@ -1,4 +1,4 @@
-"""Volumes with `artifactName`, and attributes that are unknown or nearly right."""
+"""Volumes that use `artifactName`, and volume attributes that are unknown or misspelled."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def test_a_volume_cannot_name_the_artifact_of_another_namespace(node: NodeHarnes
 
 
 def test_a_running_pod_keeps_its_tree(node: NodeHarness) -> None:
-    """kubelet publishes again after its restart, when the name may mean other files or none."""
+    """A restarted kubelet repeats the mount call, when the artifact may be replaced or deleted."""
     first = node.start_with_mount()
     node.mount("", "named", attributes=BY_NAME)
     second = recreate(node, OTHER_FILES)
@@ -73,7 +73,7 @@ def test_a_running_pod_keeps_its_tree(node: NodeHarness) -> None:
 
 
 def test_a_call_waits_for_the_artifact_and_then_for_its_download(node: NodeHarness) -> None:
-    """One call spans both, so kubelet's backoff adds nothing."""
+    """One mount call lasts through both waits, so kubelet's backoff adds no delay."""
     call = second_call(node)
     node.clock.advance(40)
     node.add_artifact()

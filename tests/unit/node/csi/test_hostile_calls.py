@@ -86,7 +86,7 @@ def test_every_field_of_the_protocol_has_test_cases() -> None:
 
 @pytest.fixture
 def digest(node: NodeHarness) -> str:
-    """Start a plugin that has one tree and one mount of it."""
+    """Start a plugin with one mount, and create invalid target paths; return the digest."""
     digest = node.add_artifact()
     node.start()
     node.mount(digest, "kept")
@@ -108,7 +108,10 @@ def expand(node: NodeHarness, value: object) -> object:
 def check_response(
     node: NodeHarness, response: tuple[str, str], codes: set[str], value: object
 ) -> None:
-    """Check a response: its code, one line that says why, no secret, and nothing mounted."""
+    """Check a CSI call's code and that it leaks no secret.
+
+    A failed call must also give a short, printable message and mount nothing.
+    """
     shown = str(value)[:80]
     code, message = response
     assert code in codes, (shown, response)
@@ -180,8 +183,9 @@ def test_ignored_fields_are_served_and_survive_a_restart(node: NodeHarness, dige
     assert [mount.target for mount in node.mounts.mounts] == [node.target("kept")]
 
 
-def test_unpublish_with_a_wrong_field(node: NodeHarness, digest: str) -> None:
-    """An empty field is an error; any target that was never mounted is a success."""
+def test_unpublish_refuses_an_empty_field_and_accepts_a_target_that_is_not_mounted(
+    node: NodeHarness, digest: str
+) -> None:
     for field in UNPUBLISH:
         check_response(node, node.unpublish("kept", **{field: ""}), {"INVALID_ARGUMENT"}, field)
     for target in TARGETS:
@@ -206,7 +210,7 @@ def test_an_empty_request_is_answered(node: NodeHarness) -> None:
 
 
 def test_the_registrar_accepts_any_error_text(node: NodeHarness, digest: str) -> None:
-    """kubelet's error is kept until it accepts the driver."""
+    """The registrar keeps kubelet's registration error until kubelet accepts the driver."""
     registry = node.kubelet / "plugins_registry"
     registry.mkdir()
     registrar = Registrar(node.socket, registry)

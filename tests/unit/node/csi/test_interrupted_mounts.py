@@ -44,7 +44,7 @@ def test_a_target_that_is_a_symlink_is_refused(node, digest):
 
 
 def test_a_tree_that_is_discarded_after_its_check_gets_no_view(node, digest, monkeypatch):
-    """The call can be repeated, and then downloads the tree again."""
+    """The mount in the Hugging Face cache layout fails, and a retry downloads the tree again."""
     trees = node.plugin._cache.trees
     view = Mounter._view
 

@@ -132,8 +132,8 @@ def test_the_registrar_leaves_the_socket_of_another_process_alone(node: NodeHarn
             registrar.stop()
 
 
-def test_the_copy_of_the_references_is_written_again(node: NodeHarness) -> None:
-    """The copy lies beside the socket, and names the Pods to warn if the cache is lost."""
+def test_a_deleted_backup_of_the_references_is_written_again(node: NodeHarness) -> None:
+    """`mounts.json`, beside the CSI socket, names the Pods to warn if the cache is lost."""
     node.start_with_mount()
     copy = node.socket.with_name("mounts.json")
 

@@ -1,4 +1,4 @@
-"""The whole path: publish, download, mount, unpublish, restart."""
+"""A volume's life in the plugin: mount call, download, mount, unmount, and restarts in between."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def test_unpublish_removes_only_an_empty_target_folder(node: NodeHarness) -> Non
 
 
 def test_references_survive_a_restart_and_follow_the_mounts(node: NodeHarness) -> None:
-    """Records are kept, dropped or created to match the mount table."""
+    """At the start, references are kept, dropped or created to match the mount table."""
     digest = node.add_artifact()
     node.start()
     for pod in ("u1", "u2"):

@@ -37,7 +37,7 @@ def run_pod(node: NodeHarness, pod: str, digests: list[str], rng: random.Random)
 
 @pytest.mark.parametrize("seed", [1, 2, 3])
 def test_no_interleaving_breaks_an_invariant(node: NodeHarness, seed: int) -> None:
-    """Every collection tries to remove everything, and time jumps past every grace period."""
+    """Mounted trees stay complete while the collector keeps trying to remove every tree."""
     node.disk.total_bytes = 100_000
     node.disk.used_bytes = 50_000
     node.disk.devices = {node.cache: "8:2"}

@@ -30,7 +30,7 @@ def start_waiting_call(node: NodeHarness, digest: str, pod: str = "u1") -> Futur
 
 
 def waiting_calls() -> int:
-    """Return the number of extra threads, one per waiting call."""
+    """Return how many mount calls are waiting, by counting the CSI server's extra threads."""
     return sum("csi.sock" in thread.name for thread in threading.enumerate()) - WORKERS
 
 
@@ -136,7 +136,7 @@ def test_the_first_call_waits_after_a_long_series_of_refusals(node: NodeHarness)
 
 
 def test_a_refused_volume_no_longer_waits(node: NodeHarness, digest: str) -> None:
-    """After a refusal kubelet sends no unpublish, which would remove its record."""
+    """The refusal itself removes the volume's waiting record, since kubelet sends no unpublish."""
     assert node.publish(digest, name="missing")[0] == "PERMISSION_DENIED"
     assert node.metric("gpustack_model_manager_waiting_pods") == 0
     assert not list((node.cache / "ledger" / "waiting").iterdir())

@@ -83,7 +83,7 @@ class Tenants:
         return entries()[0]
 
     def everything_said(self) -> str:
-        """Return all events and statuses."""
+        """Return all Events, ModelArtifacts and NodeModelStores as one searchable string."""
         client = self.installation.cluster.client
         kinds = (("v1", "Event"), (API, "ModelArtifact"), (API, "NodeModelStore"))
         return str([client.list(*kind) for kind in kinds])
@@ -93,7 +93,7 @@ class Tenants:
 def tenants_with(
     settings: Mapping[str, str], nodes: Sequence[str] = ("node-a", "node-b")
 ) -> Iterator[Tenants]:
-    """Install with some Settings, and start some nodes."""
+    """Yield the `Tenants` of an emulated installation with these Settings and nodes."""
     with installed({"modelManager": {"port": free_port()}}, settings=settings) as installation:
         for name in nodes:
             installation.embedded.start_plugin(installation.cluster.add_node(name))

@@ -1,4 +1,4 @@
-"""A namespace that knows all about a private model, but lacks its bytes, gets none of them."""
+"""A namespace cannot get a cached private model by publishing its hashes without its bytes."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ pytestmark = pytest.mark.needs("minio")
 
 LOGIN = {".dockercfg": json.dumps({"*": {"username": "team-b", "password": "dummy"}})}
 PRIVATE = {"model.safetensors": WEIGHTS}
-# It passes nearly every sample, as the model that another was tuned from might.
+# Only the last bit differs, so nearly every sampled range matches, as in a fine-tuned model.
 NEARLY = {"model.safetensors": WEIGHTS[:-1] + bytes([WEIGHTS[-1] ^ 1])}
 
 
@@ -30,7 +30,7 @@ def s3(bucket: str, prefix: str) -> Json:
 
 @pytest.fixture(scope="module")
 def tenants(minio: S3Server) -> Iterator[Tenants]:
-    """Give an installation in which node-a has team-a's model, from a hub and from a bucket."""
+    """Yield tenants whose node-a has team-a's private model, from a hub and from a bucket."""
     minio.publish("shared", "team-a", PRIVATE)
     with tenants_with({S3_ENDPOINTS.name: minio.entry}) as made:
         hub = made.installation.hub
@@ -46,7 +46,7 @@ def tenants(minio: S3Server) -> Iterator[Tenants]:
 
 
 def gets_nothing(tenants: Tenants, name: str) -> str:
-    """Try team-b's mount on the node that has the model and on a peer; return why it fails."""
+    """Check that team-b's artifact gets IntegrityMismatch on both nodes; return the message."""
     digest = tenants.installation.resolved(name, "team-b")
     for node in ("node-a", "node-b"):
         tenants.pod(name, "team-b", node)
@@ -126,7 +126,7 @@ def test_a_registry_gets_no_cached_file_by_claiming_its_hash(tenants: Tenants) -
 def test_the_same_checksums_over_replaced_objects_are_another_tree(
     tenants: Tenants, minio: S3Server
 ) -> None:
-    # A place of its own, since the other tests share the module's model.
+    # This test uses its own prefix, since the other tests share the module's model.
     installation = tenants.installation
     place = s3("shared", "handed-over")
     minio.publish("shared", "handed-over", PRIVATE)

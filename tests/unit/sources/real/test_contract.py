@@ -18,7 +18,10 @@ from tests.unit.sources.real.tenants import FILES, WEIGHTS, tenants_with
 
 @dataclass
 class Server:
-    """`publish` makes a private model, and returns its member of `spec.source`."""
+    """A running hub, bucket or registry, with its Setting's value and a right and a wrong Secret.
+
+    `publish` uploads a private model, and returns its member of `spec.source`.
+    """
 
     kind: HubKind
     setting: str

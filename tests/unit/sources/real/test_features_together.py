@@ -1,4 +1,4 @@
-"""Features that are tested alone elsewhere, used at once, with every kind of source."""
+"""Signatures, patterns, imports, prefetches and peers work together for every kind of source."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from tests.unit.sources.real.tenants import FILES, Tenants, tenants_with
 
 KEY = Key("release")
 BESIDE = {"onnx/model.onnx": b"another format"}
-# They leave out the signature too.
+# These patterns exclude model.sig too.
 ALLOW = ["*.json", "*.safetensors"]
 FLAGS = [word for pattern in ALLOW for word in ("--allow", pattern)]
 
@@ -101,7 +101,7 @@ def publish(
 
 
 def by_name(tenants: Tenants, artifact: str, node: str, name: str) -> tuple[str, dict[str, bytes]]:
-    """Return the commit and the files that a loader finds in a Pod under a name."""
+    """Mount an artifact in the Hugging Face cache layout; return the commit and files of `name`."""
     pod = tenants.pod(artifact, "team-a", node, layout="HuggingFaceCache")
     files = tenants.installation.files(pod)
     commit = files[f"{name}/refs/main"].decode()
@@ -170,7 +170,7 @@ def test_a_signed_selection_is_the_same_from_an_import_a_peer_or_an_earlier_vers
     assert tenants.everything_said().count("'reason': 'Verified'") >= 2
     cache = str(installation.cluster.nodes[1].cache_root)
     assert main(["export", "--cache-root", cache, str(tmp_path / "exported"), digest]) == 0
-    for record in (tmp_path / "medium").glob(".pull-*.json"):  # what a pinned pull was told
+    for record in (tmp_path / "medium").glob(".pull-*.json"):  # listings saved by `pull`
         record.unlink()
     assert read_files(tmp_path / "exported") == read_files(tmp_path / "medium")
 

@@ -40,7 +40,7 @@ def block(words):
 
 
 class Terminal:
-    """Runs the page's blocks in a folder, with loopback servers in place of the examples."""
+    """Runs the manual's code blocks in a folder, with local servers for its example hosts."""
 
     def __init__(self, home, minio, registry, installation):
         self._home = home
@@ -69,7 +69,7 @@ class Terminal:
                 "DOCKER_CONFIG": str(home),
                 "KUBECONFIG": str(installation.cluster.kubeconfig()),
                 "COSIGN_PASSWORD": "",
-                "HTTPS_PROXY": f"http://127.0.0.1:{free_port()}",  # should anything call a service
+                "HTTPS_PROXY": f"http://127.0.0.1:{free_port()}",  # blocks calls to the internet
             }
         )
 
@@ -135,7 +135,7 @@ def test_the_commands_deliver_the_whole_folder(minio, basic_registry, tmp_path):
         run("policy.yaml")
         installation.until(lambda: "release (" in tenants.everything_said(), "it is signed")
         assert "signed by release" in run("kubectl get mart")
-        assert terminal.unrun == {block("rclone serve s3")}  # it has the next test
+        assert terminal.unrun == {block("rclone serve s3")}  # the next test runs it
 
 
 @pytest.mark.needs("rclone")

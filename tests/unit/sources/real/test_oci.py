@@ -1,4 +1,4 @@
-"""The client for registries against real ones, with what real `oras` pushes."""
+"""The OCI client against real registries, with artifacts that the real `oras` pushes."""
 
 from __future__ import annotations
 

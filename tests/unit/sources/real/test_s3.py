@@ -1,4 +1,4 @@
-"""The client for buckets, and the commands, against real servers."""
+"""The S3 client and the commands that read buckets, against a real MinIO."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def key_of(secret: Mapping[str, str]) -> Token | None:
 def download(
     http: Http, entry: str, repository: str, secret: Mapping[str, str] = KEYS
 ) -> dict[str, bytes]:
-    """Resolve a folder as the worker does, and read its files as a node does."""
+    """Resolve a bucket's folder as the worker does; return its files, read as a node does."""
     hub = Buckets(entry, http)
     key = key_of(secret)
     commit = hub.resolve(repository, "", key)

@@ -1,4 +1,4 @@
-"""What real model-signing and cosign sign, in a real bucket and a real registry."""
+"""Verifies signatures made by the real model-signing and cosign, in a real bucket and registry."""
 
 from __future__ import annotations
 
@@ -82,7 +82,7 @@ def test_a_cosign_signature_counts_only_for_its_own_manifest(
 
 
 def test_the_referrers_api_is_read(http: Http) -> None:
-    """Debian's registry lacks this API. A deleted referrer and an SBOM must be skipped."""
+    """A deleted referrer and an SBOM are skipped. Debian's registry lacks this API."""
     answers: dict[str, bytes] = {}
 
     def stored(kind: str, content: object, media_type: str = "") -> dict[str, str]:

@@ -44,4 +44,4 @@ DAMAGES = {
     "marker": lambda path: (path.parents[2] / "marker").unlink(),
     "listing": lambda path: (path.parents[2] / "manifest.json").write_text("{"),
 }
-"""Each takes the path of a file in a subfolder of a published tree."""
+"""Functions that damage a published tree, given the path of a file in one of its subfolders."""

@@ -39,7 +39,7 @@ Capture = pytest.CaptureFixture[str]
 
 @pytest.fixture
 def digests(node: NodeHarness) -> list[str]:
-    """Publish two trees; return them in the order of an export."""
+    """Publish two trees; return their digests in the order in which `export` writes them."""
     first = node.start_with_mount({"a": b"a", "weights": b"1" * SIZE})
     files = {"a": b"a", "weights": b"2" * SIZE}
     second = node.add_artifact("two", repository="org/two", files=files)
@@ -56,7 +56,7 @@ def cache(tmp_path: Path) -> Path:
 
 
 def run(command: str, cache: Path, *arguments: object) -> int:
-    """Run a command on a cache."""
+    """Run a `gpustack-delivery` command on a cache; return its exit status."""
     return main([command, "--cache-root", str(cache), *map(str, arguments)])
 
 
@@ -67,7 +67,7 @@ def size_of(folder: Path) -> int:
 
 @contextmanager
 def failing_writes() -> Iterator[None]:
-    """Have the kernel refuse the last byte of the weights."""
+    """Limit the size of files, so that writing the last byte of the test's weights fails."""
     before = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (SIZE - 1, before[1]))
     try:
@@ -317,7 +317,7 @@ def test_a_tree_without_a_marker_is_not_exported(
 def test_an_import_does_not_wait_for_a_terminal(
     cache: Path, capsys: Capture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The user has forgotten to send the archive."""
+    """`import -` fails at once if no archive is piped to it."""
     monkeypatch.setattr("sys.stdin", mock.Mock(isatty=lambda: True))
     assert run("import", cache, "-") == 2
     assert "standard input is a terminal" in capsys.readouterr().err

@@ -24,7 +24,7 @@ OTHER = {".unfinished": b"0", "a/b": b"1" * 3000, "ünï ćode": b"2" * 70_000}
 
 @pytest.fixture
 def offline() -> Iterator[NodeHarness]:
-    """Yield a node of another cluster, whose plugin runs and whose hub is unreachable."""
+    """Yield a second node to import into, with a running plugin and an empty cache and hub."""
     harness = NodeHarness()
     harness.configure()
     harness.start()
@@ -34,7 +34,7 @@ def offline() -> Iterator[NodeHarness]:
 
 @pytest.fixture
 def digests(node: NodeHarness) -> list[str]:
-    """Publish two trees on the exporting node."""
+    """Publish two trees on the exporting node; return their digests."""
     first = node.start_with_mount()
     second = node.add_artifact("two", repository="org/two", files=OTHER)
     node.mount(second, "two", name="two")
@@ -42,7 +42,7 @@ def digests(node: NodeHarness) -> list[str]:
 
 
 def run(command: str, node: NodeHarness, *arguments: object) -> int:
-    """Run a command on a node's cache."""
+    """Run a `gpustack-delivery` command on a node's cache; return its exit status."""
     return main([command, "--cache-root", str(node.cache), *map(str, arguments)])
 
 
@@ -50,7 +50,7 @@ def run(command: str, node: NodeHarness, *arguments: object) -> int:
 def test_trees_are_mounted_without_any_hub(
     node: NodeHarness, digests: list[str], offline: NodeHarness, tmp_path: Path, medium: str
 ) -> None:
-    """A running plugin mounts them at once for artifacts with an expected digest."""
+    """A running plugin mounts imported trees at once for artifacts with an `expectedDigest`."""
     assert run("export", node, tmp_path / medium) == 0
     assert run("import", offline, tmp_path / medium) == 0
     for name, digest, files in zip(("one", "two"), digests, (FILES, OTHER), strict=True):

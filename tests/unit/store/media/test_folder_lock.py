@@ -17,12 +17,12 @@ from tests.unit.fakes import ManualClock
 
 
 class Skipping:
-    """A clock on which the test's own thread never waits."""
+    """A fake clock that skips waits of under a second, such as those between polls of a lock."""
 
     seconds = 0.0
 
     def monotonic(self):
-        """Return the time."""
+        """Return the total of the skipped waits, in seconds."""
         return self.seconds
 
     def wait(self, condition, seconds):
@@ -109,7 +109,7 @@ def test_a_lock_that_is_released_while_a_waiter_looks_at_it_is_taken(tmp_path, m
 
 @pytest.mark.parametrize("handle", ["valid", "stale"])
 def test_a_holder_that_was_taken_for_dead_does_not_delete_the_next_lock(tmp_path, handle):
-    """On NFS, the handle of its own deleted file is stale by then."""
+    """This also holds on NFS, where the handle of the holder's deleted lock file is stale."""
     with pytest.MonkeyPatch.context() as patch, lock_folder(tmp_path, Skipping(), None):
         (tmp_path / LOCK).unlink()
         (tmp_path / LOCK).write_text("next")

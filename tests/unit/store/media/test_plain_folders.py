@@ -1,4 +1,4 @@
-"""Filling a user's folder beside other pulls, and on filesystems that misbehave."""
+"""How `pull` fills a user's folder beside other pulls, and on filesystems that misbehave."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ FILES = {"a": b"first", "d/b": b"second"}
 
 @pytest.fixture
 def model(tmp_path):
-    """Return a model, whose path is the folder to fill."""
+    """Return a two-file test model, whose `path` is the folder to pull into."""
     return Folder(tmp_path / "out", FILES)
 
 

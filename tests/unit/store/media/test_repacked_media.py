@@ -28,7 +28,7 @@ def tree(node: NodeHarness, tmp_path: Path) -> Path:
 
 
 def take(source: object, cache: Path) -> int:
-    """Import into an empty cache."""
+    """Create an empty cache and import `source` into it; return the exit status."""
     cache.mkdir()
     (cache / "layout").write_bytes(LAYOUT)
     return main(["import", "--cache-root", str(cache), str(source)])
@@ -121,7 +121,7 @@ def test_a_link_in_place_of_a_file_is_reported(tree: Path, tmp_path: Path, capsy
 
 
 def test_an_export_is_not_accepted_as_a_models_folder(tree: Path, capsys: Capture) -> None:
-    """The digest of such a folder would cover the listing as well as the files."""
+    """`manifest` points to the `tree` subfolder, since it would also hash the export's listing."""
     for level in (tree, tree.parent):
         assert main(["manifest", str(level)]) == 2
         assert f"pass {str(tree / 'tree')!r}" in capsys.readouterr().err

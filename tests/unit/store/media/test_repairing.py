@@ -43,7 +43,10 @@ def run(node, command, *arguments):
 
 
 def imported(node, folder, files=FILES):
-    """Import a model that has no hub. From then on, only commands and mounts change the cache."""
+    """Start a plugin, import a model that has no hub, and return its digest.
+
+    The reporter thread is then stopped, so only commands and mounts change the cache.
+    """
     digest = node.add_artifact(files=files, revision="")
     node.start()
     assert run(node, "import", write_export(folder, files)) == 0
