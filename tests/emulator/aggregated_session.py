@@ -1,4 +1,4 @@
-"""A replay session with an aggregator and an extension server, as in recording 25."""
+"""A replay session with the API aggregation layer and a fake aggregated API server behind it."""
 
 from __future__ import annotations
 
@@ -56,14 +56,14 @@ _NOT_FOUND = {
 
 
 class _LoopbackServer(ApiServer):
-    """Gives every request a loopback client address."""
+    """An API server that gives every request a loopback client address."""
 
     def handle(self, request: Request) -> Response:
         return super().handle(replace(request, client=("127.0.0.1", 40000)))
 
 
 class Backend:
-    """The recordings' extension server; it logs its requests."""
+    """A fake aggregated API server for `gizmos`. It logs all requests but the aggregator's own."""
 
     def __init__(self, authority: Authority, hosts: list[str], client_ca: str | None) -> None:
         self.authority = authority
@@ -102,7 +102,7 @@ def json_response(status: int, body: Any) -> Response:
 
 @dataclass
 class AggregatedSession(SecuredSession):
-    """A session that also compares the requests that reach the extension server."""
+    """A replay session that also checks the requests that reach the aggregated API server."""
 
     aggregation: Aggregation = field(init=False)
     backend: Backend = field(init=False)
@@ -124,7 +124,7 @@ class AggregatedSession(SecuredSession):
         self.wait_idle()
 
     def service(self, *, trusted: bool = True) -> Json:
-        """Return the recorded APIService with our port and certificate."""
+        """Return the backend's APIService. Unless `trusted`, its caBundle is from another CA."""
         authority = self.backend.authority if trusted else self.other_authority
         bundle = base64.b64encode(authority.certificate_pem.encode()).decode()
         service = {"namespace": "default", "name": "agg", "port": self.backend.server.port}
@@ -135,7 +135,7 @@ class AggregatedSession(SecuredSession):
         return {"metadata": {"name": "v1.agg.example.io"}, "spec": spec}
 
     def send(self, method: str, path: str, body: Any = None, headers: Any = None) -> Response:
-        """Send one request as the recordings' client did."""
+        """Send a request with the recorded Accept-Encoding, and keep the response's audit ids."""
         sent = {"Accept-Encoding": "identity", **(headers or {})}
         response = super().send(method, path, body, sent)
         self._audits = [value for name, value in response.headers if name == "Audit-Id"]
@@ -176,7 +176,7 @@ class AggregatedSession(SecuredSession):
 
 
 def _shown(request: Request) -> Json:
-    """Return a request in the recordings' form."""
+    """Return a request's method, path and headers in the JSON form of the recordings."""
     headers: dict[str, Any] = {}
     for name, _ in request.headers.items():
         values = request.headers.get_all(name)
@@ -187,7 +187,7 @@ def _shown(request: Request) -> Json:
 
 @contextmanager
 def aggregated(hosts: tuple[str, ...] = ("agg.default.svc",)) -> Iterator[AggregatedSession]:
-    """Open a session on a server with an aggregator, and start the extension server."""
+    """Open a replay session with API aggregation, and start the fake aggregated API server."""
     clock = ManualClock()
     with ExitStack() as stack:
         opened = stack.enter_context(secured(AggregatedSession, clock))

@@ -1,7 +1,8 @@
-"""Compares responses with recordings, apart from uids, versions and times.
+"""Compares the emulator's responses with those recorded from a real API server.
 
-A recorded uid or version is bound to ours when it first appears, and the binding must then hold in
-both directions. So a write that should keep its version or uid is still checked.
+Uids, resourceVersions and times may differ. A recorded uid or resourceVersion is paired with the
+emulator's when it first appears, and that pairing must then hold in both directions. So a write
+that should keep its resourceVersion or uid is still checked.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ _MIXED = re.compile(r"\[(.*)\]$", re.DOTALL)
 
 
 class Bindings:
-    """Maps recorded uids and versions to ours."""
+    """Maps the uids and resourceVersions of a recording to those of the emulator."""
 
     def __init__(self, now: float) -> None:
         self._uids: dict[str, str] = {}
@@ -45,7 +46,7 @@ class Bindings:
     # requests
 
     def sent(self, value: Any, key: str = "") -> Any:
-        """Return recorded request data with our uids, versions and times in it."""
+        """Return recorded request data with the emulator's uids, resourceVersions and times."""
         if isinstance(value, dict):
             return {name: self.sent(item, name) for name, item in value.items()}
         if isinstance(value, list):
@@ -55,13 +56,13 @@ class Bindings:
         return self.sent_text(value) if isinstance(value, str) else value
 
     def sent_text(self, text: str) -> str:
-        """Return recorded request text with our uids and times in it."""
+        """Replace the uid and time placeholders in a recorded text with the emulator's values."""
         for placeholder, moment in self._times.items():
             text = text.replace(placeholder, moment)
         return _UID.sub(lambda found: self._uids.setdefault(found[0], str(uuid.uuid4())), text)
 
     def parameter(self, name: str, value: str) -> str:
-        """Return a query parameter with our versions in it."""
+        """Translate a recorded `resourceVersion` or `continue` parameter for the emulator."""
         if name == "resourceVersion":
             return self._versions.get(value, value)
         if name == "continue" and (token := read_token(value)) is not None:
@@ -73,11 +74,11 @@ class Bindings:
     # responses
 
     def uid(self, recorded: str, ours: str) -> bool:
-        """Bind a recorded uid to ours, or say whether it is bound to it."""
+        """Return whether two uids correspond, pairing them if both are new."""
         return _ANY_UID.fullmatch(ours) is not None and self._bound(self._uids, recorded, ours)
 
     def version(self, recorded: str, ours: str) -> bool:
-        """Bind a recorded version to ours, or say whether it is bound to it."""
+        """Return whether two resourceVersions correspond, pairing them if both are new."""
         if recorded in ("", "0"):
             return recorded == ours
         return self._bound(self._versions, recorded, ours)
@@ -103,7 +104,7 @@ class Bindings:
         return bool(self.plain(recorded) == self.plain(ours))
 
     def unbound(self, text: str) -> str:
-        """Return a text of ours with recorded placeholders for our uids."""
+        """Replace the emulator's uids in a text with the recording's placeholders."""
         for placeholder, ours in self._uids.items():
             text = text.replace(ours, placeholder)
         return text
@@ -135,7 +136,7 @@ def differences(recorded: Any, ours: Any, bindings: Bindings) -> list[str]:
 
 
 class _Comparison:
-    """Walks two values together."""
+    """Recursively compares a recorded JSON value with the emulator's."""
 
     def __init__(self, bindings: Bindings) -> None:
         self._bindings = bindings

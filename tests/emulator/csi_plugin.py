@@ -26,7 +26,7 @@ NAME = "rig.csi.example.io"
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """One logged call; `at` is on the cluster's clock."""
+    """One gRPC call that the plugin received; `at` is its time on the cluster's clock."""
 
     at: float
     method: str
@@ -36,7 +36,7 @@ class Call:
 
 
 class Refuse(Exception):
-    """Raised by a script to respond with a gRPC code."""
+    """Raised by a `Script` callback to fail the call with a gRPC status code."""
 
     def __init__(self, code: str, message: str = "") -> None:
         super().__init__(code)
@@ -71,7 +71,7 @@ def refuse_in_turn(*codes: str) -> Callable[..., None]:
 
 
 class Plugin:
-    """The plugin and its registrar on one node."""
+    """A fake CSI node plugin that also serves kubelet's plugin registration API."""
 
     def __init__(self, node: Node, clock: Clock, script: Script | None = None) -> None:
         self.script = script or Script()
@@ -86,7 +86,7 @@ class Plugin:
         self._pool: ThreadPoolExecutor | None = None
 
     def start(self) -> None:
-        """Listen on both sockets, the CSI one first."""
+        """Start serving on the CSI socket, and then on the registration socket."""
         self._source.mkdir(exist_ok=True)
         (self._source / "hello").write_text("hi", encoding="utf-8")
         self.socket.parent.mkdir(exist_ok=True)
@@ -172,7 +172,7 @@ class Plugin:
         )
 
     def NodePublishVolume(self, request: Any, context: Any) -> Any:  # noqa: N802 - the same
-        """Bind the served folder at the target, unless it is there already."""
+        """Bind-mount the plugin's folder at the target, unless something is mounted there."""
         self._handle("NodePublishVolume", request, context, self.script.publish)
         target = Path(request.target_path)
         if context.is_active() and self._mounts.mount_at(target) is None:

@@ -30,7 +30,7 @@ _FORCE = DeleteOptions(grace_period_seconds=0)
 
 
 def event_log(seed: int) -> list[str]:
-    """Run the scenario; return a line with a digest for each changed object and time."""
+    """Run the scenario; return a line for each written object and time, with a content hash."""
     clock = ManualClock()
     log: dict[str, str] = {}
     with Cluster(kubernetes="1.36", clock=clock, seed=seed) as cluster:
@@ -50,7 +50,7 @@ def event_log(seed: int) -> list[str]:
 
 
 def _named(change: Change) -> str:
-    """Return an object's key; the generated name of an Event depends on thread order."""
+    """Return an object's key. For an Event, whose name varies between runs, use its content."""
     if change.collection != ("", "events"):
         return change.key
     about = change.object["involvedObject"]
@@ -149,7 +149,7 @@ def difference(first: list[str], other: list[str]) -> str:
 
 
 def main(runs: int) -> int:
-    """Compare the logs of several runs and print the result."""
+    """Run the scenario `runs` times; return 0 if all logs are equal, and 1 otherwise."""
     first = event_log(7)
     for number in range(2, runs + 1):
         mismatch = difference(first, event_log(7))

@@ -1,4 +1,4 @@
-"""A client that has nothing but a kubeconfig: requests over HTTPS, watches line by line."""
+"""A minimal Kubernetes client that sends HTTPS requests and reads watches, given a kubeconfig."""
 
 from __future__ import annotations
 

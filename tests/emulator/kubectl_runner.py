@@ -31,7 +31,7 @@ class Kubectl:
     def run(self, command: str, *, sent: str = "", code: int = 0) -> str:
         """Run a command, whose arguments are separated by spaces, and return its output.
 
-        Fails when it exits otherwise, or prints anything to stderr while it should succeed.
+        Fails if the exit status is not `code`, or if a successful command writes to stderr.
         """
         done = self._execute(command, sent)
         assert done.returncode == code, done.stderr
@@ -40,13 +40,13 @@ class Kubectl:
         return done.stdout
 
     def refused(self, command: str, *, sent: str = "") -> str:
-        """Run one command that has to fail; return what it says."""
+        """Run a command, assert that it fails, and return its stderr."""
         done = self._execute(command, sent)
         assert done.returncode != 0
         return done.stderr
 
     def object(self, command: str) -> Json:
-        """Run one get; return the object."""
+        """Run a command with `-o json`, and return the parsed output."""
         found: Json = json.loads(self.run(f"{command} -o json"))
         return found
 

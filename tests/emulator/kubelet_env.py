@@ -1,4 +1,4 @@
-"""The cluster of the kubelet recordings, on a manual clock."""
+"""An emulated cluster with a fake CSI plugin, for comparisons with recordings of a real kubelet."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.emulator.replay import exchanges
 
 
 def recorded(file: str, name: str) -> Json:
-    """Return one exchange of a recording."""
+    """Return the named entry of a recording of a real cluster in `golden/`."""
     return next(exchange for exchange in exchanges(file) if exchange["name"] == name)
 
 
@@ -57,7 +57,7 @@ class KubeletEnv:
         )
 
     def add_pod(self, name: str, *, csi: Json | None = None, **spec: Any) -> Json:
-        """Create a Pod with one volume, as in the recordings, and settle."""
+        """Create a Pod with one inline CSI volume, and wait until the cluster is idle."""
         container: Json = {"name": "c", "image": "rig.local/pause:1"}
         container["volumeMounts"] = [{"name": "vol", "mountPath": "/vol"}]
         pod = {
@@ -86,17 +86,17 @@ class KubeletEnv:
         return self.cluster.api.store.get(("", "pods"), "n1", name) is not None
 
     def call_times(self, method: str) -> list[float]:
-        """Return when a method was called, counted from its first call."""
+        """Return when the plugin received each call of a gRPC method, relative to the first."""
         calls = self.plugin.named(method)
         return [call.at - calls[0].at for call in calls]
 
     def delete_pod(self, name: str) -> None:
-        """Delete a Pod and settle."""
+        """Delete a Pod, and wait until the cluster is idle."""
         self.cluster.client.delete("v1", "Pod", name, namespace="n1")
         assert self.cluster.settle()
 
     def events(self, name: str, *reasons: str) -> list[Json]:
-        """Return the events about a Pod, in the order in which they were first written."""
+        """Return the events about a Pod, least recently written first, optionally by reason."""
         found = [
             event
             for event in self.cluster.client.list("v1", "Event", namespace="n1")
@@ -120,7 +120,7 @@ class KubeletEnv:
 def kubelet_env(
     script: Script | None = None, *, started: bool = True, kubernetes: str = "1.36"
 ) -> Iterator[KubeletEnv]:
-    """Run the cluster; `started` also registers its plugin."""
+    """Run a one-node cluster on a manual clock; if `started`, its fake CSI plugin runs too."""
     clock = ManualClock()
     with Cluster(kubernetes=kubernetes, clock=clock) as cluster:
         node = cluster.add_node("node-a")
@@ -167,7 +167,7 @@ def without_ids(value: Any) -> Any:
 
 
 def calls_made(made: list[Call]) -> list[Json]:
-    """Return calls in the recording's form, without times."""
+    """Normalize the gRPC calls that the plugin received, for comparison with `calls_recorded`."""
     listed = []
     for call in made:
         one: Json = {
@@ -182,7 +182,7 @@ def calls_made(made: list[Call]) -> list[Json]:
 
 
 def calls_recorded(exchange: Json, key: str = "calls") -> list[Json]:
-    """Return a recording's calls in the same form."""
+    """Normalize the recorded gRPC calls of a real kubelet, for comparison with `calls_made`."""
     listed = []
     for call in exchange[key]:
         if "call" not in call:

@@ -51,7 +51,7 @@ class SteppingClock:
 
 @dataclass(frozen=True, slots=True)
 class Hook:
-    """Callbacks around one exchange.
+    """Callbacks around the replay of one recorded exchange (a request and its response).
 
     `before` runs before its request, `during` while its watch is open, and `observe` answers for an
     exchange that recorded no request: it returns what is to be compared.
@@ -72,7 +72,7 @@ def exchanges(recording: str) -> list[Json]:
 
 
 def deviations(recording: str) -> Mapping[str, str]:
-    """Return the known deviations of a recording: exchange name to reason."""
+    """Return the exchanges in which the emulator is known to differ, each with the reason."""
     table = yaml.safe_load((FOLDER / "deviations.yaml").read_text("utf-8"))
     found: Mapping[str, str] = table.get(recording, {})
     return found
@@ -105,7 +105,7 @@ def all_cases(recordings: Iterable[str]) -> list[Any]:
 
 @dataclass
 class Session:
-    """One recording being played on one server."""
+    """Replays recorded requests against an emulated API server, and collects the mismatches."""
 
     api: Api
     server: ApiServer
@@ -116,7 +116,7 @@ class Session:
     def send(
         self, method: str, path: str, body: Any = None, headers: Mapping[str, str] | None = None
     ) -> Response:
-        """Send one request of our own, as the recording's clients do."""
+        """Pass one request directly to the server's handler, and return the response."""
         path, _, query = path.partition("?")
         if not isinstance(body, bytes | str | None):
             body = json.dumps(body)
@@ -157,7 +157,7 @@ class Session:
             self.found[exchange["name"]] = self._observation(exchange, hook)
 
     def check(self, name: str) -> None:
-        """Fail with everything that differs in one exchange."""
+        """Assert that the named exchange, which was replayed earlier, matched its recording."""
         assert not self.found[name], "\n".join(self.found[name])
 
     def _observation(self, exchange: Json, hook: Hook) -> list[str]:

@@ -33,7 +33,7 @@ _KEY_IDS = {"kid": "<kid>", "n": "<n>"}
 
 
 def certificate(user: str, *groups: str) -> dict[str, str]:
-    """Return the header of a caller with a client certificate."""
+    """Return the header that stands in for a client certificate of this user and these groups."""
     return {CERTIFICATE: json.dumps([user, *groups])}
 
 
@@ -48,7 +48,7 @@ CALLERS: Mapping[str, Mapping[str, str]] = {
 
 
 class HeaderCertificates:
-    """Turns the certificate header into a verified client certificate."""
+    """An authenticator that treats the X-Client-Certificate header as a verified certificate."""
 
     def __init__(self, security: Security) -> None:
         self._security = security
@@ -65,7 +65,7 @@ class HeaderCertificates:
 
 @dataclass
 class SecuredSession(Session):
-    """A session that acts as the admin and tracks issued tokens."""
+    """A replay session on a server with access control. It remembers the tokens that are issued."""
 
     security: Security = field(kw_only=True)
     webhooks: Webhooks = field(kw_only=True)
@@ -81,7 +81,7 @@ class SecuredSession(Session):
         return super().send(method, path, body, {"Accept": "application/json", **(headers or {})})
 
     def use_token(self, token: str) -> None:
-        """Use this bearer token from now on."""
+        """Send this token with later recorded requests that used a bearer token."""
         assert isinstance(self.callers, dict)
         self.callers["bearer token"] = {"Authorization": f"Bearer {token}"}
 
@@ -192,7 +192,7 @@ def core(opened: Session, plural: str, document: Json, *, namespace: str = "t1")
 
 
 def allow_agent(opened: Session) -> None:
-    """Grant the service account its permissions, under the recorded role names."""
+    """Grant the ServiceAccount `t1/agent` full access to Widgets."""
     rule = {
         "apiGroups": ["rig.example.io"], "resources": ["widgets", "widgets/status"], "verbs": ["*"],
     }  # fmt: skip

@@ -33,9 +33,9 @@ class AlwaysAdmin:
 
 @contextmanager
 def session(*, controllers: bool = False) -> Iterator[Session]:
-    """Open a session on a fresh server with the recordings' namespaces and its first CRD.
+    """Open a replay session on a new API server with the namespaces t1 and t2 and the Widget CRD.
 
-    Most recordings were made without controllers.
+    Controllers are off by default, because most recordings were made without them.
     """
     api = Api(
         State(SteppingClock()),
@@ -58,7 +58,7 @@ def create_recorded_objects(opened: Session) -> None:
 
 
 def definition(plural: str, kind: str, *, status: bool = True) -> dict[str, Any]:
-    """Return a CRD of the recordings' group that takes any spec and status."""
+    """Return a CRD of the group rig.example.io that accepts any spec and status."""
     schema = {"type": "object", "properties": {"spec": _OPEN, "status": _OPEN}}
     version: dict[str, Any] = {
         "name": "v1", "served": True, "storage": True, "schema": {"openAPIV3Schema": schema},
@@ -128,7 +128,7 @@ def config_map(name: str, **data: str) -> Json:
 
 
 class DenyDeletion:
-    """Admission that refuses some deletions of an object named "dependent"."""
+    """An admission plugin that refuses the next `refusals` deletions of the object "dependent"."""
 
     def __init__(self, code: int = 403) -> None:
         self.refusals, self.code = 0, code  # how often to refuse, and how

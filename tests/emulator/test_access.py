@@ -1,4 +1,4 @@
-"""RBAC, tokens and webhooks beyond the recordings."""
+"""Tests the cases of RBAC, tokens and webhooks that no recording of a real server covers."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def test_a_role_is_limited_to_its_namespace_and_resource_names(cluster: Cluster)
     assert access_review(cluster, "alice", **wanted)["reason"].endswith('"reader" not found')
 
 
-def test_aggregated_cluster_roles(cluster: Cluster) -> None:
+def test_view_and_edit_aggregate_labelled_cluster_roles(cluster: Cluster) -> None:
     """`view` grants what a labelled ClusterRole adds to it, and `edit` has all of `view`."""
     label = {"rbac.authorization.k8s.io/aggregate-to-view": "true"}
     rule = {"apiGroups": ["rig.example.io"], "resources": ["widgets"], "verbs": ["get"]}
@@ -90,7 +90,9 @@ def test_an_apply_that_creates_needs_both_permissions(cluster: Cluster) -> None:
     ("kubernetes", "extra_keys"),
     [("1.29", {"pod-name", "pod-uid"}), ("1.30", {"pod-name", "pod-uid", "credential-id"})],
 )
-def test_pod_token_claims_by_version(kubernetes: str, extra_keys: set[str]) -> None:
+def test_a_pod_token_has_the_claims_of_its_kubernetes_version_and_expires(
+    kubernetes: str, extra_keys: set[str]
+) -> None:
     """A token has a unique id from Kubernetes 1.30 on, and is valid until it expires."""
     with Cluster(kubernetes=kubernetes, clock=ManualClock()) as cluster:
         pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p", "namespace": "default"}}
@@ -112,7 +114,7 @@ def test_pod_token_claims_by_version(kubernetes: str, extra_keys: set[str]) -> N
         assert "token has expired" in status()["error"]
 
 
-def test_webhook_reinvocation(cluster: Cluster) -> None:
+def test_a_webhook_is_reinvoked_after_a_later_mutation(cluster: Cluster) -> None:
     """reinvocationPolicy IfNeeded calls a webhook again when a later webhook changed something."""
     with webhook_server() as hook:
         cluster.apply(hook.configuration("/allow", "Mutating", reinvocationPolicy="IfNeeded"))
@@ -140,7 +142,7 @@ def test_a_failing_match_condition_follows_the_failure_policy(
 
 
 def test_impersonation_needs_permission(cluster: Cluster) -> None:
-    """Before 1.36 the 403 names the impersonated user."""
+    """The request gets a 403, which before Kubernetes 1.36 names the impersonated user."""
     client = HttpClient(cluster.kubeconfig("alice"), {"Impersonate-User": "bob"})
     status, body = client.send("GET", "/api/v1/namespaces")
     assert status == 403

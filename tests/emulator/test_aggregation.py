@@ -1,4 +1,4 @@
-"""The aggregator beyond its recording: conditions, discovery and streaming."""
+"""Tests API aggregation: APIService conditions, merged discovery and proxied watches."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ GIZMOS = f"{ROOT}/namespaces/t1/gizmos"
 
 @pytest.fixture
 def opened() -> Iterator[AggregatedSession]:
-    """Return a session with a backend that no APIService names yet."""
+    """Yield a session with a running aggregated API server that has no APIService yet."""
     with aggregated() as session:
         yield session
 
@@ -111,7 +111,10 @@ def test_failing_server_is_unavailable_until_it_recovers(opened: AggregatedSessi
 def test_waiting_for_admission_policies_is_reported_as_an_emulator_gap(
     opened: AggregatedSession,
 ) -> None:
-    """k8s.io/apiserver refuses writes until it has listed MutatingAdmissionPolicies."""
+    """An aggregated server's "not yet ready" 403 is reported as a missing emulator feature.
+
+    k8s.io/apiserver refuses writes until it has listed MutatingAdmissionPolicies.
+    """
     opened.serve()
     gaps: list[str] = []
     opened.api.gap_listeners.append(gaps.append)
@@ -123,7 +126,7 @@ def test_waiting_for_admission_policies_is_reported_as_an_emulator_gap(
 
 
 def test_discovery_is_merged(opened: AggregatedSession) -> None:
-    """All discovery documents list the groups of both servers, in the right order."""
+    """Discovery merges CRD and aggregated versions by priority, and marks an unreachable one."""
     custom = definition("gadgets", "Gadget")
     custom["metadata"]["name"] = "gadgets.agg.example.io"
     custom["spec"]["group"] = "agg.example.io"

@@ -38,7 +38,7 @@ SWAGGER: Json = {
 
 
 class OpenApiBackend:
-    """Serves OpenAPI as an aggregated server would; `down` fails it."""
+    """A handler for an aggregated API server's OpenAPI documents. It returns 500 while `down`."""
 
     def __init__(self) -> None:
         self.down = False
@@ -60,7 +60,7 @@ class OpenApiBackend:
 
 @pytest.fixture
 def opened() -> Iterator[AggregatedSession]:
-    """Return a session with a backend that an APIService names."""
+    """Yield a session with a running aggregated API server that an APIService registers."""
     with aggregated() as session:
         session.serve()
         yield session
@@ -95,7 +95,7 @@ def test_aggregated_openapi_v3_is_indexed_and_proxied(
 def test_openapi_v2_merge_renames_conflicting_definitions(
     opened: AggregatedSession,
 ) -> None:
-    """Paths bring the definitions that they refer to, and none is overwritten."""
+    """The merge adds only referenced definitions, and a conflicting one gets the suffix `_v2`."""
     before = get(opened, "/openapi/v2")["definitions"][META]
     opened.backend.override = OpenApiBackend()
     merged = get(opened, "/openapi/v2")

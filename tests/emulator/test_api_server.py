@@ -52,7 +52,7 @@ def send(server: Server, method: str, path: str, body: Any = None) -> tuple[int,
 
 
 class Stream:
-    """A watch on a socket of its own; `head` and `line` read what the server sends."""
+    """A watch of ConfigMaps over a raw socket."""
 
     def __init__(self, server: Server, query: str) -> None:
         self._socket = socket.create_connection(("127.0.0.1", server.port), timeout=30)
@@ -61,14 +61,14 @@ class Stream:
         self._socket.sendall(request.encode())
 
     def head(self) -> bytes:
-        """Return the status line, and read to the end of the head."""
+        """Read the response headers, and return the status line."""
         status = self._file.readline()
         while self._file.readline() not in (b"\r\n", b""):
             pass
         return status
 
     def line(self) -> Any:
-        """Return the next event."""
+        """Return the next watch event, or None at the end of the stream."""
         size = int(self._file.readline(), 16)
         chunk = self._file.read(size + 2)
         return json.loads(chunk) if size else None
@@ -79,7 +79,7 @@ class Stream:
 
 
 def test_hundreds_of_watches_see_one_write(api: Api, server: Server) -> None:
-    """Five hundred open watches all get the event of one write, and leave nothing behind."""
+    """Five hundred open watches all get the event of one write."""
     with ExitStack() as stack:
         streams = [Stream(server, f"resourceVersion={api.store.version}") for _ in range(WATCHES)]
         for stream in streams:
@@ -137,17 +137,17 @@ def test_only_the_emulators_own_gaps_are_reported(api: Api, server: Server) -> N
 
 
 def rule(text: str) -> Json:
-    """Return the part of a schema that has one rule of CEL."""
+    """Return a CRD schema fragment with one CEL validation rule."""
     return {"x-kubernetes-validations": [{"rule": text}]}
 
 
 def pattern(text: str) -> Json:
-    """Return the part of a schema that has one string with a pattern."""
+    """Return a CRD schema fragment with one string property that must match a pattern."""
     return {"properties": {"a": {"type": "string", "pattern": text}}}
 
 
 def define(api: Api, server: Server, part: Json) -> tuple[int, list[str]]:
-    """Create a CRD whose schema has a part; return the status and the gaps that were reported."""
+    """Create a CRD with a schema fragment; return the status and the unsupported features."""
     gaps: list[str] = []
     api.gap_listeners.append(gaps.append)
     properties = {
@@ -187,7 +187,7 @@ def define(api: Api, server: Server, part: Json) -> tuple[int, list[str]]:
 def test_a_valid_schema_that_cannot_be_compiled_is_an_emulator_gap(
     api: Api, server: Server, valid: Json
 ) -> None:
-    """A real server accepts these schemas, so their refusal is not the client's fault."""
+    """A schema that only a real server accepts gets 422, and is reported as unsupported."""
     status, (gap,) = define(api, server, valid)
     assert status == 422
     assert "either a mistake or not emulated" in gap
@@ -203,7 +203,7 @@ def test_a_valid_schema_that_cannot_be_compiled_is_an_emulator_gap(
     ids=str,
 )
 def test_an_invalid_schema_is_not_an_emulator_gap(api: Api, server: Server, wrong: Json) -> None:
-    """A real server refuses these schemas too."""
+    """A schema that a real server refuses too gets 422, and is not reported as unsupported."""
     assert define(api, server, wrong) == (422, [])
 
 

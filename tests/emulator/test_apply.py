@@ -59,7 +59,7 @@ def widget(spec: Json, **metadata: Any) -> Json:
 
 
 class Applier:
-    """Applies documents to one object, as the API server does between reading and storing it."""
+    """Holds one object, and runs server-side applies and updates on it without an API server."""
 
     def __init__(self, resource: Resource = WIDGETS, schema: Json | None = SCHEMA) -> None:
         self.patcher = FieldPatcher()
@@ -117,7 +117,7 @@ class Applier:
         (widget({}) | {"apiVersion": "rig.example.io/v9"}, 400, "Specified patch version"),
     ],
 )
-def test_documents_that_cannot_be_applied(document: Json, code: int, message: str) -> None:
+def test_an_invalid_apply_document_is_refused(document: Json, code: int, message: str) -> None:
     """An apply is refused for undeclared fields, wrong types, repeated keys, a wrong version."""
     with pytest.raises(ApiError, match=message) as caught:
         Applier().apply("m1", document)
@@ -183,7 +183,7 @@ def ownable_fields(document: Json) -> FieldSet:
 
 
 def written(writes: list[tuple[str, str, Any]]) -> Applier:
-    """Run the writes in order; applies are forced."""
+    """Run (operation, manager, document) writes on a new `Applier`, forcing each apply."""
     applier = Applier()
     for kind, manager, document in writes:
         if kind == "apply":
@@ -219,7 +219,7 @@ def test_forced_apply_sets_and_owns_its_fields(writes: list[Any], document: Json
 @given(WRITES)
 @settings(max_examples=20, deadline=None)
 def test_every_field_has_a_manager(writes: list[Any]) -> None:
-    """Every leaf is owned by someone; a container that a write emptied need not be."""
+    """Every leaf field has a field manager; an empty list or map need not."""
     applier = written(writes)
     assert applier.object is not None
     assume(applier.owned())  # an object without managers stays untracked until an apply

@@ -61,8 +61,7 @@ def evaluate(text: str) -> Any:
         ("1 == true", False),
     ],
 )
-def test_evaluates(text: str, value: object) -> None:
-    """An expression has the value that CEL specifies."""
+def test_an_expression_has_the_value_that_cel_specifies(text: str, value: object) -> None:
     assert evaluate(text) == value
 
 
@@ -85,8 +84,7 @@ def test_logical_operators_absorb_errors(text: str) -> None:
         "!self.size",
     ],
 )
-def test_evaluation_errors(text: str) -> None:
-    """A runtime error is an EvaluationError, never a Python error."""
+def test_a_runtime_error_raises_evaluation_error(text: str) -> None:
     with pytest.raises(EvaluationError):
         evaluate(text)
 
@@ -104,8 +102,7 @@ def test_evaluation_errors(text: str) -> None:
         ("has(self)", "invalid argument to has() macro"),
     ],
 )
-def test_compile_errors(text: str, message: str) -> None:
-    """A compile error names the problem and its column."""
+def test_a_compile_error_names_the_problem_and_its_column(text: str, message: str) -> None:
     with pytest.raises(CompileError, match=r"<input>:1:\d+") as refused:
         compile_expression(text, {"self": SCHEMA})
     assert message in str(refused.value)
@@ -113,6 +110,6 @@ def test_compile_errors(text: str, message: str) -> None:
 
 @pytest.mark.parametrize("text", [r"self.name.matches(r'\pL')", "self.name.split('b', 1)"])
 def test_an_unsupported_feature_found_during_evaluation_is_reported(text: str) -> None:
-    """Without the report, a valid object would seem to be rejected through its author's fault."""
+    """The error says "not emulated", so that the object's author is not blamed for it."""
     with pytest.raises(EvaluationError, match="not emulated"):
         evaluate(text)

@@ -65,8 +65,7 @@ def text(source: str, **dot: Any) -> str:
         ('{{ merge (dict "a" 1) .map | toJson }}', '{"a":1,"inner":1,"other":2}'),
     ],
 )
-def test_template_output(source: str, expected: str) -> None:
-    """Each construct of the subset prints what Helm prints."""
+def test_each_supported_construct_prints_what_helm_prints(source: str, expected: str) -> None:
     dot = {
         "name": "x",
         "no": False,
@@ -112,7 +111,7 @@ def test_template_output(source: str, expected: str) -> None:
         ("{{ upper 1 }}", "templates/t.yaml:1: "),
     ],
 )
-def test_template_errors(source: str, message: str) -> None:
+def test_an_invalid_or_unsupported_template_is_rejected(source: str, message: str) -> None:
     """An invalid or unsupported template gives an error with its name and line."""
     with pytest.raises(ChartError) as caught:
         text(source, name="x", items=["a"])
@@ -122,7 +121,7 @@ def test_template_errors(source: str, message: str) -> None:
 
 @pytest.fixture
 def chart(tmp_path: Path) -> Path:
-    """Return a small chart with CRDs, a partial, values and a file of its own."""
+    """Write a small chart with a CRD, a named template, values and a file for `.Files.Get`."""
     files = {
         "Chart.yaml": "apiVersion: v2\nname: sample\nversion: 1.2.3\nappVersion: 4.5.6\n",
         "values.yaml": "image: {tag: one, pull: Always}\nextra: {a: 1}\nlabels: {}\n",
@@ -195,7 +194,7 @@ def test_values_are_validated_against_the_schema(chart: Path) -> None:
 
 
 def test_values_come_from_files_and_settings(tmp_path: Path) -> None:
-    """Later files override earlier ones and settings override files; their values are YAML."""
+    """Later files override earlier ones, and `--set` values, parsed as YAML, override files."""
     one = tmp_path / "one.yaml"
     two = tmp_path / "two.yaml"
     one.write_text("a: {b: 1, c: 2}\nd: x\n", "utf-8")
@@ -220,10 +219,9 @@ def test_values_come_from_files_and_settings(tmp_path: Path) -> None:
         ),
     ],
 )
-def test_a_chart_that_cannot_be_rendered(
+def test_the_error_names_the_invalid_or_unsupported_part_of_a_chart(
     chart: Path, path: str, content: str, message: str
 ) -> None:
-    """The error names the invalid or unsupported part of the chart."""
     (chart / path).parent.mkdir(parents=True, exist_ok=True)
     (chart / path).write_text(content, "utf-8")
     with pytest.raises(ChartError, match=message):

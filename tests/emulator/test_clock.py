@@ -1,4 +1,4 @@
-"""The manual clock: deadlines in order, and idle threads between steps."""
+"""Tests that the manual clock stops at each deadline, and waits there until threads are idle."""
 
 from __future__ import annotations
 
@@ -87,7 +87,7 @@ def test_a_woken_thread_that_notifies_another_is_waited_for() -> None:
 
 
 def test_a_thread_the_clock_has_never_seen_is_waited_for() -> None:
-    """Work that a step hands to a thread outside the clock is done before the next step."""
+    """Time does not advance while a thread that never waits on the clock is still working."""
     clock = ManualClock()
     handed = threading.Event()
     log = list[float]()
@@ -121,7 +121,7 @@ def test_a_thread_the_clock_has_never_seen_is_waited_for() -> None:
 
 
 def test_a_busy_thread_does_not_block_the_clock() -> None:
-    """A step continues after `idle_timeout_seconds` although a thread stays busy."""
+    """`advance` continues after `idle_timeout_seconds` although a thread stays busy."""
     clock = ManualClock(idle_timeout_seconds=0.05)
     stop = threading.Event()
 
@@ -173,8 +173,7 @@ def test_advancing_by_a_negative_time_is_an_error() -> None:
         ManualClock().advance(-1)
 
 
-def test_system_clock_timeouts() -> None:
-    """A wait on the real clock times out, and a huge timeout does not overflow."""
+def test_a_system_clock_wait_times_out_and_accepts_a_huge_timeout() -> None:
     clock = SystemClock()
     condition = threading.Condition()
     with condition:

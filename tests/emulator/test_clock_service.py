@@ -60,7 +60,7 @@ def served(tmp_path: Path) -> Iterator[tuple[ManualClock, Path]]:
 
 
 def test_a_follower_meets_its_deadlines_exactly(served: tuple[ManualClock, Path]) -> None:
-    """Threads of both processes wake at their exact deadlines, in the order of time."""
+    """Threads of the clock's own process and of a connected one wake at their exact deadlines."""
     clock, path = served
     log: list[float] = []
     condition = threading.Condition()
@@ -107,7 +107,7 @@ clock.close()
 
 
 def test_clock_waits_for_a_busy_follower(served: tuple[ManualClock, Path]) -> None:
-    """Time stands still while a follower works on a message from another process."""
+    """Time stands still while a process that shares the clock is working on a message."""
     clock, path = served
     condition = threading.Condition()
     command = [sys.executable, "-c", RECEIVER, str(path)]
@@ -133,7 +133,7 @@ def test_clock_waits_for_a_busy_follower(served: tuple[ManualClock, Path]) -> No
 
 
 def test_a_follower_can_advance_the_shared_clock(served: tuple[ManualClock, Path]) -> None:
-    """Time is the same on both sides before and after either moves it."""
+    """A `RemoteClock` and the served clock show the same time after either is advanced."""
     clock, path = served
     clock.advance(5)
     remote = RemoteClock(path)

@@ -52,8 +52,10 @@ def test_two_clusters_are_isolated() -> None:
 
 
 @pytest.mark.parametrize(("kubernetes", "before_write"), [("1.32", []), ("1.33", ["BOOKMARK"])])
-def test_bookmarks_before_the_first_write(kubernetes: str, before_write: list[str]) -> None:
-    """Up to 1.32 bookmarks begin with the first change after a start of the server."""
+def test_bookmarks_precede_the_first_write_only_from_1_33(
+    kubernetes: str, before_write: list[str]
+) -> None:
+    """Up to Kubernetes 1.32, a watch gets bookmarks only after a write since the server started."""
     clock = ManualClock()
     driver = {"apiVersion": "storage.k8s.io/v1", "kind": "CSIDriver", "metadata": {"name": "a.b"}}
     with Cluster(kubernetes=kubernetes, clock=clock) as cluster:
@@ -92,7 +94,7 @@ def test_kubeconfig_is_private_and_names_its_user(cluster: Cluster) -> None:
 
 
 def test_a_kubeconfigs_token_outlives_a_test(cluster: Cluster) -> None:
-    """A file's token is accepted after hours on a manual clock, unless its Pod has gone."""
+    """A kubeconfig's Pod-bound token is still accepted after hours, until the Pod is deleted."""
     spec = {"containers": [{"name": "c", "image": "i"}]}
     metadata = {"name": "p", "namespace": "default"}
     cluster.client.create({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec})
@@ -125,7 +127,7 @@ def test_apply_uses_the_default_namespace_for_objects_without_one() -> None:
 
 
 def test_the_namespace_of_a_cluster_scoped_object_is_dropped() -> None:
-    """The object is created and updated, as on a real server."""
+    """A ClusterRole that names a namespace is created and updated without it."""
     metadata = {"name": "a", "namespace": "absent"}
     role = {"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRole"}
     with Cluster() as cluster:
@@ -166,7 +168,7 @@ def test_removed_nodes_name_can_be_reused(cluster: Cluster) -> None:
     assert second.address != first.address
 
 
-def test_dump(cluster: Cluster) -> None:
+def test_the_dump_shows_the_clusters_state_without_tokens(cluster: Cluster) -> None:
     """The dump shows nodes, Pods, events, faults and hubs, and no tokens."""
     cluster.add_node("node-a")
     cluster.add_hub().add_repository("org/model", {"config.json": b"{}"})
@@ -219,7 +221,7 @@ def test_watches_that_break_are_opened_again(cluster: Cluster) -> None:
 
 @pytest.mark.needs("kernel-mounts")
 def test_kernel_mounts_are_visible_to_the_pod() -> None:
-    """The test runs in a subprocess, and its bind mounts do not outlive it."""
+    """A real bind mount is readable, and does not prevent the removal of the cluster's folder."""
     program = """
 from emulator import Cluster
 with Cluster(kernel_mounts=True) as cluster:

@@ -51,7 +51,7 @@ def model(tmp_path: Path) -> Path:
 
 
 def test_up_prints_a_kubeconfig_and_stops_on_sigterm(model: Path) -> None:
-    """The first line is a kubeconfig; the folder of the cluster is gone afterwards."""
+    """The first output line is the kubeconfig's path, and the cluster's folder is removed."""
     with started("up", "--nodes", "2", "--gpu-labels", "--hub", f"{model}=org/name") as lines:
         kubeconfig = Path(lines[0])
         content = json.loads(kubeconfig.read_text("utf-8"))
@@ -119,8 +119,7 @@ def test_a_route_reaches_an_external_program(hook: WebhookServer) -> None:
     assert "denied the request: plain denial message" in response["message"]
 
 
-def test_hub_serve(model: Path) -> None:
-    """`hub serve` prints its URL first, and serves the folder as a repository."""
+def test_hub_serve_prints_its_url_and_serves_the_folder(model: Path) -> None:
     with started("hub", "serve", str(model)) as lines:
         assert lines[1] == f"serves {model} as local/model"
         url = f"{lines[0]}/local/model/resolve/main/config.json"

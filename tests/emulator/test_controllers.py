@@ -61,7 +61,7 @@ def test_default_namespace_cannot_be_deleted(client: Client) -> None:
 def test_a_definition_that_is_gone_is_not_served_again(
     client: Client, monkeypatch: pytest.MonkeyPatch, write: str
 ) -> None:
-    """A write that races with the CRD's finalization does not serve it again."""
+    """A write that races with a CRD's removal does not bring its resource back."""
     api_version = "apiextensions.k8s.io/v1"
     kind = "CustomResourceDefinition"
     name = "gones"

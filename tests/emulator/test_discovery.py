@@ -62,8 +62,9 @@ def recorded(name: str) -> Json:
 
 
 @pytest.mark.parametrize("name", LISTS)
-def test_resource_lists(server: SecuredSession, name: str) -> None:
-    """The discovery entry of every served resource matches the real server's."""
+def test_each_served_resource_has_the_real_servers_discovery_entry(
+    server: SecuredSession, name: str
+) -> None:
     listed = body(get(server, RECORDED[name]["request"]["path"]))
     real = {resource["name"]: resource for resource in recorded(name)["resources"]}
     ours = {resource["name"]: resource for resource in listed["resources"]}
@@ -74,8 +75,9 @@ def test_resource_lists(server: SecuredSession, name: str) -> None:
     assert list(ours) == [key for key in real if key in ours]
 
 
-def test_groups(server: SecuredSession) -> None:
-    """Groups come in the server's order, each with its versions."""
+def test_groups_and_their_versions_are_listed_in_the_real_servers_order(
+    server: SecuredSession,
+) -> None:
     ours = body(get(server, "/apis"))["groups"]
     real = recorded("legacy discovery /apis (groups)")["groups"]
     names = [group["name"] for group in ours]
@@ -99,8 +101,9 @@ def _served(group: Json, ours: list[Json]) -> Json:
         ("aggregated discovery /api", "/api"),
     ],
 )
-def test_aggregated_discovery(server: SecuredSession, name: str, path: str) -> None:
-    """The aggregated discovery entry of every served resource matches the real server's."""
+def test_aggregated_discovery_matches_the_real_servers_for_served_resources(
+    server: SecuredSession, name: str, path: str
+) -> None:
     response = get(server, path, Accept=f"{AGGREGATED.format('v2')},application/json")
     assert header(response, "Content-Type") == AGGREGATED.format("v2")
     assert header(response, "Vary") == "Accept"
@@ -142,8 +145,9 @@ def test_versions_are_ordered_by_stability() -> None:
 
 
 @pytest.mark.parametrize("name", NOT_FOUND)
-def test_unknown_paths(server: SecuredSession, name: str) -> None:
-    """Paths, groups and versions that are not served are 404 in plain text."""
+def test_an_unknown_path_group_or_version_gets_a_plain_text_404(
+    server: SecuredSession, name: str
+) -> None:
     path = RECORDED[name]["request"]["path"].replace("rig.example.io", "gone.example.io")
     response = get(server, path)
     assert response.status == 404
@@ -164,7 +168,7 @@ def test_anonymous_users_get_version_and_health_but_not_discovery(server: Secure
     assert server.send("GET", "/api").status == 403
 
 
-def test_openapi_of_a_custom_resource(server: SecuredSession) -> None:
+def test_the_openapi_document_of_a_crd_matches_the_recording(server: SecuredSession) -> None:
     """The document of a CRD has the recorded paths, operations and schema."""
     index = body(get(server, "/openapi/v3"))
     url = index["paths"]["apis/rig.example.io/v1"]["serverRelativeURL"]
@@ -191,7 +195,7 @@ def test_openapi_of_a_custom_resource(server: SecuredSession) -> None:
 
 
 def _known(item: Json, path: str) -> Json:
-    everywhere = path.endswith("/v1/widgets")  # its parameters stand beside the operation there
+    everywhere = path.endswith("/v1/widgets")  # recorded with path-level parameters
     known = {}
     for method, operation in item.items():
         names = set(operation["parameters"]) - UNKNOWN_PARAMETERS
@@ -202,7 +206,7 @@ def _known(item: Json, path: str) -> Json:
 
 
 def item_parameters() -> list[str]:
-    """Return the parameters of a list."""
+    """Return the query parameters of the recorded list operation that the emulator knows."""
     real = recorded("openapi v3 of the CRD group")["paths"]
     path = "/apis/rig.example.io/v1/namespaces/{namespace}/widgets"
     return sorted(set(real[path]["get"]["parameters"]) - UNKNOWN_PARAMETERS)
@@ -237,8 +241,7 @@ def test_openapi_says_how_lists_merge(server: SecuredSession) -> None:
     assert tolerations["x-kubernetes-list-type"] == "atomic"
 
 
-def test_openapi_v2(server: SecuredSession) -> None:
-    """OpenAPI v2 is served as JSON with definitions, and as protobuf on request."""
+def test_openapi_v2_is_served_as_json_and_as_protobuf(server: SecuredSession) -> None:
     swagger = body(get(server, "/openapi/v2"))
     assert swagger["swagger"] == "2.0"
     assert "io.example.rig.v1.Widget" in swagger["definitions"]

@@ -44,8 +44,9 @@ def test_fill_rejects_a_usage_below_the_size_of_the_cache(
     assert disk.usage(tmp_path) == EmulatedUsage(10_000, 500)
 
 
-def test_injected_failures(disk: EmulatedDisk, tmp_path: Path) -> None:
-    """An injected failure affects one operation in one folder, `times` times or until `heal`."""
+def test_an_injected_failure_lasts_for_its_count_or_until_healed(
+    disk: EmulatedDisk, tmp_path: Path
+) -> None:
     file = tmp_path / "cache" / "file"
     file.write_bytes(b"x")
     disk.fail("sync_file", errno.ENOSPC, below=tmp_path / "cache", times=1)
@@ -64,7 +65,7 @@ def test_injected_failures(disk: EmulatedDisk, tmp_path: Path) -> None:
 
 
 def test_errors_can_be_translated(tmp_path: Path) -> None:
-    """The translated error is raised, with the OSError as its cause."""
+    """The exception that the `translate` callback returns is raised, caused by the OSError."""
 
     class PortError(Exception):
         pass

@@ -1,4 +1,4 @@
-"""Fake nodes look like nodes with a kubelet."""
+"""Tests fake nodes, which have a node's API objects but no running kubelet."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def ready(cluster: Cluster, name: str) -> str:
 
 
 def without_time(node: dict[str, Any]) -> Any:
-    """Return a Node's spec, labels and conditions, without timestamps and the node's name."""
+    """Return a Node's labels, conditions and allocatable resources, without times and its name."""
     name = node["metadata"]["name"]
     conditions = [
         {key: value for key, value in each.items() if not key.endswith("Time")}

@@ -34,7 +34,7 @@ def _named(cluster: Cluster, name: str) -> list[Json]:
 
 
 def test_a_refused_write_is_not_done(cluster: Cluster, client: HttpClient) -> None:
-    """A rule fails only matching requests, after `skip` and at most `times` times."""
+    """A fault rule skips `skip` matching writes and fails the next `times`, which store nothing."""
     rule = cluster.faults.add(
         Refuse(503, retry_after=7), verb="create", resource="configmaps", times=2, skip=1
     )
@@ -92,7 +92,7 @@ def test_a_delayed_write_uses_the_cluster_clock(cluster: Cluster, client: HttpCl
 
 
 def test_a_lost_response_may_hide_a_write(cluster: Cluster, client: HttpClient) -> None:
-    """The connection ends without a response, before or after the write."""
+    """`Hangup` closes the connection without a response; with `done`, the write is stored first."""
     cluster.faults.add(Hangup(), verb="create", times=1)
     with pytest.raises((http.client.HTTPException, OSError)):
         client.send("POST", MAPS, config_map("a"))
@@ -170,7 +170,7 @@ def test_a_watch_that_starts_silenced_sends_no_initial_events(
         assert event(watch) is not None
 
 
-def test_injected_410(cluster: Cluster, client: HttpClient) -> None:
+def test_an_expired_resource_version_gets_410(cluster: Cluster, client: HttpClient) -> None:
     """A list gets a 410 Status and a watch an ERROR event, injected or after compaction."""
     cluster.faults.add(Gone(), resource="configmaps", times=2)
     status, body = client.send("GET", f"{MAPS}?resourceVersion=7&resourceVersionMatch=Exact")
@@ -217,8 +217,7 @@ def test_tokens_expire_and_rotate(cluster: Cluster) -> None:
         cluster.faults.rotate_token(other)
 
 
-def test_a_webhook_is_down_and_up(cluster: Cluster) -> None:
-    """Writes fail while the webhook's Service is cut and succeed once it is restored."""
+def test_writes_fail_while_a_webhooks_service_is_cut(cluster: Cluster) -> None:
     with webhook_server("hook.default.svc") as hook:
         cluster.webhooks.routes["default", "hook"] = ("127.0.0.1", hook.server.port)
         service = {"namespace": "default", "name": "hook", "path": "/allow"}
@@ -257,8 +256,7 @@ def test_a_flickering_driver_leaves_the_csinode_and_registers_again() -> None:
         assert [call.method for call in env.plugin.calls][:2] == ["GetInfo", "NodeGetInfo"]
 
 
-def test_a_mount_is_uncertain_after_a_deadline() -> None:
-    """A mount that succeeds after kubelet's timeout is unpublished when the Pod is deleted."""
+def test_a_timed_out_mount_is_unpublished_when_its_pod_is_deleted() -> None:
     with kubelet_env() as env:
         env.add_driver()
         held = threading.Event()

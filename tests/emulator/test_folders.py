@@ -9,7 +9,7 @@ from emulator.folders import remove_folder
 
 
 def test_an_ordinary_user_removes_read_only_folders(tmp_path, monkeypatch):
-    """Published trees are read-only; a link out of the folder is removed, not followed."""
+    """Read-only folders are removed without root, and a symlink is removed but not followed."""
     # Root acts as another user here, who may not enter the parents and so needs relative paths.
     monkeypatch.chdir(tmp_path)
     tmp_path.chmod(0o777)

@@ -27,14 +27,14 @@ def cluster() -> Iterator[Cluster]:
 
 
 def _secure_port(cluster: Cluster) -> str:
-    """Return the port flag that the plugin's DaemonSet has."""
+    """Return the value of `--secure-port` in the plugin's DaemonSet."""
     (daemons,) = cluster.client.list("apps/v1", "DaemonSet", namespace=NAMESPACE)
     (flag,) = re.findall(r"--secure-port=(\d+)", json.dumps(daemons))
     return str(flag)
 
 
 def _installed_objects(cluster: Cluster) -> list[str]:
-    """Return those objects of the chart that exist and that an uninstall should remove."""
+    """Return the names of the DaemonSets, Deployments and Services in the release's namespace."""
     kinds = (("apps/v1", "DaemonSet"), ("apps/v1", "Deployment"), ("v1", "Service"))
     return [
         item["metadata"]["name"]
@@ -53,7 +53,7 @@ def _installed_objects(cluster: Cluster) -> list[str]:
 def test_helm_installs_upgrades_rolls_back_and_uninstalls(
     cluster: Cluster, major: str, tmp_path: Path
 ) -> None:
-    """Each step creates a revision. The CRDs remain, because Helm never deletes them."""
+    """Install, upgrade and rollback each create a revision, and uninstall leaves the CRDs."""
     common = ["--kubeconfig", str(cluster.kubeconfig()), "--namespace", NAMESPACE]
 
     def run(*arguments: str) -> str:

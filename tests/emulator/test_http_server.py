@@ -62,7 +62,7 @@ def test_malformed_request_ends_its_connection(
     assert send_raw(server, HEAD + b"\r\n").startswith(b"HTTP/1.1 200 OK")
 
 
-def test_files_over_tls(tmp_path: Path) -> None:
+def test_a_file_range_is_sent_over_tls(tmp_path: Path) -> None:
     """A file range is sent completely. If the file has shrunk, the connection is aborted."""
     content = bytes(range(256)) * 20_000
     path = tmp_path / "file"

@@ -1,4 +1,4 @@
-"""Idle detection."""
+"""Tests how the emulator detects that all threads are idle."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _QUIET_SECONDS = 0.05
 
 
 def test_work_between_two_checks_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A thread that works during each quiet period, and sleeps at each check, is not idle."""
+    """A thread that works between the idle checks, but sleeps during each, counts as busy."""
     bursts_left = [3]
     sleep = idle._sleep
 
@@ -41,7 +41,7 @@ def test_work_between_two_checks_is_detected(monkeypatch: pytest.MonkeyPatch) ->
 
 
 def test_a_thread_that_loses_the_cpu_before_it_releases_its_condition_is_not_idle(monkeypatch):
-    """Such a thread is runnable but uses no CPU time, and it blocks others that need its lock."""
+    """A thread that is preempted as it begins to wait counts as busy: it still holds its lock."""
     clock = ManualClock(idle_timeout_seconds=0.2)
     condition = threading.Condition()
     preempted = threading.Event()

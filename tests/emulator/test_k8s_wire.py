@@ -73,14 +73,14 @@ def test_decoding_a_served_kind_keeps_every_field_that_go_sends(kind: Kind) -> N
 
 
 def test_a_time_of_an_early_year_keeps_four_digits() -> None:
-    """Go gets such a year by adding to its zero time, and parses only four-digit years."""
+    """The year 1 is decoded as `0001`, because Go parses only four-digit years."""
     metadata = {"creationTimestamp": "0001-01-01T01:00:00Z"}
     body = decode(encode({"apiVersion": "v1", "kind": "Pod", "metadata": metadata}))
     assert typed.decode("V1Pod", body)[0]["metadata"] == metadata
 
 
 def test_every_served_kind_has_a_sample() -> None:
-    """A kind that is added to the emulator must be added to the schema as well."""
+    """Every kind that the emulator serves has a protobuf sample that Go has encoded."""
     served = {f"{kind.resource.api_version}/{kind.resource.kind}" for kind in builtin_kinds()}
     served |= {"v1/Binding", "policy/v1/Eviction", "autoscaling/v1/Scale"}
     assert {f"{kind} values" for kind in served} <= SAMPLES.keys()
@@ -88,12 +88,12 @@ def test_every_served_kind_has_a_sample() -> None:
 
 @pytest.mark.parametrize("api_version", ["v1", "apps/v1", "meta.k8s.io/v1", "example.io/v2"])
 def test_delete_options_are_read_in_any_group(api_version: str) -> None:
-    """A grace period of zero must stay distinct from an absent one."""
+    """DeleteOptions are decoded under any apiVersion, and keep a grace period of zero."""
     assert decode(wrapped(api_version, "DeleteOptions", b"\x08\x00"))["gracePeriodSeconds"] == 0
 
 
 def test_a_field_of_a_newer_version_is_ignored() -> None:
-    """A newer client sends its new fields even when they are empty."""
+    """An unknown protobuf field is skipped, since newer clients send new fields even if empty."""
     body = wrapped("v1", "ConfigMap", field(1, field(1, b"a")) + field(15, b""))
     assert decode(body) == {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a"}}
 
@@ -110,7 +110,7 @@ def test_a_field_of_a_newer_version_is_ignored() -> None:
         (wrapped("v2", "ConfigMap"), 415),
     ],
 )
-def test_bodies_that_are_refused(body: bytes, code: int) -> None:
+def test_an_undecodable_body_is_refused(body: bytes, code: int) -> None:
     """Invalid protobuf, times and embedded JSON are 400, and a kind that is not built in is 415."""
     with pytest.raises(ApiError) as caught:
         decode(body)

@@ -1,4 +1,4 @@
-"""Defaulting and validation of kinds beyond the recordings."""
+"""Tests the cases of defaulting and validation that no recording of a real server covers."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def test_the_zero_values_that_go_sends_get_their_defaults(client: Client) -> Non
 
 
 def test_a_null_in_a_map_is_a_zero_value(client: Client) -> None:
-    """Go encodes nil bytes and the zero time as null in JSON."""
+    """A null map value is accepted, because Go encodes nil bytes and the zero time as null."""
     metadata = {"name": "nulls", "namespace": "default"}
     secret = {"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": {"a": None}}
     assert client.create(secret)["data"] == {"a": ""}
@@ -116,8 +116,9 @@ def test_all_pod_errors_are_reported(client: Client) -> None:
     }
 
 
-def test_mutable_pod_fields(client: Client) -> None:
-    """A running Pod's image and tolerations may change, the rest of its spec may not."""
+def test_a_pods_image_may_change_and_tolerations_may_be_added_but_not_removed(
+    client: Client,
+) -> None:
     made = client.create(pod("changing"))
     made["spec"]["containers"][0]["image"] = "i:2"
     made["spec"]["tolerations"].append({"key": "k", "operator": "Exists"})
@@ -175,8 +176,9 @@ def broken_crd(**schema: Any) -> Json:
         ),
     ],
 )
-def test_invalid_crd_schemas(client: Client, schema: Json, message: str) -> None:
-    """An invalid or unsupported schema is rejected with the reason."""
+def test_an_invalid_or_unsupported_crd_schema_is_rejected_with_the_reason(
+    client: Client, schema: Json, message: str
+) -> None:
     assert message in refusal(client, broken_crd(**schema)).message
 
 
@@ -243,7 +245,7 @@ def test_versions_of_a_crd_are_views_of_one_object(client: Client) -> None:
 
 
 def test_type_table_is_up_to_date() -> None:
-    """If this fails, run `python -m tests.emulator.type_table` to regenerate `types.json`."""
+    """`types.json` matches what `python -m tests.emulator.type_table` generates."""
     assert TABLE.read_text("utf-8") == rendered()
 
 
@@ -257,6 +259,6 @@ def test_type_table_is_up_to_date() -> None:
         (".items[2]", None),
     ],
 )
-def test_json_paths_of_columns(path: str, value: object) -> None:
+def test_a_printer_columns_json_path_selects_its_first_match(path: str, value: object) -> None:
     """Escaped dots, quoted keys, indexes and wildcards select their first match."""
     assert JsonPath(path).first({"labels": {"example.io/zone": "a"}, "items": [1, 2]}) == value

@@ -38,7 +38,7 @@ spec:
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
-    """A cluster of kubectl's own version, with the recordings' CRD and a namespace."""
+    """A cluster of kubectl's own version, with the Widget CRD and the namespace t1."""
     with Cluster(kubernetes=client_version()) as made:
         widgets = json.loads((FOLDER / "golden" / "widgets.json").read_text("utf-8"))
         namespace = {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "t1"}}
@@ -83,8 +83,7 @@ def test_apply_merges_keyed_lists_of_built_in_kinds(kubectl: Kubectl) -> None:
     assert [container["name"] for container in containers] == ["first"]
 
 
-def test_scale_of_a_built_in_kind(kubectl: Kubectl) -> None:
-    """`scale` sets a Deployment's replicas and increments its generation."""
+def test_scale_sets_a_deployments_replicas_and_increments_its_generation(kubectl: Kubectl) -> None:
     kubectl.run("apply -f -", sent=DEPLOYMENT)
     kubectl.run("scale deploy d1 -n t1 --replicas=3")
     found = kubectl.object("get deploy d1 -n t1")
@@ -108,8 +107,7 @@ def test_migration_to_server_side_apply(kubectl: Kubectl) -> None:
     assert "kubectl-client-side-apply" not in managers
 
 
-def test_watch(kubectl: Kubectl) -> None:
-    """A watch shows what is there, then every change as it happens."""
+def test_a_watch_shows_existing_objects_and_then_changes(kubectl: Kubectl) -> None:
     kubectl.run("apply -f -", sent=WIDGET)
     watch = kubectl.begin("get wg -n t1 -w --no-headers --request-timeout=30s")
     assert watch.stdout is not None
@@ -156,7 +154,7 @@ def test_describe_and_events(kubectl: Kubectl, cluster: Cluster) -> None:
     assert "Image:        i" in kubectl.run("describe pod p -n t1")
 
 
-def test_explain(kubectl: Kubectl) -> None:
+def test_explain_shows_the_fields_of_custom_and_built_in_kinds(kubectl: Kubectl) -> None:
     """`explain` shows a CRD's fields with their descriptions, and those of built-in kinds."""
     size = kubectl.run("explain widgets.spec.size")
     assert "FIELD: size <integer>" in size
@@ -168,7 +166,9 @@ def test_explain(kubectl: Kubectl) -> None:
     assert "key\t<string>" in kubectl.run("explain widgets --recursive")
 
 
-def test_access(kubectl: Kubectl, cluster: Cluster, home: Path) -> None:
+def test_auth_commands_and_tokens_follow_rbac(
+    kubectl: Kubectl, cluster: Cluster, home: Path
+) -> None:
     """`auth` and `create token` work, and a token's bearer may do what its role says."""
     assert kubectl.run("auth can-i delete pods") == "yes\n"
     assert "kubernetes-admin" in kubectl.run("auth whoami")
@@ -227,8 +227,7 @@ def test_protobuf_workloads_match_their_json(kubectl: Kubectl, what: str) -> Non
     assert is_subset(plain(meant), read)
 
 
-def test_server_side_apply(kubectl: Kubectl) -> None:
-    """Server-side apply owns its fields, conflicts with others, and takes them by force."""
+def test_server_side_apply_conflicts_with_another_manager_unless_forced(kubectl: Kubectl) -> None:
     applied = "widget.rig.example.io/k1 serverside-applied\n"
     assert kubectl.run("apply --server-side -f -", sent=WIDGET) == applied
     other = "apply --server-side --field-manager=other -f -"

@@ -38,7 +38,7 @@ FILE = "33-csi-other-failures"
         ),
     ],
 )
-def test_mount_failures_outside_the_driver(
+def test_a_mount_that_fails_before_the_driver_is_called_gets_the_recorded_event(
     name: str, pod: str, csi: Json, driver: Json | None
 ) -> None:
     """The event has the message and count of a real kubelet, and the volume is not published."""
@@ -137,8 +137,7 @@ def test_a_pod_deleted_while_kubelet_is_down_is_cleaned_up_after_the_restart(
     assert list((env.node.kubelet_dir / "pods").iterdir()) == []
 
 
-def test_a_pod_force_deleted_while_kubelet_is_down(env: KubeletEnv) -> None:
-    """An orphaned volume is unpublished and removed."""
+def test_a_restarted_kubelet_unpublishes_the_volume_of_a_force_deleted_pod(env: KubeletEnv) -> None:
     env.add_pod("p")
     env.node.stop_kubelet()
     forced = DeleteOptions(grace_period_seconds=0)

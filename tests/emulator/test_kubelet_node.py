@@ -14,8 +14,8 @@ from tests.emulator.kubelet_env import KubeletEnv, kubelet_env, recorded, withou
 FILE = "35-kubelet-node-objects"
 
 
-def test_node_and_csinode(env: KubeletEnv) -> None:
-    """Labels, annotations, conditions and addresses have the recorded form."""
+def test_node_and_csinode_match_the_recording(env: KubeletEnv) -> None:
+    """The Node's labels, conditions and address types, and the CSINode's spec, are as recorded."""
     node = env.node_object()
     wanted = recorded(FILE, "Node")["object"]
     assert node["metadata"]["labels"] == wanted["metadata"]["labels"]
@@ -62,7 +62,7 @@ def test_a_quiet_node_writes_nothing_but_its_heartbeat(env: KubeletEnv) -> None:
     assert written == 60 + 2
 
 
-def test_configz_through_the_proxy() -> None:
+def test_configz_is_served_through_the_node_proxy() -> None:
     """configz shows the node's kubelet configuration, and requires the nodes/proxy permission."""
     path = "/api/v1/nodes/node-a/proxy/configz"
     with Cluster() as cluster:

@@ -30,15 +30,14 @@ FULL = {
 }
 
 
-def test_publish_with_all_options(env: KubeletEnv) -> None:
-    """Capabilities are read twice, then one publish has context, secrets and readonly."""
+def test_publish_passes_attributes_secrets_and_read_only(env: KubeletEnv) -> None:
+    """kubelet calls NodeGetCapabilities twice and NodePublishVolume once, as a real one does."""
     env.add_pod("pv1", csi=FULL)
     name = "pod with readOnly, volumeAttributes and nodePublishSecretRef: calls"
     assert calls_made(env.plugin.calls) == calls_recorded(recorded(FILE, name))
 
 
-def test_unpublish(env: KubeletEnv) -> None:
-    """Deleting the Pod unpublishes the same id and target, and nothing stays on disk."""
+def test_deleting_a_pod_unpublishes_its_volume_and_removes_its_folder(env: KubeletEnv) -> None:
     pod = env.add_pod("pv1", csi=FULL)
     env.plugin.forget()
     env.delete_pod("pv1")
@@ -47,8 +46,7 @@ def test_unpublish(env: KubeletEnv) -> None:
     assert not (env.node.kubelet_dir / "pods" / pod["metadata"]["uid"]).exists()
 
 
-def test_publish_with_defaults(env: KubeletEnv) -> None:
-    """Without attributes, secret and readOnly, only kubelet's own context is left."""
+def test_a_volume_without_options_is_published_and_unpublished_as_recorded(env: KubeletEnv) -> None:
     env.add_pod("pv2")
     recording = recorded(FILE, "minimal volume (no attributes, no secret, readOnly unset): calls")
     assert (
@@ -62,7 +60,7 @@ def test_publish_with_defaults(env: KubeletEnv) -> None:
 
 
 def test_fs_group_without_driver_support_is_refused() -> None:
-    """A real kubelet would change the group of the files, which is not emulated."""
+    """The mount fails with an event, because changing the files' group is not emulated."""
     with kubelet_env() as env:
         env.add_driver(fsGroupPolicy="File")
         csi = {"fsType": "ext4", "volumeAttributes": {"a": "b"}}
@@ -111,7 +109,7 @@ def test_fs_group_is_passed_to_a_driver_that_supports_it() -> None:
         )  # the others ask for statistics
 
 
-def test_files_kept_for_a_volume(env: KubeletEnv) -> None:
+def test_a_volumes_folder_and_vol_data_match_the_recording(env: KubeletEnv) -> None:
     """The volume's folder has mode 0750, and its vol_data.json has the recorded size."""
     pod = env.add_pod("pv1", csi=FULL)
     place = VolumePath(env.node.kubelet_dir, pod["metadata"]["uid"], "vol")
@@ -131,8 +129,7 @@ def test_ids_are_those_of_a_real_kubelet() -> None:
     assert found == data["attachmentID"]
 
 
-def test_pod_mount(env: KubeletEnv) -> None:
-    """Through the mount a container reads what the driver serves, and cannot write."""
+def test_a_pod_reads_the_drivers_files_through_its_mount_and_cannot_write(env: KubeletEnv) -> None:
     pod = env.add_pod("pv1", csi=FULL)
     mount = env.node.pod_mount(pod)
     assert mount.files() == ["hello"]
@@ -178,8 +175,7 @@ def plain(status: Json) -> Json:
     return kept
 
 
-def test_pod_lifecycle_watch_events(env: KubeletEnv) -> None:
-    """Every state of the Pod comes in the recorded order with the recorded status."""
+def test_a_pod_goes_through_the_recorded_statuses_in_order(env: KubeletEnv) -> None:
     watch = env.cluster.client.watch("v1", "Pod", namespace="n1")
     env.add_pod("pv1", csi=FULL)
     env.delete_pod("pv1")
@@ -194,7 +190,7 @@ def test_pod_lifecycle_watch_events(env: KubeletEnv) -> None:
     assert [state(*event) for event in watch] == [state(e["type"], e["object"]) for e in events]
 
 
-def test_events_about_a_pod(env: KubeletEnv) -> None:
+def test_the_events_about_a_pod_match_the_recording(env: KubeletEnv) -> None:
     """The events of a Pod's life have the recorded reasons, messages, counts and sources."""
     env.add_pod("pv1", csi=FULL)
     env.delete_pod("pv1")

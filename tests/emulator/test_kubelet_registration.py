@@ -42,7 +42,7 @@ def test_node_and_csinode_match_the_recording_before_any_driver_registers() -> N
         }
 
 
-def test_registration_in_order() -> None:
+def test_registration_matches_the_recording() -> None:
     """The calls, the CSINode and the Node match the recording."""
     with kubelet_env() as env:
         assert calls_made(env.plugin.calls) == calls_recorded(
@@ -101,7 +101,7 @@ def test_a_failing_registration_starts_over(name: str, script: Script) -> None:
         ("empty node_id", Script(node_id="")),
     ],
 )
-def test_registration_errors(name: str, script: Script) -> None:
+def test_an_invalid_plugin_is_not_registered(name: str, script: Script) -> None:
     """Each error has the real kubelet's message, and the driver is not added to the CSINode."""
     recording = calls_recorded(recorded(FILE, name))
     with kubelet_env(script) as env:
@@ -148,6 +148,5 @@ def test_a_stale_socket_does_not_block_a_starting_kubelet(env: KubeletEnv) -> No
         ([], "could not find any versions"),
     ],
 )
-def test_versions(versions: list[str], fault: str | None) -> None:
-    """The highest version that a plugin speaks must be 1.x."""
+def test_a_plugins_highest_csi_version_must_be_1_x(versions: list[str], fault: str | None) -> None:
     assert _version_error(versions) == fault

@@ -33,7 +33,7 @@ def without_tokens(request: Json) -> Json:
     return found
 
 
-def test_republish_with_tokens() -> None:
+def test_a_volume_is_republished_with_service_account_tokens() -> None:
     """The calls come at the recorded times and carry the Pod's tokens for each audience."""
     recording = recorded(FILE, "calls")
     with kubelet_env() as env:
@@ -58,8 +58,7 @@ def test_republish_with_tokens() -> None:
             assert private["pod"]["name"] == recorded_private["pod"]["name"]
 
 
-def test_tokens_in_the_secrets() -> None:
-    """A driver can ask for its tokens in `secrets` instead of the volume context."""
+def test_a_driver_can_get_its_tokens_in_secrets_instead_of_the_volume_context() -> None:
     (wanted,) = recorded(FILE, "serviceAccountTokenInSecrets=true")["calls"]
     with kubelet_env() as env:
         env.add_driver(tokenRequests=REQUESTS[1:], serviceAccountTokenInSecrets=True)

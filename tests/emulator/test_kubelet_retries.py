@@ -24,7 +24,7 @@ CODES = (
 
 
 def always(code: str) -> Script:
-    """Return a plugin that refuses every publish with a code."""
+    """Return a `Script` that fails every NodePublishVolume with this gRPC code."""
 
     def refuse(_: Json) -> None:
         raise Refuse(code)
@@ -34,7 +34,7 @@ def always(code: str) -> Script:
 
 @pytest.mark.parametrize("code", CODES)
 def test_retries_and_cleanup_by_code(code: str) -> None:
-    """Attempts, the counted event and whether a deleted Pod is unpublished are as recorded."""
+    """For each gRPC error, retry times, the event and the cleanup match a real kubelet's."""
     recording = recorded(FILE, code)
     with kubelet_env(always(code)) as env:
         env.add_driver()
@@ -98,7 +98,7 @@ def test_a_publish_succeeds_after_two_failures() -> None:
 
 
 def test_a_failing_unpublish_keeps_the_pod() -> None:
-    """NodeUnpublishVolume is called until it works, and only then the object goes."""
+    """NodeUnpublishVolume is retried until it succeeds, and only then is the Pod removed."""
     codes = ("ABORTED", "INTERNAL", "UNAVAILABLE", "PERMISSION_DENIED")
     name = (
         "NodeUnpublishVolume failing with "

@@ -14,7 +14,7 @@ from emulator.mounts import MountTable, _unescape
 
 @pytest.fixture
 def table(tmp_path: Path) -> MountTable:
-    """Return an empty table over two folders, source and target."""
+    """Create the folders `source` and `target`, and return an empty emulated mount table."""
     for name in ("source", "target"):
         (tmp_path / name).mkdir()
     return MountTable(EmulatedDisk(tmp_path, tmp_path))

@@ -30,7 +30,7 @@ def lose_node_b(env: KubeletEnv) -> tuple[Node, Plugin]:
 
 
 def pod_summary(env: KubeletEnv, name: str) -> Any:
-    """Return the timeline fields of a Pod."""
+    """Return a Pod's phase, readiness and eviction state, or "gone" if it does not exist."""
     if not env.has_pod(name):
         return "gone"
     pod = env.pod(name)
@@ -44,7 +44,7 @@ def pod_summary(env: KubeletEnv, name: str) -> Any:
 
 
 def summary(env: KubeletEnv) -> Json:
-    """Return the timeline fields of the node and its Pods."""
+    """Return the readiness and taints of node-b, and the summaries of its Pods."""
     node = env.cluster.client.get("v1", "Node", "node-b")
     taints = node["spec"].get("taints") or []
     ready = next(c["status"] for c in node["status"]["conditions"] if c["type"] == "Ready")
@@ -56,7 +56,7 @@ def summary(env: KubeletEnv) -> Json:
 
 
 def pod_summaries(env: KubeletEnv) -> Json:
-    """Return the timeline fields of the Pods."""
+    """Return the `pod_summary` of both Pods of node-b, under the recording's keys."""
     return {
         "podWithDefaultTolerations300s": pod_summary(env, "lost"),
         "podTolerating20s": pod_summary(env, "lost20"),
@@ -81,7 +81,7 @@ def expected(entry: Json) -> Json:
     }
 
 
-def test_unreachable_node() -> None:
+def test_an_unreachable_node_becomes_unknown_and_its_pods_are_evicted() -> None:
     """A silent node is Unknown after 40 seconds. A Pod is evicted when its toleration expires."""
     timeline = recorded(FILE, "what changes, when (kubelet stopped at 0)")["timeline"]
     with kubelet_env() as env:
@@ -157,7 +157,7 @@ def test_node_is_deleted_and_registers_again() -> None:
 
 
 def test_node_recovers_before_eviction() -> None:
-    """The node becomes ready and loses its taints, and the remaining Pod keeps running."""
+    """The node becomes ready and loses its taints, and its Pods keep running."""
     with kubelet_env() as env:
         node, _ = lose_node_b(env)
         env.advance(50)

@@ -29,8 +29,9 @@ DOCUMENT: Json = {"a": {"b": [1, 2]}, "c": None, "d/e": {"~": 1}}
         ([{"op": "move", "from": "/a/b", "path": "/c"}], {"a": {}, "c": [1, 2]}),
     ],
 )
-def test_json_patch_operations(operations: list[Json], result: Json) -> None:
-    """Each operation of RFC 6902 does what it says, and leaves its input alone."""
+def test_json_patch_follows_rfc_6902_and_leaves_its_input_unchanged(
+    operations: list[Json], result: Json
+) -> None:
     before = copy.deepcopy(DOCUMENT)
     assert json_patch(DOCUMENT, operations) == DOCUMENT | result
     assert before == DOCUMENT
@@ -53,8 +54,7 @@ def test_json_patch_operations(operations: list[Json], result: Json) -> None:
         "nonsense",
     ],
 )
-def test_inapplicable_json_patches(operation: Any) -> None:
-    """A patch that cannot be applied gets the real server's generic 422."""
+def test_an_inapplicable_json_patch_gets_the_real_servers_generic_422(operation: Any) -> None:
     with pytest.raises(ApiError) as caught:
         json_patch(DOCUMENT, [operation])
     assert caught.value.code == 422
@@ -90,16 +90,14 @@ def test_strategic_merge_of_other_values() -> None:
     assert patched["spec"]["volumes"] == [{"name": "v", "emptyDir": {}}]
 
 
-def test_strategic_merge_refusals() -> None:
-    """An item without its key and an unknown directive are 400."""
+def test_strategic_merge_refuses_a_missing_merge_key_or_an_unknown_directive() -> None:
     with pytest.raises(ApiError, match="does not contain declared merge key: name"):
         strategic_merge_patch(POD, {"spec": {"containers": [{"image": "2"}]}})
     with pytest.raises(ApiError, match="Unknown patch type found: explode"):
         strategic_merge_patch(POD, {"spec": {"$patch": "explode"}})
 
 
-def test_malformed_patches() -> None:
-    """The error for a patch of the wrong JSON type names that type."""
+def test_the_error_for_a_patch_of_the_wrong_json_type_names_that_type() -> None:
     with pytest.raises(ApiError, match="cannot unmarshal object into Go value of type"):
         json_patch({}, {"op": "add"})
     with pytest.raises(ApiError, match="cannot unmarshal array into Go value of type map"):

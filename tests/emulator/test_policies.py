@@ -1,4 +1,4 @@
-"""ValidatingAdmissionPolicies beyond their recording: actions, bindings, failures, refusals."""
+"""Tests ValidatingAdmissionPolicies: actions, failure policies and unsupported features."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ def test_a_warning_lets_the_write_through(opened: SecuredSession) -> None:
 
 
 def test_an_expression_that_fails_denies_or_is_ignored(opened: SecuredSession) -> None:
-    """failurePolicy decides what an evaluation error means."""
+    """An evaluation error denies the write under failurePolicy Fail, but not under Ignore."""
     validation = {"expression": "object.data['k'] == 'v'"}
     assert _write_policy(opened, _policy(validation, failurePolicy="Fail"))[0] == 201
     _bind(opened, "Deny")

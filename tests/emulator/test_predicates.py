@@ -1,4 +1,4 @@
-"""Which nodes a Pod may run on, rule by rule."""
+"""Tests the emulated scheduler's node affinity operators and tolerations."""
 
 from __future__ import annotations
 
@@ -47,8 +47,10 @@ def expression(key: str, operator: str, *values: str) -> Json:
         (expression("zone", "Bogus", "a"), False),
     ],
 )
-def test_label_expressions(match: Json, admitted: bool) -> None:  # noqa: FBT001 - a table's column
-    """Each operator of a node selector term decides by the node's labels."""
+def test_each_node_selector_operator_matches_by_the_nodes_labels(
+    match: Json,
+    admitted: bool,  # noqa: FBT001 - a table's column
+) -> None:
     node = {"metadata": {"name": "node-a", "labels": {"zone": "a", "size": "4"}}}
     assert selected(pod(affinity=affinity({"matchExpressions": [match]})), node) is admitted
 
@@ -66,7 +68,9 @@ def test_label_expressions(match: Json, admitted: bool) -> None:  # noqa: FBT001
         ({}, False),
     ],
 )
-def test_tolerations(tolerated: Json, holds: bool) -> None:  # noqa: FBT001 - a table's column
-    """A toleration covers a taint by key, value, operator and effect."""
+def test_a_toleration_matches_a_taint_by_key_value_operator_and_effect(
+    tolerated: Json,
+    holds: bool,  # noqa: FBT001 - a table's column
+) -> None:
     taint = {"key": "k", "value": "v", "effect": "NoSchedule"}
     assert (toleration(pod(tolerations=[tolerated]), taint) is not None) is holds

@@ -31,7 +31,7 @@ def test_a_mark_that_means_nothing_is_refused(cluster):
 """
 
 
-def test_fixture_in_another_project(tmp_path: Path) -> None:
+def test_the_cluster_fixture_works_in_another_project(tmp_path: Path) -> None:
     """The `emulated` mark configures the cluster, and an invalid mark lists the valid options."""
     (tmp_path / "conftest.py").write_text('pytest_plugins = ["emulator.pytest_plugin"]\n', "utf-8")
     (tmp_path / "test_it.py").write_text(TESTS, "utf-8")

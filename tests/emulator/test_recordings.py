@@ -60,7 +60,7 @@ def _read(path: Path) -> tuple[set[str], bool]:
 
 
 def _compared(recording: str, names: list[str], path: Path) -> set[str]:
-    """Return the exchanges of a recording that a test file compares with."""
+    """Return the names of those exchanges of a recording that a test file replays or mentions."""
     texts, plays_all = _read(path)
     if not texts & {recording, f"{recording}.json"}:
         return set()

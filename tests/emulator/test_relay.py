@@ -36,8 +36,7 @@ def _fetch(relay: Relay) -> bytes:
         return content
 
 
-def test_concurrent_transfers(relay: Relay) -> None:
-    """Connections pass both ways, also several at a time, and are counted."""
+def test_concurrent_transfers_are_forwarded_and_counted(relay: Relay) -> None:
     got: list[bytes] = []
     threads = [threading.Thread(target=lambda: got.append(_fetch(relay))) for _ in range(4)]
     for thread in threads:
@@ -49,7 +48,7 @@ def test_concurrent_transfers(relay: Relay) -> None:
     assert relay.passed_bytes > 4 * len(CONTENT)
 
 
-def test_a_cut_in_the_middle_of_a_transfer(relay: Relay) -> None:
+def test_a_relay_can_be_cut_after_a_number_of_bytes(relay: Relay) -> None:
     """The given number of bytes passes and then none, until the relay is restored."""
     relay.cut(after_bytes=100_000)
     with pytest.raises((http.client.HTTPException, OSError)):

@@ -46,7 +46,7 @@ def _token_content(placeholder: str, *keys: str) -> Callable[[Session], Json]:
 
 
 def _token_objects(opened: Session) -> None:
-    """Create the objects that recording 20 assumes."""
+    """Create the ServiceAccount, its role, the Nodes and the Pod for the token recording."""
     assert isinstance(opened, SecuredSession)
     core(opened, "serviceaccounts", {"metadata": {"name": "agent"}})
     for name in ("node-a", "node-b"):
@@ -92,7 +92,7 @@ def _bad_token(opened: Session) -> None:
 
 
 def _node_objects(opened: Session) -> None:
-    """Create the objects that recording 21 assumes: two nodes, their Pods, two Secrets."""
+    """Create the Nodes, Pods, Secrets and ServiceAccount for the Node authorizer recording."""
     core(opened, "serviceaccounts", {"metadata": {"name": "agent"}})
     unready = {"taints": [{"key": "node.kubernetes.io/not-ready", "effect": "NoSchedule"}]}
     for name in ("node-a", "node-b"):

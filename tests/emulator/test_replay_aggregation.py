@@ -24,7 +24,7 @@ def _checked(opened: Session) -> None:
 
 
 def _agent(opened: Session) -> None:
-    """Make the recordings' account, its Pod, and a role that lets it list gizmos."""
+    """Act as the ServiceAccount `agent`, with a Pod-bound token and permission to list gizmos."""
     session = _aggregated(opened)
     act_as_agent(session)
     path = f"/apis/{RBAC}/v1/clusterroles/rig-agent"

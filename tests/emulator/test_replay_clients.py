@@ -25,9 +25,8 @@ WIDGET = f"{WIDGETS.format('t1')}/k1"
 _APPLIED = "kubectl.kubernetes.io/last-applied-configuration"
 _KUBELET = "kubelet: requests in its first 30 s"
 _FROM_COMMAND = re.compile(r" -p (\{.*\})$")
-# A path of OpenAPI carries a hash of its content, and our content is not theirs.
 AGGREGATED = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,application/json"
-_HASH = re.compile(r"hash=[0-9A-F]+")
+_HASH = re.compile(r"hash=[0-9A-F]+")  # OpenAPI URLs have a content hash, and ours differs
 
 Body = Callable[[SecuredSession], Any]
 
@@ -42,7 +41,7 @@ def _last_applied(session: SecuredSession) -> Json:
 
 
 def _adopted(session: SecuredSession) -> list[Json]:
-    """Return kubectl's patch that makes its client-side fields server-side ones."""
+    """Return a JSON patch of managedFields, as kubectl sends to migrate to server-side apply."""
     metadata = session.make("GET", WIDGET)["metadata"]
     version = metadata["resourceVersion"]
     return [
@@ -148,7 +147,7 @@ def _written_by_kubelet(session: SecuredSession, request: Json) -> Any:
 
 
 class _Replay:
-    """Replays the recorded sessions on one server and keeps the mismatches, by exchange."""
+    """Replays each client command's recorded requests, and collects the differing statuses."""
 
     def __init__(self, session: SecuredSession) -> None:
         self._session = session
@@ -195,7 +194,7 @@ class _Replay:
         if request["method"] == "PATCH" and "contentType" not in request:
             headers["Content-Type"] = _patch_type(request["path"])
         path = _HASH.sub("", request["path"])
-        if request["code"] == 304:  # a client that has it already, as its cache says
+        if request["code"] == 304:  # the client had cached the document
             if not path.startswith("/openapi"):
                 headers["Accept"] = AGGREGATED
             known = self._session.send(request["method"], path, body, headers)
@@ -221,12 +220,11 @@ def _read(response: Response) -> bytes:
 
 @pytest.fixture(scope="module")
 def replay() -> Iterator[_Replay]:
-    """Play every session, one after another."""
+    """Replay the recorded requests of all client commands on one server."""
     with secured() as session:
         yield _Replay(session)
 
 
 @pytest.mark.parametrize("name", cases(RECORDING))
 def test_requests_of_real_clients_are_answered_as_recorded(replay: _Replay, name: str) -> None:
-    """Each read and write of a session has the status that the real server gave it."""
     assert not replay.found[name], "\n".join(replay.found[name])

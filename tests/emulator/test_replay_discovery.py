@@ -26,7 +26,7 @@ PLAYED = (
     "timing",
     "openapi v3 index (trimmed)",
 )
-"""What is compared as it is; the rest of the recording is in test_discovery."""
+"""The exchanges that are replayed unchanged; test_discovery.py covers the others."""
 
 
 @pytest.fixture(scope="module")
@@ -42,14 +42,12 @@ def played() -> Iterator[Session]:
 
 
 @pytest.mark.parametrize("name", [case for case in cases(RECORDING) if case.id in PLAYED])
-def test_exchange(played: Session, name: str) -> None:
-    """Each exchange is answered as recorded."""
+def test_exchange_as_recorded(played: Session, name: str) -> None:
     played.check(name)
 
 
 @pytest.mark.parametrize("path", ["/apis", "/openapi/v3"])
-def test_conditional_requests(path: str) -> None:
-    """A conditional request gets 304 until a CRD changes the document."""
+def test_a_conditional_request_gets_304_until_a_crd_changes_the_document(path: str) -> None:
     request = next(one for one in exchanges(RECORDING) if one["name"] == CACHED)["request"]
     with secured() as session:
         headers = {**ADMIN, "Accept": request["headers"]["Accept"] if path == "/apis" else "*/*"}

@@ -16,7 +16,7 @@ GONES = "/apis/rig.example.io/v1/namespaces/t1/gones"
 
 
 def _owner(opened: Session, name: str, **metadata: Any) -> dict[str, Any]:
-    """Make a widget, and return a reference to it."""
+    """Create a Widget, and return an owner reference to it."""
     made = opened.make("POST", WIDGETS.format("t1"), widget(name, **metadata))
     return {
         "apiVersion": "rig.example.io/v1", "kind": "Widget", "name": name,
@@ -45,7 +45,7 @@ def _gone(opened: Session, path: str) -> bool:
 
 
 def _expect_deleted(key: str, path: str, act: Callable[[Session], None] | None = None) -> Hook:
-    """Return a hook that acts and then asserts that a path is gone."""
+    """Return a hook that runs `act` and then asserts that the object at `path` is gone."""
 
     def observe(opened: Session) -> dict[str, Any]:
         if act:

@@ -31,7 +31,7 @@ class HookedSession(SecuredSession):
     hook: WebhookServer = field(kw_only=True)
 
     def configure(self, kind: str, webhook: Json) -> None:
-        """Make this the only webhook."""
+        """Replace all webhook configurations with one "validating" or "mutating" webhook."""
         for plural in ("validatingwebhookconfigurations", "mutatingwebhookconfigurations"):
             self.make("DELETE", f"{GROUP}/{plural}")
         document = {"metadata": {"name": "rig-wh"}, "webhooks": [webhook]}
@@ -67,7 +67,7 @@ class HookedSession(SecuredSession):
 
 
 def _comparable(review: Json) -> Json:
-    """Drop the Content-Length, which varies with the lengths of versions and names."""
+    """Drop a webhook request's Content-Length and credential ids, which vary between servers."""
     headers = {k: v for k, v in review["httpHeaders"].items() if k != "Content-Length"}
     opened: Json = _without_ids({**review, "httpHeaders": headers})
     return opened
@@ -84,7 +84,7 @@ def _without_ids(value: Any) -> Any:
 
 
 def _stored_webhook() -> Json:
-    """Return the webhook of recording 22, as it was stored."""
+    """Return the webhook that the real server had when the AdmissionReviews were recorded."""
     stored = next(one for one in exchanges(REQUESTS) if one["name"].startswith("the configuration"))
     webhook: Json = stored["response"]["body"]["webhooks"][0]
     return webhook
@@ -96,7 +96,7 @@ def _hooked(opened: Session) -> HookedSession:
 
 
 def _watching(*resources: str) -> Hook:
-    """Return a hook that points the webhook at core resources, everywhere."""
+    """Return a replay hook that makes the validating webhook match these resources."""
 
     def before(opened: Session) -> None:
         rule = {

@@ -189,7 +189,7 @@ HOOKS: dict[str, dict[str, Hook]] = {
     "09-selectors": {"labelSelector app=x": Hook(before=_objects)},
     "10-core-objects": {},
 }
-"""For each recording, by its exchanges' names."""
+"""The replay hooks, by recording and exchange name."""
 
 
 @cache

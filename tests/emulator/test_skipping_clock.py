@@ -33,7 +33,7 @@ def sleeper(clock: SkippingClock, seconds: float) -> threading.Thread:
 
 
 def test_a_skip_wakes_a_thread_when_it_is_due() -> None:
-    """A skip that ends before the thread's deadline does not wake it."""
+    """A waiting thread wakes only once the skips reach its deadline."""
     clock = SkippingClock()
     thread = sleeper(clock, 2 * HOUR)
     clock.skip(HOUR)
@@ -61,7 +61,10 @@ def test_the_rest_of_a_wait_passes_in_real_time() -> None:
 def test_a_certificate_from_skipped_time_is_accepted(
     monkeypatch: pytest.MonkeyPatch, clock: type[SystemClock], message: str
 ) -> None:
-    """A certificate issued after a skip is not yet valid by the system clock."""
+    """A webhook certificate that is not yet valid is accepted only with a `SkippingClock`.
+
+    A certificate that is issued after a skip lies in the future by the system clock.
+    """
     monkeypatch.setattr(certificates, "_NOT_BEFORE", datetime(2099, 1, 1, tzinfo=UTC))
     with webhook_server() as server, Cluster(clock=clock()) as cluster:
         cluster.apply(server.configuration("/deny"))

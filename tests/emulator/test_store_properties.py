@@ -61,7 +61,7 @@ def _write(api: Api, target: Target, label: str) -> None:
 
 
 def state(items: Any) -> dict[tuple[str, str], str]:
-    """Return which objects there are, and at which versions."""
+    """Map each object's (namespace, name) to its resourceVersion."""
     metadata = (one["metadata"] for one in items)
     return {(one["namespace"], one["name"]): one["resourceVersion"] for one in metadata}
 

@@ -132,8 +132,9 @@ def test_invalid_delete_options_delete_nothing(
 
 
 @pytest.mark.parametrize("path", ["/metrics", "/logs", "/debug/pprof/heap"])
-def test_non_resource_paths(opened: SecuredSession, path: str) -> None:
-    """Non-resource paths that are not emulated answer 501 with their name."""
+def test_a_non_resource_path_that_is_not_emulated_gets_a_501_that_names_it(
+    opened: SecuredSession, path: str
+) -> None:
     status, found = _request(opened, "GET", path)
     assert status == 501
     assert f"does not implement /{path.split('/')[1]}" in found["message"]

@@ -61,7 +61,7 @@ GO_TYPES = {
     "resource.Quantity": "quantity",
     "string": "str",
 }
-"""The types of Kubernetes' schema that are no class, with their names in the table."""
+"""Maps the scalar Go types of Kubernetes' schema to their names in `types.json`."""
 
 SIMPLE = {
     "str": "str",
@@ -74,7 +74,7 @@ SIMPLE = {
 
 
 def type_name(text: str) -> str:
-    """Return a table type: a simple one, `list:T`, `map:T`, or a class name."""
+    """Convert a type of the Python client to a scalar name, `list:T`, `map:T` or a class name."""
     if text in ("bytes", "bytearray"):
         return "bytes"
     if found := re.fullmatch(r"(?:list\[|List\[)(.*)\]", text):
@@ -85,7 +85,7 @@ def type_name(text: str) -> str:
 
 
 def go_fields(message: str | None) -> dict[str, str]:
-    """Return the types of a message's fields by their names in JSON; none without a message."""
+    """Map a protobuf message's JSON field names to their types. None gives an empty dict."""
     found: dict[str, str] = {}
     for field in schema.fields(message).values() if message else ():
         found |= go_fields(field.type) if field.form == "inline" else {field.name: field.type}
@@ -93,7 +93,7 @@ def go_fields(message: str | None) -> dict[str, str]:
 
 
 def class_fields(name: str, in_go: dict[str, str]) -> dict[str, str]:
-    """Return the fields of a class. Go's types are more precise than the model's, and win."""
+    """Map a Python client model's JSON field names to types, preferring Go's more precise ones."""
     model = getattr(models, name)
     names = model.attribute_map
     fields = {names[attribute]: type_name(text) for attribute, text in model.openapi_types.items()}
@@ -110,7 +110,7 @@ def class_fields(name: str, in_go: dict[str, str]) -> dict[str, str]:
 
 
 def build() -> dict[str, dict[str, object]]:
-    """Return the table; a type that ends in "!" is required."""
+    """Build `types.json`: each kind's class, and each class's field types ("!" if required)."""
     kinds: dict[str, object] = {}
     waiting: list[tuple[str, str | None]] = []
     for api_version, names in ROOTS.items():

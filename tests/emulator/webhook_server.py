@@ -1,4 +1,4 @@
-"""The recordings' webhook server: it responds by path and logs its requests.
+"""A fake admission webhook server, like the one that a real API server was recorded with.
 
 Its address is replaced by the recorded one before a comparison.
 """
@@ -46,7 +46,7 @@ RESPONSES: Mapping[str, Callable[[], Json]] = {
 
 
 class WebhookServer:
-    """The recordings' webhook server, on a port of our own."""
+    """A fake HTTPS admission webhook. It logs requests, and their path selects the response."""
 
     def __init__(self, hosts: Sequence[str] = ("127.0.0.1",)) -> None:
         self.authority = Authority("rig")
@@ -81,7 +81,7 @@ class WebhookServer:
         return Response(200, [("Content-Type", "application/json")], json.dumps(body).encode())
 
     def config(self, recorded: Json, *, trusted: bool = True) -> Json:
-        """Return a recorded clientConfig with our address and our certificate in it."""
+        """Adapt a webhook's clientConfig to this server. Unless `trusted`, use a wrong CA."""
         authority = self.authority if trusted else self.other_authority
         changed = dict(recorded)
         if "url" in changed:
@@ -118,7 +118,7 @@ class WebhookServer:
         return text.replace(self.dead_address, RECORDED_DEAD_ADDRESS)
 
     def received(self) -> list[Json]:
-        """Return what came in since the last call, in the recordings' form."""
+        """Return and forget the requests received so far, in the JSON form of the recordings."""
         taken = self.requests
         self.requests = []
         return [self._shown(request) for request in taken]
@@ -136,7 +136,7 @@ class WebhookServer:
 
 @contextmanager
 def webhook_server(*hosts: str) -> Iterator[WebhookServer]:
-    """Run the server, with a certificate for its address or for these hosts."""
+    """Run a `WebhookServer` with a certificate for these hosts, or else for 127.0.0.1."""
     hook = WebhookServer(hosts or ("127.0.0.1",))
     try:
         yield hook

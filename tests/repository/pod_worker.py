@@ -1,7 +1,7 @@
 """A test worker that uses in-cluster configuration, and registers a webhook and an APIService.
 
-It writes what it has found into the file that its first argument names. With a second argument,
-it first asks for that path of the API, and exits if that fails.
+It writes its username and what it sees of its mounted files to the file in its first argument. It
+first requests any further arguments as API paths, and exits if one of them fails.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ CERTIFICATES = Path(tempfile.gettempdir()) / "k8s-webhook-server/serving-certs"
 
 
 def call(path: str, body: Any = None) -> Any:
-    """Send a request with the in-cluster configuration."""
+    """Send a GET, or a POST if there is a body, to the API server with the Pod's token."""
     address = f"{os.environ['KUBERNETES_SERVICE_HOST']}:{os.environ['KUBERNETES_SERVICE_PORT']}"
     token = (ACCOUNT / "token").read_text()
     headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
@@ -33,7 +33,7 @@ def call(path: str, body: Any = None) -> Any:
 
 
 class Webhook(BaseHTTPRequestHandler):
-    """Serves an empty API, and denies every review with the program's namespace."""
+    """Answers GET with an empty API, and denies every AdmissionReview, naming its own namespace."""
 
     def do_GET(self) -> None:
         self.send_response(200)
@@ -50,7 +50,7 @@ class Webhook(BaseHTTPRequestHandler):
 
 
 def main(output: str, *paths: str) -> None:
-    """Listen, register, and serve."""
+    """Report the Pod's environment to `output`, register the webhook and APIService, and serve."""
     for path in paths:
         call(path)
     server = HTTPServer((os.environ["POD_IP"], 9443), Webhook)

@@ -26,7 +26,7 @@ def having(pattern: str) -> set[str]:
 
 
 def test_no_repository_is_named() -> None:
-    """Links are paths in the checkout, or addresses that the user sets."""
+    """No tracked file has a GitHub or registry URL of this project, since none is published."""
     assert (
         having(r"(github(usercontent)?\.com|ghcr\.io|quay\.io)[/:]gpustack/gpustack-deliv") == set()
     )
@@ -39,7 +39,10 @@ def test_nothing_installs_the_package_by_its_name() -> None:
 
 
 def test_only_the_released_default_names_an_image() -> None:
-    """Users load their own build under that name, so it stays although nothing is published."""
+    """Only the chart's defaults, notes and value reference name the unpublished Docker Hub image.
+
+    Users load their own build under that name, so it stays.
+    """
     found = having(r"docker\.io/gpustack/gpustack-delivery")
     shown = {name for name in found if not name.startswith(("tests/", ".ci/"))}
     assert shown == {

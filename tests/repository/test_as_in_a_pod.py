@@ -74,7 +74,7 @@ with closing(FixedPaths([fixed])) as paths:
 
 
 def python(program: str, argument: Path) -> str:
-    """Run a program and return what it prints."""
+    """Run Python source code in a subprocess, assert success, and return its stdout."""
     command = [sys.executable, "-c", program, str(argument)]
     done = subprocess.run(command, capture_output=True, text=True, check=False)  # noqa: S603 - ours
     assert done.returncode == 0, done.stderr
@@ -82,7 +82,7 @@ def python(program: str, argument: Path) -> str:
 
 
 def manifest(folder: Path, keys: str, *arguments: str) -> Path:
-    """Write the manifest of the worker that registers itself."""
+    """Write a conformance manifest for `pod_worker.py`, with `keys` as extra TOML lines."""
     command = ["{python}", str(WORKER), str(folder / "found.json"), *arguments]
     (folder / "objects.yaml").write_text(OBJECTS)
     (folder / "configuration").write_text("mine")
@@ -113,7 +113,7 @@ def test_a_worker_runs_with_only_in_cluster_configuration(tmp_path: Path, preloa
 
 
 def test_the_error_names_a_service_that_is_never_registered(tmp_path: Path) -> None:
-    """The suite takes the timeout from the implementation's manifest."""
+    """The trial run fails after `startup-seconds` if no webhook or APIService uses a Service."""
     keys = "services = {own = 9443, other = 9443}\nstartup-seconds = 8"
     message = run_trial(manifest(tmp_path, keys))
     assert "within 8 s, but found: no webhook or APIService for the Service other" in message
@@ -129,7 +129,10 @@ def test_a_start_that_the_emulator_prevents_is_explained(tmp_path: Path) -> None
 def test_a_kind_that_discovery_lacks_is_explained(
     tmp_path: Path, kind: str, *, is_gap: bool
 ) -> None:
-    """controller-runtime only logs a missing kind. Only standard kinds count as emulator gaps."""
+    """The error quotes a program's "no matches for kind" log line.
+
+    It blames the emulator only if the kind is a standard one.
+    """
     line = json.dumps({"error": f'no matches for kind "{kind}" in version "v1"'})
     (tmp_path / "worker.py").write_text(f"raise SystemExit({line!r})")
     file = manifest(tmp_path, "")
@@ -147,7 +150,7 @@ def test_a_kind_that_discovery_lacks_is_explained(
     ],
 )
 def test_an_object_that_is_not_emulated_is_explained(tmp_path: Path, fields: str, gap: str) -> None:
-    """Charts often have a quota, an Ingress or an autoscaler."""
+    """The error names an object to install that the emulator lacks, such as a LimitRange."""
     file = manifest(tmp_path, "")
     more = f"---\n{{apiVersion: v1, metadata: {{name: own, namespace: default}}, {fields}}}"
     (tmp_path / "objects.yaml").write_text(OBJECTS + more)
@@ -181,7 +184,7 @@ def test_files_are_never_mounted_over_the_root_folder(monkeypatch: pytest.Monkey
 
 
 def test_a_rejected_status_update_is_reported_first(tmp_path: Path) -> None:
-    """The CRD requires a field that the plugin does not write, so every test would wait in vain."""
+    """If the CRD rejects the plugin's status, the trial run's error begins with that 422."""
     folder = Path(shutil.copytree(ROOT / "conformance/minimal", tmp_path / "minimal"))
     stores = next(each for each in crds() if each["spec"]["names"]["kind"] == "NodeModelStore")
     status = stores["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["status"]
@@ -204,7 +207,7 @@ def crds() -> list[dict]:
 
 
 def test_a_later_contract_replaces_rules(tmp_path: Path) -> None:
-    """Replaced rules do not apply. The report gives the reason and the declared version."""
+    """A rule that the declared contract version replaces is reported as not applicable."""
     file = manifest(tmp_path, 'contract = "v0.13.0"')
     command = [sys.executable, "-m", "pytest", "--target=processes", f"--manifest={file}"]
     options = ["--no-trial", "--rule=OP-SET-02", f"--spec-report={tmp_path}"]
@@ -219,7 +222,10 @@ def test_a_later_contract_replaces_rules(tmp_path: Path) -> None:
 
 
 def test_a_run_without_a_visible_parent_stays_in_one_mount_namespace(tmp_path: Path) -> None:
-    """A node in another mount namespace would not see the mounts of a preloaded plugin."""
+    """As a container's first process, the suite enters a private mount namespace only once.
+
+    A node in a second namespace would not see the mounts of a preloaded plugin.
+    """
     program = """
 import os
 from emulator.mounts import enter_private_namespace

@@ -180,7 +180,7 @@ PEERS: Final = {"tokenreviews", "pods"}
 
 @pytest.mark.parametrize(("port", "more"), [(0, set()), (32445, PEERS)], ids=["alone", "peers"])
 def test_the_plugin_reads_no_secret_and_no_proxy(port: int, more: set[str]) -> None:
-    """The plugin may read Pods and review tokens only if the peer port is set."""
+    """The plugin's RBAC rules are minimal, with Pods and TokenReviews only for peer sync."""
     rules = rules_of("model-manager", {"modelManager": {"port": port}})
     resources = {resource for rule in rules for resource in rule["resources"]}
     own = {"modelartifacts", "nodemodelstores", "nodemodelstores/status", "configmaps", "events"}
@@ -250,7 +250,10 @@ def test_conflicting_values_are_refused(release: str, values: Mapping[str, Any],
 
 
 def test_a_missing_value_is_refused_or_leaves_no_flag_empty() -> None:
-    """`helm upgrade --reuse-values` leaves out every value that is newer than the release."""
+    """Without any one value, rendering either fails with advice or gives no empty flag.
+
+    `helm upgrade --reuse-values` leaves out every value that is newer than the release.
+    """
     for path, _ in _changes(DEFAULTS):
         missing: Any = None
         for key in reversed(path):

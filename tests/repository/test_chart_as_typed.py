@@ -99,7 +99,7 @@ def test_the_emulator_accepts_common_spellings_of_values() -> None:
 
 @pytest.mark.parametrize("major", HELMS)
 def test_helm_accepts_common_spellings_of_values(major: str) -> None:
-    """A number from a file and one from --set have different types in a template."""
+    """Unquoted numbers, booleans and the like render as their exact forms do, also with --set."""
     port = "worker.podAnnotations.port=9443"
     assert template(major, TYPED, "--set", port) == template(major, EXACT, "--set-string", port)
 
@@ -145,5 +145,5 @@ def test_a_refusal_names_the_value_and_the_cause(engine: Any, setting: str) -> N
 
 
 def test_the_schema_has_no_rule_that_helm_cannot_explain() -> None:
-    """For these keywords Helm prints a regular expression, or only that the keyword failed."""
+    """values.schema.json avoids keywords such as `pattern`, whose errors in Helm are cryptic."""
     assert not re.findall(r'"(pattern|not|anyOf|oneOf|propertyNames)":', json.dumps(SCHEMA))

@@ -36,7 +36,10 @@ def of_kind(objects: dict[str, Any], kind: str) -> list[Any]:
 def test_the_quota_covers_our_system_classes_and_limits_nothing(
     values: dict[str, Any], classes: list[str]
 ) -> None:
-    """A limit would also count and refuse the other Pods of these classes in the namespace."""
+    """The ResourceQuota selects the system PriorityClasses that our Pods use, and has no limit.
+
+    A limit would also count and refuse the other Pods of these classes in the namespace.
+    """
     (quota,) = of_kind(ours(values), "ResourceQuota")
     scope = {"scopeName": "PriorityClass", "operator": "In", "values": classes}
     assert quota["spec"] == {"scopeSelector": {"matchExpressions": [scope]}}
@@ -44,7 +47,7 @@ def test_the_quota_covers_our_system_classes_and_limits_nothing(
 
 @pytest.mark.parametrize("values", [{"priorityClassQuota": False}, VALUES["everything set"]])
 def test_no_quota_is_rendered_if_it_is_unwanted_or_needless(values: dict[str, Any]) -> None:
-    """Without priority classes the quota's scope would have no values, which is invalid."""
+    """There is no ResourceQuota if it is disabled, or if our Pods have no PriorityClass."""
     assert not of_kind(ours(values), "ResourceQuota")
 
 
@@ -66,7 +69,7 @@ def test_the_autoscaler_may_move_the_worker_and_leaves_the_plugin(engine: Any) -
 
 @pytest.mark.needs("helm-4")
 def test_the_uninstall_job_does_not_block_scale_down() -> None:
-    """By default the autoscaler does not evict a Pod that has an emptyDir volume."""
+    """The Job's Pod is marked safe to evict, which by default a Pod with an emptyDir is not."""
     (job,) = uninstall_jobs({})
     assert annotations(job)[SAFE_TO_EVICT] == "true"
 
@@ -85,7 +88,7 @@ def admits(affinity: dict[str, Any], labels: dict[str, str], name: str = "any") 
 
 
 def test_the_plugin_avoids_nodes_that_run_no_daemon_sets() -> None:
-    """EKS Auto Mode and hybrid nodes run DaemonSets, although they have Fargate's label key."""
+    """The affinity excludes Fargate and virtual nodes, but not those of EKS Auto Mode."""
     affinity = pod({}, "DaemonSet")["affinity"]
     assert admits(affinity, {})
     assert admits(affinity, {"eks.amazonaws.com/compute-type": "auto"})
@@ -106,7 +109,7 @@ def test_a_custom_affinity_is_kept_and_excludes_nodes_without_daemon_sets() -> N
 
 @pytest.mark.parametrize("name", ["everything set", "watched", "volumes completed"])
 def test_the_override_replaces_the_releases_name_everywhere_but_in_labels(name: str) -> None:
-    """References in flags, roles and webhooks must be renamed together with their objects."""
+    """`fullnameOverride` renames the objects, and the flags, roles and webhooks that name them."""
     renamed = json.dumps(ours(VALUES[name] | {"fullnameOverride": "other"}, release="shop"))
     label = '"app.kubernetes.io/instance": "{}"'
     expected = json.dumps(ours(VALUES[name], release="other"))

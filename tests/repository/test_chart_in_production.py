@@ -37,7 +37,7 @@ ENGINES: Final = (
 
 
 def pod(values: Mapping[str, Any], kind: str) -> dict[str, Any]:
-    """Return the Pod that the chart's DaemonSet or Deployment makes."""
+    """Render the chart, and return the Pod spec of its DaemonSet or Deployment."""
     (found,) = [item for item in ours(values).values() if item["kind"] == kind]
     spec: dict[str, Any] = found["spec"]["template"]["spec"]
     return spec
@@ -50,7 +50,7 @@ def container(spec: Mapping[str, Any], name: str) -> dict[str, Any]:
 
 
 def run_helm(major: str, *arguments: str, values: Mapping[str, Any] | None = None) -> str:
-    """Return Helm's exit status and output."""
+    """Run Helm, and return one text: a line "exit N", then its stdout and stderr."""
     done = subprocess.run(  # noqa: S603 - helm and our own chart
         [helm(major), *arguments, "-f", "-"],
         input=json.dumps(values or {}),
@@ -162,7 +162,7 @@ def test_the_plugin_tolerates_the_startup_taint(own: list[dict[str, str]]) -> No
 def test_extra_environment_variables_keep_the_delivery_mode(
     values: Mapping[str, Any], mode: str
 ) -> None:
-    """A list in a values file replaces the default list, so the mode must not be stored there."""
+    """The worker gets exactly one delivery mode variable, even if the user sets `worker.env`."""
     environment = container(pod({"worker": values}, "Deployment"), "main")["env"]
     assert [one["value"] for one in environment if one["name"] == MODE] == [mode]
 
@@ -240,7 +240,7 @@ def uninstall_jobs(values: Mapping[str, Any]) -> list[dict[str, Any]]:
 
 @pytest.mark.needs("helm-4")
 def test_meshing_the_worker_does_not_mesh_the_uninstall_job() -> None:
-    """Istio's label overrides its annotation. Other labels and annotations still reach the Job."""
+    """The Job disables sidecar injection, but keeps the worker's other labels and annotations."""
     worker = {
         "podLabels": {"sidecar.istio.io/inject": "true", "team": "a"},
         "podAnnotations": {"linkerd.io/inject": "enabled", "owner": "b"},
@@ -255,7 +255,7 @@ def test_meshing_the_worker_does_not_mesh_the_uninstall_job() -> None:
 
 @pytest.mark.needs("helm-4")
 def test_the_uninstall_job_can_be_left_out() -> None:
-    """Disabling the Job unblocks an Argo CD Application. An earlier release's values keep it."""
+    """`uninstallJob: false` omits the Job; a missing value, as from an older release, keeps it."""
     assert not uninstall_jobs({"worker": {"uninstallJob": False}})
     assert uninstall_jobs({"worker": {"uninstallJob": None}, "global": None})
 
@@ -281,7 +281,7 @@ def test_the_worker_meets_the_restricted_pod_security_standard() -> None:
 
 
 def test_worker_supports_host_network() -> None:
-    """An API server outside the Pod network needs hostNetwork, and cluster DNS must still work."""
+    """`worker.hostNetwork` also sets the DNS policy, so that cluster DNS still works."""
     spec = pod({"worker": {"hostNetwork": True}}, "Deployment")
     assert spec["hostNetwork"] is True
     assert spec["dnsPolicy"] == "ClusterFirstWithHostNet"
@@ -311,7 +311,7 @@ def test_only_the_plugin_container_is_privileged() -> None:
         mount["mountPath"] for mount in main["volumeMounts"] if mount.get("mountPropagation")
     ] == ["/var/lib/kubelet"]
     assert "privileged" not in registrar["securityContext"]
-    # The socket is the privileged container's, which SELinux keeps from an ordinary one.
+    # SELinux denies an ordinary container access to the socket of a privileged one.
     assert registrar["securityContext"]["seLinuxOptions"] == {"type": "spc_t"}
     for one in (main, registrar):
         assert one["securityContext"]["runAsUser"] == 0, "an image's own user must not count"
@@ -354,7 +354,7 @@ def test_csi_driver_spec_and_profile() -> None:
 
 @pytest.mark.parametrize("kind", ["DaemonSet", "Deployment"])
 def test_probes_allow_slow_responses(kind: str) -> None:
-    """A busy node responds slowly, and a large cache or a slow API server delays the start."""
+    """Each probe waits at least 5 seconds, and the startup probe allows at least 5 minutes."""
     main = container(pod({}, kind), "main")
     for probe in ("startupProbe", "readinessProbe", "livenessProbe"):
         assert main[probe]["timeoutSeconds"] >= 5, probe
@@ -363,7 +363,10 @@ def test_probes_allow_slow_responses(kind: str) -> None:
 
 
 def test_an_unready_plugin_is_not_restarted() -> None:
-    """A restart does not bring the API server back, and its backoff would block unmounts."""
+    """The startup and liveness probes use /livez, which does not depend on readiness.
+
+    A restart does not bring the API server back, and its backoff would block unmounts.
+    """
     main = container(pod({}, "DaemonSet"), "main")
     assert {main[one]["httpGet"]["path"] for one in ("startupProbe", "livenessProbe")} == {"/livez"}
 
@@ -407,7 +410,7 @@ def test_selectors_hold_no_version() -> None:
 
 @pytest.mark.parametrize("consumers", [True, False])
 def test_aggregated_roles_cover_tenant_kinds(*, consumers: bool) -> None:
-    """`view`, `edit` and `admin` cover the tenants' kinds, but cannot write grants or statuses."""
+    """`view`, `edit` and `admin` cover tenants' kinds, but cannot write bindings or statuses."""
     roles = {
         item["metadata"]["name"]: item
         for item in ours({"consumers": {"enabled": consumers}}).values()
@@ -448,7 +451,7 @@ def test_webhooks_do_not_intercept_the_control_plane() -> None:
         }
         for webhook in objects[f"{kind} {RELEASE}"]["webhooks"]:
             assert webhook["timeoutSeconds"] <= 10
-            # With either a dry run is judged, and leaves nothing behind.
+            # With either value, the API server calls the webhook for dry runs too.
             assert webhook["sideEffects"] in {"None", "NoneOnDryRun"}
             groups = {group for rule in webhook["rules"] for group in rule["apiGroups"]}
             if groups == {"worker.gpustack.ai"}:

@@ -103,7 +103,10 @@ def test_our_files_and_a_users_own_combine_in_any_order() -> None:
     ids=["beside the file for large nodes", "as after --reuse-values"],
 )
 def test_a_users_own_seed_and_flag_win(engine: Any, below: dict[str, Any]) -> None:
-    """Copies of 0.4.0's values file set both. Server-side apply refuses a duplicate variable."""
+    """A user's own `env` and `extraArgs` override the chart's stream count and buffer size.
+
+    Copies of 0.4.0's values file set both. Server-side apply refuses a duplicate variable.
+    """
     own = {
         "worker": {"env": [{"name": STREAMS, "value": "32"}]},
         "modelManager": {"extraArgs": ["--download-buffer-mib=4"]},

@@ -64,7 +64,7 @@ def test_a_program_that_keeps_exiting_is_reported_with_its_last_output(config, p
 @pytest.mark.needs("kernel-mounts")
 @pytest.mark.parametrize("step", ["unshare", "mount"])
 def test_a_failed_node_reports_the_cause_and_starts_after_a_fix(config, step):
-    """`ctr` answers from the start, as it does on a host that runs Docker."""
+    """A failed `unshare` or `mount` is reported even if `ctr` answers, as on a host with Docker."""
     put(config, step, _FAILING)
     with pytest.raises(ProgramFailed, match=r"(?s)node-1 has ended.*this is the cause"):
         nodes.start(config, 1, [])

@@ -21,7 +21,7 @@ REQUIRED = "requiredDuringSchedulingIgnoredDuringExecution"
 
 
 def stop_a_plugin(pod_spec):
-    """Return the change of the DaemonSet's Pods that stops one plugin, and what undoes it."""
+    """Return the Pod spec patches that keep the plugin off one node, and that undo this."""
     spec = {"updateStrategy": {"type": "RollingUpdate"}, "template": {"spec": pod_spec}}
     found = {"apiVersion": "apps/v1", "kind": "DaemonSet", "metadata": {"name": "a"}, "spec": spec}
     client = Mock(list=Mock(return_value=[]))
@@ -35,7 +35,7 @@ def stop_a_plugin(pod_spec):
 
 
 def test_an_affinity_that_the_suite_added_is_removed_whole():
-    """Kubernetes refuses a required affinity that has no terms left."""
+    """The undo patch drops `affinity`, because Kubernetes refuses a required one without terms."""
     assert stop_a_plugin({})[1] == {"affinity": None}
 
 
@@ -49,7 +49,7 @@ def test_stopping_a_plugin_keeps_the_daemon_sets_own_affinity():
 
 
 def test_a_store_that_was_created_anew_follows_the_settings(monkeypatch):
-    """A new store lacks the empty list of pins that an earlier test left in the old one."""
+    """A recreated NodeModelStore counts as up to date, although it lacks an empty `pinned` list."""
     spec = {"download": {"concurrency": 8}, "pinned": []}
     followed = []
     store = {"metadata": {"name": "a", "generation": 1}, "status": {"observedGeneration": 1}}
@@ -75,7 +75,7 @@ def test_a_part_that_fails_without_a_report_fails_the_run(monkeypatch, statuses,
 
 @pytest.mark.parametrize("gap", ["passed-in-part", "unsupported"])
 def test_junit_shows_a_partly_passed_or_unsupported_test_as_skipped(gap):
-    """A merged report has a result for each rule of a test, and here the last one is a pass."""
+    """The test is shown as skipped even if its result for another rule is a pass."""
     results = [
         verdicts.TestResult("a.py::test_a", (rule,), verdicts.TestOutcome(outcome), 1, "why")
         for rule, outcome in (("NS-GC-01", gap), ("NS-GC-02", "passed"))

@@ -66,7 +66,7 @@ def make(folder: Path, target: str) -> subprocess.CompletedProcess[str]:
 
 @pytest.mark.slow
 def test_make_coverage_checks_a_small_sample_product(tmp_path: Path) -> None:
-    """The real recipes and settings run on a product of three functions."""
+    """`make coverage` reports low coverage, unexecuted rule citations and outdated measurements."""
     files = {
         "gpustack_delivery/__init__.py": "",
         "gpustack_delivery/toy.py": _PRODUCT,

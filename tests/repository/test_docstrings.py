@@ -36,7 +36,7 @@ def test_raises_sections_name_exceptions_that_exist() -> None:
 
 
 def test_dotted_names_lead_to_modules_that_exist() -> None:
-    """A name that begins with a folder of the product is a module, or something defined in one."""
+    """Each dotted name in backticks that begins with one of the product's packages exists."""
     found = sources("gpustack_delivery")
     folders = {source.package.rpartition(".")[2] for source in found}
     known = set()

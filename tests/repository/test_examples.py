@@ -35,7 +35,7 @@ def test_every_patch_of_the_go_example_still_applies() -> None:
 def test_a_fault_is_built_only_into_the_program_that_its_rule_tests(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fault: str, program: str
 ) -> None:
-    """Both faults patch a package that the worker and the plugin share."""
+    """A deliberate bug in a shared Go package builds only the plugin or only the worker."""
     calls: list[tuple[str, ...]] = []
     monkeypatch.setattr(prove, "_go", lambda *arguments: calls.append(arguments))
     edit = prove.edits("faults")[fault]

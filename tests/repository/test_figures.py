@@ -17,7 +17,7 @@ pytestmark = pytest.mark.manual
 
 
 def publishable_run():
-    """Return the stored run, changed so that every row has three rounds and meets its limit."""
+    """Return the stored benchmark results, with three rounds and a met limit in every row."""
     run = json.loads(figures.STORED.read_text("utf-8"))
     for measurement in run["measurements"].values():
         for row in measurement["rows"]:
@@ -26,7 +26,7 @@ def publishable_run():
 
 
 def compare(ours: list[float], theirs: list[float], **more: float) -> dict[str, list[float]]:
-    """Run three rounds in which each side takes the given seconds, one after another."""
+    """Run a three-round benchmark comparison on fake timings; return the timings that it keeps."""
     bench = Bench(Path(), rounds=3, scale=1, log=Mock(), host_network=Mock())
     return bench.compare("row", {OURS: iter(ours).__next__, "peer": iter(theirs).__next__}, **more)
 
@@ -125,7 +125,7 @@ def test_a_missed_limit_fails_the_command_only_if_a_release_requires_it(tmp_path
 
 @pytest.fixture
 def started(tmp_path, monkeypatch):
-    """Act as root in a clean checkout where every module fails; return the mock that runs them."""
+    """Pretend to be root in a clean checkout; return a mock `subprocess.run` that always fails."""
     run = Mock(return_value=Mock(returncode=2, stdout=""))
     monkeypatch.setattr(measure, "subprocess", Mock(run=run))
     monkeypatch.setattr(measure, "clean_commit", lambda: "abc")

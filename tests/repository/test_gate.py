@@ -1,4 +1,4 @@
-"""The runner of `make test` and `make gate`, in a repository whose targets take no time."""
+"""Tests the runner of `make test` and `make gate` (the release checks) with stub make targets."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ gate.missing = gate.omissions.missing = lambda needs: list(needs) * {missing}
 sys.exit(gate.main())
 """
 _NAMES = [part.name for part in GATE]
-# A part is known by its target, except that kind's three share one, and three are measured.
+# Each target logs its part's name, which differs from the target's for kind and coverage.
 _MAKEFILE = """
 slow:
 MEASURED = $(patsubst report,coverage,$(patsubst coverage-%,%,$@))
@@ -57,7 +57,7 @@ finally:
 
 
 class Checkout:
-    """A repository in which each target notes that it ran, and then runs its script, if any."""
+    """A temporary git repository whose stub make targets log their name and run a given script."""
 
     def __init__(self, folder: Path) -> None:
         self.folder, self.work = folder, folder / "work"
@@ -106,7 +106,7 @@ class Checkout:
 
 
 def finished(process: subprocess.Popen[str]) -> tuple[int, str]:
-    """Return the exit status, and the output without times and padding."""
+    """Wait for a process; return its exit status, and its output without times and padding."""
     output, _ = process.communicate()
     return process.returncode, re.sub(" +", " ", re.sub(r" +\d+:\d\d", "", output))
 
@@ -173,8 +173,8 @@ def test_nothing_is_stored_in_the_manual_until_its_sources_have_passed(checkout:
     assert checkout.ran == ["kind-waits", "store-results", "manual"]
 
 
-def test_a_gate_that_was_killed_in_the_middle_of_kind_goes_on_there(checkout: Checkout) -> None:
-    """The part outlives the gate, and the next gate waits for its end."""
+def test_a_killed_gate_resumes_with_the_part_that_was_running(checkout: Checkout) -> None:
+    """The next `make gate` waits for the orphaned make target to end, and then repeats it."""
     checkout.script("kind-waits", _CLEANS_UP.format(python=sys.executable))
     killed = checkout.start("gate", "store-results")
     eventually((checkout.work / "began").exists, "the part begins")
@@ -208,7 +208,10 @@ def test_an_interrupted_gate_resumes_with_the_interrupted_part(
 
 
 def test_the_gate_goes_on_beside_a_part_that_waits(checkout: Checkout) -> None:
-    """The benchmarks start only after it, and its output and failure are not lost."""
+    """Other checks run while `cluster-life` is in the background, but the benchmarks wait for it.
+
+    Its output and its failure are still reported.
+    """
     last = _NAMES[_NAMES.index("figures") - 1]
     script = f"until grep -q {last} work/ran; do sleep 0.05; done; echo ends | tee -a work/ran"
     checkout.script("cluster-life", f"{script}; false")

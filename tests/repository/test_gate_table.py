@@ -1,4 +1,4 @@
-"""The gate's table agrees with the Makefile, and no part reads a file that is not its input."""
+"""The checks of `make gate` are targets of the Makefile, and declare every file that they read."""
 
 from __future__ import annotations
 
@@ -63,7 +63,10 @@ def test_a_file_of_a_new_kind_is_an_input_of_every_part_that_runs_code():
 
 
 def test_every_skip_for_a_missing_program_names_a_probe():
-    """Otherwise the gate cannot tell that it is still missing, and repeats the part every time."""
+    """Each "needs X" skip reason names a requirement that the suite can check for.
+
+    Otherwise `make gate` cannot tell that X is still missing, and repeats the tests every time.
+    """
     texts = "\n".join(source.text for source in sources("tests", "spec_tests"))
     needs = re.findall(r'(?:skip\(|reason=)"needs ([^"]*)"', texts)
     assert set(needs) <= {*PROBES, "a cluster"}
@@ -102,7 +105,7 @@ def _name(source):
 
 
 def test_a_test_that_reads_the_manual_has_the_marker():
-    """The gate runs no other test of these folders again after a change to the manual."""
+    """After a change to the docs alone, `make gate` reruns only the tests marked `manual`."""
     unmarked = []
     for source in sources("tests/unit", "tests/repository", "tests/emulator", "tests/network"):
         if source.path.samefile(__file__) or re.search(r"pytestmark = .*\.manual", source.text):

@@ -32,7 +32,10 @@ def test_flux_keeps_the_namespace_for_the_post_delete_job() -> None:
 
 
 def test_both_tools_install_the_worker_that_a_role_is_granted_to() -> None:
-    """Both tools name the release after their object, but Flux prefixes a `targetNamespace`."""
+    """The Flux and Argo CD examples create the ServiceAccount that the manual's RoleBinding names.
+
+    Both tools name the release after their object, but Flux prefixes a `targetNamespace`.
+    """
     (flux,) = examples("gitops", "kind: HelmRelease")
     argo, _ = examples("gitops", "kind: Application")
     (binding,) = (one for one in examples("short-lived-logins") if one["kind"] == "RoleBinding")
@@ -48,7 +51,7 @@ def test_both_tools_install_the_worker_that_a_role_is_granted_to() -> None:
 
 
 def test_git_holds_no_field_that_the_worker_writes() -> None:
-    """Both tools would put back even an empty CA bundle or key."""
+    """The chart has no caBundle, and the example Secret no data: GitOps tools would reset them."""
     (secret,) = (one for one in examples("short-lived-logins") if one["kind"] == "Secret")
     assert secret.keys().isdisjoint({"data", "stringData"})
     for body in ours(VALUES["volumes completed"]).values():
@@ -58,7 +61,10 @@ def test_git_holds_no_field_that_the_worker_writes() -> None:
 
 @pytest.mark.needs("helm-4")
 def test_the_page_deletes_every_hook_that_argo_cd_may_leave() -> None:
-    """A leftover hook would keep the right to patch every artifact."""
+    """The GitOps page's `kubectl delete` command covers every Helm hook of the chart.
+
+    A leftover hook would keep the right to patch every artifact.
+    """
     command = [helm("4"), "template", RELEASE, str(CHART), "-n", NAMESPACE]
     rendered = subprocess.check_output(command, text=True)  # noqa: S603 - helm and our own chart
     hooks = {

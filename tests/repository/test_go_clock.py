@@ -1,4 +1,4 @@
-"""`clock = "go"`: the launcher, the steps of the clock, and the cases that use real time."""
+"""Tests `clock = "go"`, with which the suite skips time in unmodified Go programs."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ with closing(Processes(load(Path(sys.argv[1])), 10)) as target, target.world(opt
 
 @pytest.fixture(scope="module")
 def binary(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Give go_timers.go as a stripped binary."""
+    """Build go_timers.go as a stripped binary, and return its path."""
     built = tmp_path_factory.mktemp("go") / "timers"
     source = Path(__file__).with_name("go_timers.go")
     subprocess.run(["go", "build", "-ldflags=-s -w", "-o", built, source], check=True)  # noqa: S603, S607 - ours
@@ -83,7 +83,7 @@ def clock() -> Iterator[GoClock]:
 
 @pytest.fixture
 def start(binary: Path, clock: GoClock, tmp_path: Path) -> Iterator[Start]:
-    """Give a function that starts the binary on the clock."""
+    """Yield a function that starts the Go test program under the time-skipping clock."""
 
     def started(*arguments: str) -> Program:
         log = tmp_path / arguments[0]
@@ -112,7 +112,7 @@ def manifest(folder: Path, *command: str) -> Path:
 
 @pytest.mark.needs("ptrace")
 def test_only_the_clock_of_a_launched_program_differs(tmp_path: Path, clock: GoClock) -> None:
-    """It has exactly its variables and descriptors, and is no longer traced."""
+    """The program sees shifted time, gets no extra variable or descriptor, and is left untraced."""
     program = (
         "import json, os, time\n"
         "own = [open(f'/proc/self/{name}').read() for name in ('environ', 'status')]\n"
@@ -132,15 +132,14 @@ def test_only_the_clock_of_a_launched_program_differs(tmp_path: Path, clock: GoC
 
 
 @pytest.mark.needs("ptrace")
-def test_a_program_that_cannot_be_executed_exits(tmp_path: Path, clock: GoClock) -> None:
-    """Its status is kept for the message."""
+def test_launching_a_missing_program_gives_exit_status_127(tmp_path: Path, clock: GoClock) -> None:
     absent = tmp_path / "absent"
     assert launcher.launch([str(absent)], Path(sys.executable), clock.shared, env={}).wait() == 127
 
 
 @pytest.mark.needs("go", "ptrace")
 def test_timers_fire_in_turn(clock: GoClock, start: Start) -> None:
-    """A hundred sleeps, each begun by the end of another, fit into the time that they add up to."""
+    """Advancing the clock ends a hundred consecutive sleeps, but not before their total time."""
     program = start("sleep")
     clock.advance(3500)
     assert program.log.read_text() == "ready\n"
@@ -155,7 +154,7 @@ def test_timers_fire_in_turn(clock: GoClock, start: Start) -> None:
 def test_a_request_times_out_only_if_it_would_in_real_time(
     clock: GoClock, start: Start, expected: str, *, works: bool
 ) -> None:
-    """No time is skipped while the server works, and it is while the server only waits."""
+    """Time is not skipped while the server uses the CPU, but it is while the server is idle."""
 
     def handle(_: Request) -> Response:
         until = time.monotonic() + 1
@@ -180,7 +179,7 @@ def test_a_request_times_out_only_if_it_would_in_real_time(
 def test_no_time_is_skipped_during_work_in_real_time(
     clock: GoClock, start: Start, work: str
 ) -> None:
-    """A child process, awaited or only read from, or a system call would miss the deadline."""
+    """A Go program that waits for a child process, a pipe or a system call meets its deadline."""
     program = start(work)
     clock.advance(600)
     assert result(program) == "<nil>"
@@ -190,7 +189,7 @@ def test_no_time_is_skipped_during_work_in_real_time(
 def test_exact_steps_delay_no_sleep(
     clock: GoClock, start: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A limiter that counts its short sleeps keeps its rate: no step is longer than one of them."""
+    """With `exact`, no skip is longer than the program's short sleeps, as rate limiters need."""
     program, steps, skip = start("count"), [], clock.skip
 
     def counted(seconds: float) -> None:
@@ -206,7 +205,7 @@ def test_exact_steps_delay_no_sleep(
 
 @pytest.mark.needs("go", "ptrace", "kernel-mounts")
 def test_steps_are_exact_while_a_node_has_a_bandwidth_limit(binary: Path, tmp_path: Path) -> None:
-    """No test has to ask for it."""
+    """`world.advance` stops at each timer's exact time only while a bandwidth limit is set."""
     file = manifest(tmp_path, str(binary), "nothing")
     command = [sys.executable, "-c", LIMIT_THE_BANDWIDTH, str(file)]
     printed = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout  # noqa: S603 - ours
@@ -217,7 +216,7 @@ def test_steps_are_exact_while_a_node_has_a_bandwidth_limit(binary: Path, tmp_pa
 def test_a_program_that_has_left_the_clock_is_not_judged(
     clock: GoClock, start: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """After it has executed a program, no time is skipped and a long wait is unsupported."""
+    """After a program calls exec, advancing the clock raises `Unsupported` and skips no time."""
     monkeypatch.setattr(advancing, "_BUSY_SECONDS", 0.5)
     result(start("exec"))
     with pytest.raises(Unsupported, match="has executed another program"):
@@ -227,7 +226,7 @@ def test_a_program_that_has_left_the_clock_is_not_judged(
 
 @pytest.mark.needs("go", "ptrace")
 def test_a_killed_program_does_not_stop_the_clock(clock: GoClock, start: Start) -> None:
-    """Its successor starts at the time that the clock shows by then."""
+    """Time still advances after a program is killed, and the next program starts at that time."""
     start("nothing").kill()
     clock.advance(1000)
     program = start("sleep")
@@ -237,7 +236,7 @@ def test_a_killed_program_does_not_stop_the_clock(clock: GoClock, start: Start) 
 
 @pytest.mark.needs("go", "ptrace", "kernel-mounts")
 def test_a_world_skips_time_unless_its_rule_forbids_it(binary: Path, tmp_path: Path) -> None:
-    """The reason names the rule."""
+    """An hour is skipped, except for a rule that needs real time, which `Unsupported` names."""
     file = manifest(tmp_path, str(binary), "listen", "{webhook_port}")
     command = [sys.executable, "-c", WAIT_FOR_AN_HOUR, str(file)]
     printed = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout  # noqa: S603 - ours
@@ -247,10 +246,10 @@ def test_a_world_skips_time_unless_its_rule_forbids_it(binary: Path, tmp_path: P
 
 
 @pytest.mark.needs("ptrace", "kernel-mounts")
-def test_another_program_is_tested_in_real_time(
+def test_a_program_that_is_not_written_in_go_is_tested_in_real_time(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The run says so at its beginning and in the reason, and the report names no clock."""
+    """The run's first line and the report say why, and the report names no clock."""
     monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
     file = manifest(tmp_path, "{python}", "-m", "http.server", "-b127.0.0.1", "{webhook_port}")
     command = [sys.executable, "-m", "pytest", *pytest_arguments("processes", file), "--no-trial"]
@@ -264,8 +263,9 @@ def test_another_program_is_tested_in_real_time(
     assert "clock" not in json.loads(report)["target"]
 
 
-def test_another_processor_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nothing is started there."""
+def test_time_skipping_is_reported_as_unavailable_on_arm(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(platform, "machine", lambda: "aarch64")
     why = applicability.obstacle(load(manifest(tmp_path, "worker")))
     assert why.endswith("the launcher needs x86-64, and this machine is aarch64")
@@ -274,7 +274,7 @@ def test_another_processor_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPa
 @pytest.mark.needs("ptrace")
 @pytest.mark.parametrize("refused", [launcher._SEIZE, launcher._STEP, launcher._POKE])
 def test_a_refusal_of_ptrace_is_named(monkeypatch: pytest.MonkeyPatch, refused: int) -> None:
-    """The child that was started does not stay behind."""
+    """If ptrace is refused, the reason says so, and the child process is not left behind."""
     ptrace, children = launcher._ptrace, []
 
     def refusing(request: int, pid: int, *more: int) -> None:
@@ -287,7 +287,7 @@ def test_a_refusal_of_ptrace_is_named(monkeypatch: pytest.MonkeyPatch, refused: 
 
 
 def test_other_files_are_no_go_binaries(tmp_path: Path) -> None:
-    """Scripts, other programs and damaged files raise no error."""
+    """`is_go_binary` is false for scripts, other programs, and damaged or missing files."""
     python = Path(sys.executable).read_bytes()
     for content in (b"", b"#!/bin/sh\n", python, python[:100], python[:40] + b"\xff" * 100):
         (tmp_path / "program").write_bytes(content)
@@ -297,7 +297,7 @@ def test_other_files_are_no_go_binaries(tmp_path: Path) -> None:
 
 @pytest.mark.manual
 def test_the_manual_lists_the_rules_that_use_real_time() -> None:
-    """Each of them exists."""
+    """Each rule that is tested without skipping time exists, and is named in docs/go-clock.md."""
     page = (ROOT / "docs/go-clock.md").read_text()
     assert applicability.REAL_TIME_RULES.keys() <= registry.load().rules.keys()
     assert [rule for rule in applicability.REAL_TIME_RULES if rule not in page] == []

@@ -1,4 +1,4 @@
-"""The GitOps page's health checks, run as Argo CD and Flux run them, on statuses of our own."""
+"""Evaluates the Argo CD and Flux health checks of docs/gitops.md on the worker's statuses."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def in_lua(value):
 
 
 def argo_cd(bodies):
-    """Run the scripts without the standard libraries, which Argo CD withholds."""
+    """Return each object's health by the manual's Lua checks, without libraries as in Argo CD."""
     scripts = block("resource.customizations")
     program = ""
     for body in bodies:
@@ -114,7 +114,10 @@ def prefetch(*states, missing=False, fault="", bound=True, **spec):
 
 
 def test_an_artifact_is_waited_for_only_while_it_resolves(tool):
-    """Every refusal ends the sync, so that the commit with the correction is applied."""
+    """An artifact is Progressing until it resolves, and Degraded if that fails.
+
+    That ends the sync, so that the commit with the correction is applied.
+    """
     bodies = [new("ModelArtifact"), artifact("Unknown", "Resolving"), artifact("True", "Resolved")]
     refused = [artifact("False", str(reason)) for reason in ResolutionReason]
     assert tool(bodies + refused) == [WAIT, WAIT, GO_ON] + [FAIL] * len(refused)
@@ -125,7 +128,7 @@ def test_an_empty_pool_or_one_bad_node_does_not_block_a_rollout(tool):
 
 
 def test_a_prefetch_is_waited_for_only_while_nodes_are_downloading(tool):
-    """This tries all states of up to three nodes, with and without minReady."""
+    """The health checks are right for all states of up to three nodes, whatever minReady is."""
     bodies = [new("ModelPrefetch"), prefetch(READY) | new("ModelPrefetch", generation=2)]
     bodies += [prefetch(WAITING, missing=True), prefetch(missing=True), prefetch(fault="invalid")]
     bodies.append(prefetch(WAITING, bound=False))
@@ -141,7 +144,7 @@ def test_a_prefetch_is_waited_for_only_while_nodes_are_downloading(tool):
 
 
 def test_flux_waits_for_no_other_kind():
-    """Flux waits for the Ready condition of any kind that has no expression."""
+    """The manual's Flux checks count our other kinds as healthy even if they are not Ready."""
     unready = {"status": {"conditions": [{"type": "Ready", "status": "False"}]}}
     others = MANIFESTS.keys() - {"ModelArtifact", "ModelPrefetch", "Deployment"}
     assert flux([new(kind) | unready for kind in others]) == [GO_ON] * 2

@@ -1,4 +1,4 @@
-"""The invariants catch a wrong version that a program wrote, even if it was corrected later."""
+"""The suite's invariants catch an invalid write to an object, even if it is corrected later."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ KINDS = {
 
 
 def versions(resource, *parts, by_the_suite=()):
-    """Return the writes of one object's versions; None deletes it."""
+    """Build an object's write history, with one write for each of `parts`; None deletes it."""
     writes = []
     before = {}
     for number, part in enumerate(parts):

@@ -37,7 +37,7 @@ esac
 
 @pytest.fixture
 def calls(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """Put the stand-ins first in PATH, and give the file in which they note their calls."""
+    """Put fake docker, kind, kubectl and helm first in PATH, and return the log of their calls."""
     for program in ("docker", "kind", "kubectl", "helm"):
         (tmp_path / program).write_text(STAND_IN)
         (tmp_path / program).chmod(0o755)
@@ -54,7 +54,10 @@ def kind_cluster(calls: Path) -> KindCluster:
 
 
 def test_a_new_cluster_is_of_the_chosen_version_and_admits_the_api_server(calls, capfd):
-    """The CRDs are applied before Helm runs, and every slow step is announced."""
+    """kind gets the chosen node image, and the plugins' NetworkPolicy admits the control plane.
+
+    The CRDs are applied before Helm runs, and every slow step is announced.
+    """
     cluster = kind_cluster(calls)
     cluster.create()
     cluster.install()
@@ -77,7 +80,7 @@ def test_a_new_cluster_is_of_the_chosen_version_and_admits_the_api_server(calls,
     ],
 )
 def test_a_cluster_that_cannot_be_used_says_what_to_do(calls, monkeypatch, variable, value, advice):
-    """Stopped nodes, another version and half a version are refused before anything changes."""
+    """Stopped nodes, a cluster of another version and a version like `1.34` get advice early."""
     monkeypatch.setenv(variable, value)
     with pytest.raises(ClusterUnavailable, match=advice):
         kind_cluster(calls).create()
@@ -93,7 +96,7 @@ def test_a_cluster_that_was_just_started_is_waited_for(calls, monkeypatch):
 
 
 def test_no_test_begins_on_nodes_whose_disk_is_full(calls, monkeypatch):
-    """kind's nodes share the user's disk, and a full one is not the implementation's fault."""
+    """The check before a run names nodes with CapacityLow, since kind shares the user's disk."""
     stores = [
         {
             "metadata": {"name": name},

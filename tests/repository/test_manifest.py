@@ -67,7 +67,7 @@ def test_the_operators_manifest_expects_failures_only_of_applicable_rules():
 
 
 def test_a_file_of_objects_is_parsed_once(tmp_path, monkeypatch):
-    """Each world still gets its own values and its own copy, and an edit is noticed."""
+    """Each read still substitutes its own values and returns its own copy; an edit is reparsed."""
     manifest = load(written(tmp_path, MINIMAL + 'objects = ["a.yaml"]\n'))
     parse = MagicMock(wraps=yaml.load_all)
     monkeypatch.setattr(yaml, "load_all", parse)
@@ -101,7 +101,7 @@ def test_ports_that_a_plugin_is_not_told_come_from_its_daemon_set(tmp_path, keys
 
 
 def test_consumers_are_created_from_the_manifests_consumer_specs(tmp_path):
-    """The suite adds only the fields that the contract names."""
+    """A ModelDeployment or an Instance gets the manifest's spec, plus its artifact reference."""
     text = MINIMAL + "[consumer-specs]\nModelDeployment = {model = {name = 'm'}}\nInstance = {}\n"
     world = MagicMock(consumer_specs=load(written(tmp_path, text)).consumer_specs)
     deploy(world, "a")
@@ -283,7 +283,10 @@ def test_cache_host_path_selects_one_of_several_host_paths(tmp_path: Path) -> No
 )
 @pytest.mark.parametrize("key", ["args", "command"])
 def test_a_temporary_cache_gets_another_path_in_the_container(tmp_path, key, args, path):
-    """The path stays as it is if the plugin relies on a default, or names a path below it."""
+    """When the suite moves the plugin's cache, it changes the mount path and the arguments too.
+
+    The path stays if no argument names it, or if one names a path below it.
+    """
 
     def containers(root):
         return [{key: [a.format(root) for a in args], "volumeMounts": [{"mountPath": root}]}]

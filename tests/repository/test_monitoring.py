@@ -53,7 +53,7 @@ def test_alerts_and_panels_use_only_exported_metrics() -> None:
 
 
 def test_monitoring_is_off_by_default() -> None:
-    """A cluster without the Prometheus operator could not take the objects."""
+    """The monitoring objects are opt-in, since a cluster may lack the Prometheus operator."""
     assert EVERYTHING.keys() <= DEFAULTS.keys()
     more = ours(EVERYTHING).keys() - ours({}).keys()
     assert {key.split(" ")[0] for key in more} == {"PodMonitor", "PrometheusRule", "ConfigMap"}
@@ -101,7 +101,7 @@ def test_alerts_fire_only_when_they_should() -> None:
 
 @pytest.mark.needs("promtool")
 def test_the_dashboards_first_row_shows_failures(tmp_path) -> None:
-    """Prometheus evaluates the panels' queries. What only a leader knows is unknown without one."""
+    """The panels' queries give the expected values; without a leader there is no node count."""
     panels = json.loads(DASHBOARD.read_text())["panels"]
     queries = {one["title"]: one["targets"][0]["expr"].replace("$node", ".*") for one in panels}
     series = {

@@ -1,4 +1,4 @@
-"""Every rule is broken by a mutant, so that `make mutants` can show that its tests can fail."""
+"""Checks that every rule has a mutant (a deliberate bug), and tests the mutant runner."""
 
 from __future__ import annotations
 
@@ -96,7 +96,7 @@ def test_a_mutant_that_hangs_is_stopped_and_fails_the_run() -> None:
 
 
 def test_a_mutant_that_hangs_ends_with_a_terminated_run() -> None:
-    """A mutant runs in its own process group, and only the runner enforces its timeout."""
+    """Terminating the runner also ends a hanging mutant, which is in a process group of its own."""
     command = [sys.executable, "-c", _WRONG_MUTANTS, "hangs"]
     with subprocess.Popen(command, cwd=ROOT, stdout=subprocess.DEVNULL) as run:  # noqa: S603 - our own code
         children = Path(f"/proc/{run.pid}/task/{run.pid}/children")

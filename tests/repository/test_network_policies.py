@@ -54,7 +54,7 @@ _OTHERS: Final = {
 
 
 class Release:
-    """A rendered release with its hooks, in a namespace that may have policies of its own."""
+    """Evaluates connections under the rendered chart's NetworkPolicies and `existing` ones."""
 
     def __init__(self, values: Json, *existing: Json) -> None:
         command = [helm("4"), "install", RELEASE, str(CHART), "-n", NAMESPACE, "-f", "-"]
@@ -96,7 +96,10 @@ class Release:
         return passes(source, "Egress", "to", target) and passes(target, "Ingress", "from", source)
 
     def allowed(self) -> set[tuple[str, str, int]]:
-        """Try all pairs on the table's ports, a proxy's, an earlier worker's and a sidecar's."""
+        """Return each allowed (client, server, port).
+
+        This tries the manual's ports, and those of a proxy, an earlier worker and a sidecar.
+        """
         ports = {port for _, _, port in _CONNECTIONS} | {3128, 9444, 15020}
         servers = self.parties.keys() - {"uninstall Job"}
         return {one for one in product(self.parties, servers, ports) if self.allows(*one)}

@@ -13,7 +13,7 @@ MIB = 2**20
 
 @pytest.mark.parametrize("size", [0, 1, 8 * MIB, 8 * MIB + 1])
 def test_a_remote_file_is_read_in_chunks(tmp_path, size):
-    """A busy node needs longer to encode a whole large file than a call may take."""
+    """Each call returns at most 4 MiB, because encoding a whole large file could time out."""
     answers = []
 
     def call(name, *args):

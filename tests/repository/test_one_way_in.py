@@ -26,7 +26,7 @@ CALLERS: Final = {
     "note_damage": {"trees"},  # which first makes sure that it holds the cache's lock
     "move_to_trash": {"trees", "partials"},
 }
-"""Each step of the way in or out, and the modules of the store that may take it."""
+"""For each call that verifies, publishes or discards files, the store modules that may make it."""
 _VOUCHING_NAME: Final = re.compile(r"\S*\.(verified|reused)")
 
 

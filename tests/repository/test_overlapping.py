@@ -41,7 +41,7 @@ def test_only_whole_names_that_lanes_could_share_get_an_alias(aliases):
 
 
 def test_a_name_that_the_worker_derived_from_an_alias_stays(aliases):
-    """Otherwise a test could not get that object by its name."""
+    """Only a whole name loses the suffix of its parallel test process; a derived name keeps it."""
     assert aliases.incoming({"name": "warm-pool-gw1"}) == {"name": "warm-pool-gw1"}
 
 
@@ -54,7 +54,7 @@ def test_a_list_hides_the_objects_of_other_lanes(aliases):
 
 @pytest.fixture
 def lanes(tmp_path):
-    """Give a router's URL and two lanes' hubs, whose repositories have the same name."""
+    """Yield a hub router's URL, and two parallel tests' hubs with a repository of the same name."""
     with ExitStack() as stack:
         url = stack.enter_context(routers("127.0.0.1", tmp_path))[HUB_ENDPOINT_SETTING]
         hubs = [stack.enter_context(HuggingFaceHub()) for _ in range(2)]
@@ -88,7 +88,7 @@ def test_an_outage_of_one_tests_hub_does_not_affect_a_parallel_test(lanes):
 
 
 def test_no_test_marked_overlaps_stops_the_worker_or_changes_a_setting():
-    """A real cluster would reveal this mistake, but a run on the emulator would not."""
+    """Tests that share a worker in parallel must not disturb it; only a real cluster shows that."""
     marked = {
         node.name: ast.unparse(node)
         for source in sources("spec_tests")
@@ -101,7 +101,7 @@ def test_no_test_marked_overlaps_stops_the_worker_or_changes_a_setting():
 
 
 def test_the_hub_of_the_serial_tests_revokes_no_artifact_of_the_cluster():
-    """A repository that the cluster already uses gets an outage, and an unknown one a refusal."""
+    """The suite's hub answers 503 for an existing artifact's repository, and 401 for others."""
     hub = ClusterHub("127.0.0.1", [{"spec": {"source": {"huggingFace": {"repository": "a/old"}}}}])
     with hub.empty():
         found = [fetch(f"{hub.url}/api/models/a/{name}")[0] for name in ("old", "unknown")]
@@ -109,7 +109,7 @@ def test_the_hub_of_the_serial_tests_revokes_no_artifact_of_the_cluster():
 
 
 def test_the_model_scope_of_the_serial_tests_revokes_no_artifact_of_the_cluster():
-    """A repository that the cluster already uses gets an outage, and stays out of the log."""
+    """The suite's ModelScope answers 503 for an existing artifact's repository, without logging."""
     artifact = {"spec": {"source": {"modelScope": {"repository": "a/old"}}}}
     paths = "/api/v1/models/a/old/commits", "/a/old.git/info/refs", "/api/v1/models/a/new/commits"
     with ClusterModelScope("127.0.0.1", [artifact]) as hub:

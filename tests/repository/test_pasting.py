@@ -22,7 +22,7 @@ from tests.unit.installed.installation import NAMESPACE, installed
 
 pytestmark = [pytest.mark.manual, pytest.mark.slow]
 
-# A rehearsal finds only these programs. Any other is recorded instead of being run.
+# `rehearse` runs only these programs. Any other is recorded instead of being run.
 HARMLESS = ("find", "mv", "sha256sum")
 RECORDER = """command_not_found_handle() {
     echo "$*" >> "$HOME/calls"
@@ -43,7 +43,7 @@ def paste(script: str, home: Path, **variables: str) -> int:
 
 
 def rehearse(script: str, home: Path, failing: str = "") -> str:
-    """Return the calls that a script makes, if those that contain `failing` fail."""
+    """Run a script with stub commands, and return their log. Calls that contain `failing` fail."""
     programs = home / "bin"
     if not programs.exists():
         programs.mkdir()
@@ -99,7 +99,7 @@ def test_a_missing_or_empty_folder_is_not_pushed_over_a_model(tmp_path):
 
 
 def test_a_signing_key_is_not_overwritten(tmp_path):
-    """Users paste the signing commands again for each model."""
+    """The manual's signing commands, pasted again, generate no key if one exists."""
     script = block("signed-models", "-genkey")
     assert "-genkey" in rehearse(script, tmp_path)
     assert "-genkey" not in rehearse(f"echo key > release.key\n{script}", tmp_path)
@@ -114,7 +114,10 @@ def test_a_failed_export_keeps_the_previous_archive(tmp_path):
 
 
 def test_doctor_does_not_install_the_chart_without_its_values(tmp_path):
-    """The values may hold the signature policy, or restrict the worker's permissions."""
+    """The `helm upgrade` that doctor suggests does not run if values.yaml is missing or empty.
+
+    The values may hold the signature policy, or restrict the worker's permissions.
+    """
     installation = Installation(EmulatedKube())
     installation.objects = []
     (script,) = installation.namespace_problem.commands

@@ -15,11 +15,11 @@ OF_PATHLIB: Final = frozenset(
 )
 OF_OS_PATH: Final = frozenset({"exists", "lexists", "isdir", "isfile", "islink", "ismount"})
 EXEMPT: Final = "gpustack_delivery.version"
-"""setup.py runs this file, so it can import nothing of ours."""
+"""The module that is not checked: setup.py runs it, so it can import nothing of ours."""
 
 
 def hides_errors(node: ast.AST) -> bool:
-    """Return whether a node uses a function that answers "missing" after any error."""
+    """Return whether an AST node uses a function like `Path.exists`, which can hide I/O errors."""
     match node:
         case ast.Call(func=ast.Attribute(attr=name), keywords=keywords):
             # A call with `follow_symlinks` is that of an `os.DirEntry`, which raises its errors.
@@ -34,7 +34,7 @@ def hides_errors(node: ast.AST) -> bool:
 
 
 def test_the_product_never_mistakes_an_error_for_a_missing_file() -> None:
-    """If this fails, replace each listed call with its `gpustack_delivery.host.paths` version."""
+    """The product uses `gpustack_delivery.host.paths` in place of `Path.exists` and the like."""
     found = [
         f"{source.module}:{node.lineno} {ast.unparse(node)}"
         for source in sources("gpustack_delivery")

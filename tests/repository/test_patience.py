@@ -1,4 +1,4 @@
-"""The processes target waits for a worker's caches and Settings, and tells what was refused."""
+"""The suite waits for a worker to start and to reload Settings, and reports refused requests."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ ARTIFACT = {"apiVersion": contract.API, "kind": "ModelArtifact"}
 
 
 class StartingWorker:
-    """An API client behind which a worker denies writes at first, and acts even later."""
+    """A fake API client for a slow worker, which first denies writes and reconciles even later."""
 
     def __init__(self, admits_after, acts_after):
         self.seconds = 0
@@ -97,7 +97,10 @@ def cluster():
 def test_a_setting_is_awaited_before_the_next_artifact(  # noqa: PLR0917 - a table
     cluster, real_seconds, said, name, value, waited, doubted
 ):
-    """On a real clock, the suite waits only if the manifest has settings-seconds."""
+    """After a Setting changes, the suite waits once for the worker to reload it.
+
+    On a real clock without settings-seconds in the manifest, it notes the skipped wait instead.
+    """
     clock = ManualClock()
     backend = SimpleNamespace(cluster=cluster, clock=clock, max_advance_seconds=real_seconds)
     backend.advance = clock.advance
@@ -121,7 +124,7 @@ def token_of(cluster, user):
 
 
 def send(cluster, token, path, body=None):
-    """Send a request, whatever its answer is."""
+    """Send a GET, or a POST if there is a body, to the API server, and ignore HTTP errors."""
     headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
     request = Request(cluster.url + path, body and json.dumps(body).encode(), headers)  # noqa: S310 - loopback
     trust = ssl.create_default_context(cadata=cluster.ca_pem)
@@ -175,7 +178,10 @@ def test_refused_requests_and_missing_kinds_are_reported(cluster):
     ],
 )
 def test_a_failure_begins_with_its_cause(suite, body, stashed, verdict):
-    """After a refused request the rule fails. After a skipped wait it gets a suite error."""
+    """A failure's reason begins with an earlier refused API request or skipped wait.
+
+    After a refused request the rule fails. After a skipped wait it gets a suite error.
+    """
     suite.makepyfile(
         "from types import SimpleNamespace\nfrom spec_tests.stash import DOUBTS, REFUSALS\n"
         f"{HEAD}def test_all(request):\n    request.node.stash{stashed}\n    {body}\n"

@@ -111,7 +111,7 @@ def test_pods_reach_each_other_and_have_their_own_loopback(tmp_path: Path) -> No
 
 
 def test_plugins_listen_on_every_address_with_one_fixed_port(tmp_path: Path) -> None:
-    """The suite finds the port in the DaemonSet."""
+    """Two plugins can bind 0.0.0.0 on the same port, which the suite reads from the DaemonSet."""
     assert python(TWO_NODES, minimal(tmp_path, "0.0.0.0")) == "mounted\n"  # noqa: S104 - in a Pod
 
 

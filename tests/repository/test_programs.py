@@ -39,7 +39,7 @@ SPIN = (
 
 
 def clocked(*argv: str) -> tuple[int, str]:
-    """Run `conformance/clocked.py` to its end and return its status and the last line it wrote."""
+    """Run `conformance/clocked.py`, and return its exit status and the last line of its stderr."""
     command = [sys.executable, str(ROOT / "conformance" / "clocked.py"), *argv]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)  # noqa: S603 - ours
     return done.returncode, done.stderr.splitlines()[-1]
@@ -91,7 +91,7 @@ def test_a_long_wait_on_real_time_is_unsupported() -> None:
 
 @pytest.mark.parametrize("client", [Client, KubernetesClient])
 def test_reconfiguring_a_node_survives_a_conflict(client: type[Client]) -> None:
-    """A plugin may write its status between the suite's read and its update."""
+    """The suite retries its update of a NodeModelStore if the plugin wrote the status meanwhile."""
     api = Mock()
     api.modify = partial(client.modify, api)
     api.get.side_effect = [{"spec": {}}, {"spec": {}, "status": {}}]
@@ -150,7 +150,7 @@ def test_a_namespace_left_by_the_last_run_is_recreated() -> None:
 def test_an_unreachable_pod_does_not_count_as_a_failure(
     monkeypatch: pytest.MonkeyPatch, error: OSError
 ) -> None:
-    """kind's host has no route to Pods. A refused connection does count as a failure."""
+    """Without a route to a Pod a test is unsupported, but not after a refused connection."""
     world = ClusterWorld(Mock(access=lambda _: None), WorldOptions(nodes=(), plugins=False))
     pod = {"spec": {"nodeName": "a"}, "status": {"podIP": "127.0.0.1"}}
     monkeypatch.setattr(
@@ -162,7 +162,7 @@ def test_an_unreachable_pod_does_not_count_as_a_failure(
 
 
 def test_the_privileged_pod_cleans_up_when_the_suite_is_gone(tmp_path: Path) -> None:
-    """The Pod's program runs as a local process here, and gets no signal to stop."""
+    """The suite's node agent removes its files and exits when its connection closes."""
     started = []
 
     def create(pod: Json, **_: object) -> None:
@@ -193,7 +193,10 @@ def test_the_privileged_pod_cleans_up_when_the_suite_is_gone(tmp_path: Path) -> 
     ids=["correct", "keeps the token", "trusts other authorities"],
 )
 def test_https_rules_are_tested_without_a_ca_bundle(tmp_path, flags, variables, outcome, core):
-    """The example plugin reads no CA bundle, since only the level `downloads` requires that."""
+    """An HTTPS rule is judged for a plugin that ignores the CA bundle Setting.
+
+    It is unsupported only if the plugin is configured to trust other CAs.
+    """
     folder = ROOT / "conformance/minimal"
     text = (folder / "clocked.toml").read_text("utf-8").replace('"../.."', f'"{ROOT}"')
     text = text.replace('"objects.yaml"', f'"{folder}/objects.yaml"')

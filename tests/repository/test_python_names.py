@@ -25,12 +25,12 @@ LISTED: Final = {
     for owner, cell in _ROW.findall((ROOT / "docs" / "python.md").read_text(encoding="utf-8"))
     for written in re.findall(r"`([^`]+)`", cell)
 }
-"""What the page writes, such as `node.disk.fill(percent, path)`, by name."""
+"""Maps each name in docs/python.md to its listed form, such as `node.disk.fill(percent, path)`."""
 
 
 @pytest.fixture(scope="module")
 def objects() -> Iterator[dict[str, Any]]:
-    """Give the objects that the page names; a class stands for those that only have methods."""
+    """Yield an object, or just its class, for each variable name that docs/python.md uses."""
     with Cluster() as cluster:
         hub = cluster.add_hub()
         yield {
@@ -46,7 +46,7 @@ def objects() -> Iterator[dict[str, Any]]:
 
 
 def today(name: str, objects: dict[str, Any]) -> str:
-    """Return a name as the page should write it."""
+    """Return a dotted name with its current parameters, as docs/python.md should list it."""
     first, *rest = name.split(".")
     found = (
         functools.reduce(getattr, rest, objects[first])
@@ -71,7 +71,7 @@ def test_listed_names_match_their_signatures(objects: dict[str, Any]) -> None:
 
 
 def test_what_the_manual_calls_is_listed() -> None:
-    """A call that a page shows is one that readers will rely on."""
+    """Each emulator call that the manual shows is listed as public in docs/python.md."""
     shown = {
         name
         for page in (ROOT / "docs").glob("*.md")

@@ -26,13 +26,13 @@ def page(name: str) -> str:
 
 
 def examples(name: str, word: str = "") -> list[Any]:
-    """Return the objects of a page's YAML blocks that have a word."""
+    """Return the objects of those YAML blocks of a docs page that contain `word`."""
     blocks = re.findall(r"```yaml\n(.*?)```", page(name), re.DOTALL)
     return [body for block in blocks if word in block for body in yaml.safe_load_all(block)]
 
 
 def test_vllm_finds_its_model_by_name() -> None:
-    """The volume has the cache's layout, is where the client looks, and no hub is asked."""
+    """The vLLM example mounts a Hugging Face cache layout at HF_HUB_CACHE, and runs offline."""
     (spec,) = examples("stacks", "HF_HUB_CACHE")
     (engine,) = spec["containers"]
     (volume,) = spec["volumes"]
@@ -47,7 +47,10 @@ def test_vllm_finds_its_model_by_name() -> None:
 
 
 def test_the_scheduler_of_a_released_kserve_gets_no_weights() -> None:
-    """KServe 0.20 has no `scheduler.tokenizer`, but keeps a volume named `kserve-pvc-source`."""
+    """The KServe example gives its scheduler a separate artifact with only the tokenizer.
+
+    KServe 0.20 has no `scheduler.tokenizer`, but keeps a volume named `kserve-pvc-source`.
+    """
     (service,) = examples("stacks", "kind: LLMInferenceService")
     scheduler = service["spec"]["router"]["scheduler"]
     assert list(scheduler) == ["template"]
@@ -63,13 +66,16 @@ def test_the_scheduler_of_a_released_kserve_gets_no_weights() -> None:
 
 
 def test_kserves_scheduler_has_a_route() -> None:
-    """KServe waits for a gateway to accept the scheduler's pool, which only a route leads to."""
+    """The KServe example has a gateway and a route, without which its scheduler is never ready."""
     (service,) = examples("stacks", "kind: LLMInferenceService")
     assert service["spec"]["router"].keys() == {"gateway", "route", "scheduler"}
 
 
 def test_what_renews_a_login_is_synced_before_the_artifact() -> None:
-    """An artifact without its credential fails the sync, and later waves are never applied."""
+    """The GitOps page puts objects that refresh credentials in earlier sync waves than artifacts.
+
+    An artifact without its credential fails the sync, and later waves are never applied.
+    """
     rows = re.findall(r"^\| \d \| ([^|]*) \|[^|]*\| `(-?\d)` \|", page("gitops"), re.MULTILINE)
     waves = {word: int(wave) for objects, wave in rows for word in re.findall(r"\w+", objects)}
     kinds = {body["kind"] for body in examples("short-lived-logins")}
@@ -86,12 +92,12 @@ def test_what_renews_a_login_is_synced_before_the_artifact() -> None:
     ],
 )
 def test_the_generators_get_their_annotations(annotation: str) -> None:
-    """External Secrets writes no login unless the ServiceAccount has these annotations."""
+    """The manual names each ServiceAccount annotation that External Secrets' generators need."""
     assert annotation in page("short-lived-logins")
 
 
 def test_the_zero_expiry_of_googles_generator_is_unknown() -> None:
-    """The generator writes Go's zero time, which must not count as an expired credential."""
+    """Go's zero time, which External Secrets writes for Google, means an unknown expiry."""
     assert expiry_of({"expiry": "-62135596800"}, None) is None
 
 

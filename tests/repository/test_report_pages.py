@@ -55,7 +55,7 @@ def headlines(page):
 
 
 def tagged(page, tag):
-    """Return the rules that a choice of a filter shows."""
+    """Return the ids of the rules that an HTML report shows when it is filtered by `tag`."""
     assert f'id="only-{tag}"' in page
     assert f'#only-{tag}:checked) [data-tags]:not([data-tags~="{tag}"]' in page
     rows = re.findall(r'id="([A-Z-]+\d\d)" data-tags="([^"]*)"', page)

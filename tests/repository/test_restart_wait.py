@@ -18,7 +18,7 @@ from spec_tests.worlds import WorldOptions
 
 @pytest.fixture
 def world(monkeypatch: pytest.MonkeyPatch, implementation) -> Iterator[World]:
-    """Give a world whose worker, like a Go worker, leaves a Lease of 15 seconds behind."""
+    """Yield a world whose worker, like a Go worker, keeps its 15-second Lease when it exits."""
     monkeypatch.setattr(Elector, "_release", lambda _: None)
     monkeypatch.setattr(
         embedded, "WorkerOptions", lambda **given: replace(WorkerOptions(**given), lease_seconds=15)
@@ -40,7 +40,7 @@ def test_a_restart_lasts_until_the_new_worker_has_won_its_election(world: World)
 
 
 def test_a_default_status_is_no_sign_of_the_new_worker(world: World, monkeypatch) -> None:
-    """Go operators often give the status a default in their CRD, which a real server fills in."""
+    """`restart_worker` does not take a status that the CRD defaults for the new worker's write."""
     pending = {"type": "Resolved", "status": "False", "reason": "Pending"}
     get = world.api.get
     default = {"status": {"observedGeneration": -1, "conditions": [pending]}}

@@ -61,7 +61,7 @@ def test_a_citation_ends_at_a_blank_line_and_keeps_malformed_identifiers() -> No
 
 
 def test_only_functions_cite_rules() -> None:
-    """A citation at a module, a class or a constant, or in a comment, would appear on no page."""
+    """`Rules:` appears only in function docstrings, since the rule pages ignore any other place."""
     misplaced = []
     for source in sources("gpustack_delivery"):
         allowed = {

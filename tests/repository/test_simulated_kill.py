@@ -8,7 +8,7 @@ from spec_tests.targets.in_process import copy_cache
 
 
 def test_the_copy_of_a_cache_keeps_hard_links(tmp_path: Path) -> None:
-    """Shared files stay shared, and share nothing with the cache that the plugin still writes."""
+    """Hard links within the cache are kept in the copy, which shares no inode with the original."""
     root = tmp_path / "cache"
     copy = tmp_path / "copy"
     (root / "partial").mkdir(parents=True)

@@ -1,4 +1,4 @@
-"""The suite's markers, verdicts and strict lists, tested with a catalogue of four rules."""
+"""Tests the suite's pytest plugin (markers, verdicts and reports) with four sample rules."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def suite(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> pytest.
 
 
 def run(suite: pytest.Pytester, *arguments: str) -> pytest.RunResult:
-    """Run the temporary suite with the plugin."""
+    """Run pytest on the temporary suite, with `spec_tests.plugin` loaded."""
     return suite.runpytest_inprocess("-p", "spec_tests.plugin", "--strict-markers", *arguments)
 
 

@@ -33,7 +33,7 @@ HEAD = "from spec_tests.judging import Unsupported, judging\n" + ALL
 
 
 def verdicts(suite: pytest.Pytester) -> list[str]:
-    """Return the verdicts of the report in the folder `out`."""
+    """Return the verdicts of the first three sample rules from out/report.json."""
     rules = json.loads((suite.path / "out/report.json").read_text())["rules"]
     return [rule["verdict"] for rule in rules[:3]]
 
@@ -46,7 +46,7 @@ def test_only_selected_rules_get_a_verdict(suite: pytest.Pytester) -> None:
 
 
 def test_a_stopped_run_passes_unfinished_rules_in_part(suite: pytest.Pytester) -> None:
-    """A test that was never started might have failed."""
+    """A rule is `passed-in-part` if the run stopped before one of its tests began."""
     suite.makepyfile(
         HEAD + "def test_all(request): request.session.shouldstop = 'stopped'\n"
         "@pytest.mark.rule('XX-ONE-02')\ndef test_more(): assert False\n"
@@ -133,7 +133,10 @@ def test_the_summary_of_one_rule_mentions_no_other(suite):
 
 
 def test_an_addition_that_is_not_declared_leaves_a_full_pass(suite: pytest.Pytester) -> None:
-    """A rule passes on the contract alone, but not if all of its tests are additions."""
+    """Skipped tests of our additions to the contract do not lower a rule's verdict.
+
+    A rule that has no other tests is unsupported.
+    """
     suite.makepyfile(
         HEAD + "def test_addition(): raise Unsupported('the feature additions is not declared')\n"
         "@pytest.mark.rule('XX-ONE-01')\ndef test_contract(): pass\n"
@@ -200,7 +203,7 @@ def test_a_level_is_met_when_every_test_that_applies_passed(left_out: str, word:
 
 
 def test_a_missing_feature_counts_only_where_the_level_needs_it(suite, monkeypatch):
-    """A plugin without peer sync can meet `reporting`, though one test has rules of both."""
+    """A test that needs the missing peer sync "does not apply" to its rules of other levels."""
     monkeypatch.setattr(plugin, "level_of", lambda r: "peer-sync" if "TWO" in r else "reporting")
     suite.makepyfile(
         "from spec_tests.targets import Missing\n" + ALL + "def test_all():\n"

@@ -60,7 +60,7 @@ def test_a_git_archive_records_its_commit(tmp_path: Path) -> None:
 
 
 def test_the_action_names_a_missing_manifest(tmp_path: Path) -> None:
-    """GitHub does not enforce `required`, and the path is relative to the caller's checkout."""
+    """The GitHub Action exits with 2, and names the manifest and the folder that lacks it."""
     steps = yaml.safe_load((ROOT / "action.yml").read_text("utf-8"))["runs"]["steps"]
     (step,) = (one for one in steps if "run" in one)
     inputs = {"GITHUB_ACTION_PATH": str(ROOT), "MANIFEST": "my plugin.toml", "REPORT": "report"}

@@ -41,7 +41,7 @@ class SourceFile:
 
 @cache
 def parse(path: Path, root: Path = ROOT) -> SourceFile:
-    """Read one file under a root."""
+    """Return a Python file as a cached `SourceFile`, with its module name relative to `root`."""
     parts = list(path.relative_to(root).with_suffix("").parts)
     if parts[-1] == "__init__":
         parts.pop()
@@ -61,12 +61,12 @@ def sources(*packages: str, root: Path = ROOT) -> list[SourceFile]:
 
 @cache
 def imports(source: SourceFile) -> tuple[tuple[str, int], ...]:
-    """Return every module that a file imports, absolute, with the line."""
+    """Return the absolute name and the line number of each module that a file imports."""
     return tuple(_imports(source))
 
 
 def _imports(source: SourceFile) -> Iterator[tuple[str, int]]:
-    """Yield every module a file imports, absolute, with the line.
+    """Yield the absolute name and the line number of each module that a file imports.
 
     `from a import b` is an import of `a.b` where that is a module of ours, and of `a` otherwise.
     """

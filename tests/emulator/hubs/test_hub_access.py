@@ -14,7 +14,7 @@ FILES = {"config.json": b"{}", "model.bin": b"weights"}
 
 @pytest.fixture
 def hub(hub: HuggingFaceHub) -> HuggingFaceHub:
-    """Give the hub two users and a repository of each kind, which ann may read."""
+    """Add the users ann and bob, and public, private and gated repositories that ann may read."""
     hub.add_token("hf_ann", "ann")
     hub.add_token("hf_bob", "bob")
     hub.add_repository("org/public", FILES)

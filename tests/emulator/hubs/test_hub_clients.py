@@ -32,7 +32,7 @@ FILES = {
 
 @pytest.fixture(autouse=True)
 def quiet_client(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    """Keep the machine's proxies, progress bars and shared connections out of the way."""
+    """Disable proxies and progress bars, and reset the HTTP session of `huggingface_hub`."""
     for name in ("HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY"):
         monkeypatch.delenv(name, raising=False)
         monkeypatch.delenv(name.lower(), raising=False)
@@ -133,7 +133,7 @@ def test_library_understands_the_listing(hub: HuggingFaceHub) -> None:
 def test_tokens_grant_access_to_private_and_gated_repositories(
     hub: HuggingFaceHub, tmp_path: Path
 ) -> None:
-    """A reader's token downloads; the content host never sees it."""
+    """An authorized user's token downloads the files, and is never sent to the CDN."""
     hub.add_token("hf_ann", "ann")
     hub.add_repository("org/private", FILES, private=True, readers=["ann"])
     hub.add_repository("org/gated", FILES, gated=True, readers=["ann"])
@@ -179,7 +179,7 @@ def test_refusals_raise_the_librarys_exceptions(
         )
 
 
-def test_snapshot_over_tls(
+def test_a_snapshot_is_downloaded_over_tls(
     clock: ManualClock, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The hub and its content host serve HTTPS with certificates from the same CA."""

@@ -1,4 +1,4 @@
-"""Bytes on the wire: ranges, signed URLs, very large files, and the request log."""
+"""Tests how the emulated hub serves files: ranges, signed URLs, huge files and the request log."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ SIZE = len(DATA)
 
 @pytest.fixture(params=["model.bin", "config.json"])
 def file_url(hub: HuggingFaceHub, request: pytest.FixtureRequest) -> str:
-    """Return where a file's bytes are served: by the content host or by the hub."""
+    """Return the download URL of an LFS file on the CDN, or of a small file on the hub itself."""
     hub.add_repository("org/model", {"model.bin": DATA, "config.json": DATA})
     url = f"{hub.url}/org/model/resolve/main/{request.param}"
     return send(url, "HEAD").headers.get("location", url)
@@ -69,7 +69,7 @@ def test_huge_file_requires_a_range(hub: HuggingFaceHub) -> None:
 
 
 def test_signed_url_expires(hub: HuggingFaceHub, clock: ManualClock) -> None:
-    """A signed URL works for its time and is then refused; the next redirect works again."""
+    """A signed URL is refused after an hour, and a new redirect gives one that works."""
     hub.add_repository("org/model", {"model.bin": DATA})
     resolve = f"{hub.url}/org/model/resolve/main/model.bin"
     url = send(resolve).headers["location"]

@@ -39,7 +39,7 @@ def hub(hub: HuggingFaceHub) -> HuggingFaceHub:
 
 
 def test_rule_matches_endpoint_path_method_and_count(hub: HuggingFaceHub) -> None:
-    """A rule applies only to matching requests, after `skip` and at most `times` times."""
+    """A fault rule skips the first `skip` matching requests, and fails the next `times`."""
     rule = hub.faults.add(Status(503), at="resolve", path="*.json", method="GET", skip=1, times=2)
     url = f"{hub.url}/org/model/resolve/main"
     assert send(f"{url}/sub/a.txt").status == 200
@@ -64,7 +64,7 @@ def test_rule_matches_endpoint_path_method_and_count(hub: HuggingFaceHub) -> Non
 def test_a_fault_applies_only_to_the_named_endpoint(
     hub: HuggingFaceHub, at: str, statuses: tuple[int, ...]
 ) -> None:
-    """The name `bytes` selects whichever endpoint sends a file's content."""
+    """`at` selects the endpoint that fails; `bytes` is whichever one sends a file's content."""
     content = content_url(hub)
     hub.faults.add(Status(418), at=at)
     urls = [
@@ -78,7 +78,7 @@ def test_a_fault_applies_only_to_the_named_endpoint(
     assert send(f"{hub.url}/api/whoami-v2").status == (418 if at in {"whoami", "any"} else 401)
 
 
-def test_status_with_retry_after(hub: HuggingFaceHub) -> None:
+def test_an_injected_status_carries_its_headers(hub: HuggingFaceHub) -> None:
     """An injected status carries Retry-After as seconds, a date or raw text, and other headers."""
     when = datetime(2026, 1, 1, 0, 2, tzinfo=UTC)
     for value in (120, when, "soon", None):
@@ -102,7 +102,7 @@ def test_status_with_retry_after(hub: HuggingFaceHub) -> None:
     [Flip(500_000), Reset(500_000), Close(500_000), BrokenChunks(500_000), Stall(500_000, 1.0)],
 )
 def test_fault_at_a_byte_affects_only_its_range(hub: HuggingFaceHub, fault: Fault) -> None:
-    """However a file is cut into ranges, only the one that carries the byte goes wrong."""
+    """A fault at a byte offset is not triggered by HEAD, or by ranges without that byte."""
     url = content_url(hub)
     rule = hub.faults.add(fault, times=1)
     for span in ("0-499999", "500001-600000", f"900000-{SIZE}"):
@@ -151,7 +151,10 @@ def test_broken_chunks_send_garbage_instead_of_a_chunk_size(hub: HuggingFaceHub)
 def test_clearing_frees_a_response_that_has_not_blocked_yet(
     hub: HuggingFaceHub, fault: Fault, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A response that blocked after `clear` would hang, and the suite would blame the client."""
+    """A response completes if the faults are cleared just before its stall or delay begins.
+
+    Otherwise it would hang, and the suite would blame the client.
+    """
     url = content_url(hub)
     apply = type(fault).apply
 

@@ -16,7 +16,7 @@ FILES = {"model.bin": DATA, "config.json": DATA}
 
 
 def test_a_redirect_is_signed_for_the_range_that_was_asked(hub: HuggingFaceHub) -> None:
-    """Only a URL from a request without a range serves every range."""
+    """A signed URL serves only the range it was requested with, or any range if there was none."""
     hub.add_repository("org/model", FILES)
     url = f"{hub.url}/org/model/resolve/main/model.bin"
     bound = send(url, Range="bytes=0-9").headers["location"]
@@ -37,7 +37,7 @@ def test_a_redirect_is_signed_for_the_range_that_was_asked(hub: HuggingFaceHub) 
 def test_model_scope_sends_a_range_with_200(
     path: str, quirks: ModelScopeQuirks, span: str | None
 ) -> None:
-    """Content-Range alone tells a range from a whole file."""
+    """A range request gets status 200; only Content-Range shows that the body is partial."""
     with ModelScopeHub(quirks=quirks) as hub:
         hub.add_repository("org/model", FILES)
         url = f"{hub.url}/api/v1/models/org/model/repo?Revision=master&FilePath={path}"
@@ -48,7 +48,10 @@ def test_model_scope_sends_a_range_with_200(
 
 
 def test_a_git_blob_is_served_through_the_resolve_cache(tmp_path: Path) -> None:
-    """The redirect is relative, gzip overrides a range, and `huggingface_hub` handles both."""
+    """A small file redirects to a relative URL, where gzip overrides a range.
+
+    `huggingface_hub` can still download the file.
+    """
     with HuggingFaceHub(quirks=HuggingFaceQuirks(resolve_cache=True, compresses=True)) as hub:
         hub.add_repository("org/model", FILES)
         moved = send(f"{hub.url}/org/model/resolve/main/config.json")

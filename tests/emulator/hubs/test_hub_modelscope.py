@@ -40,7 +40,7 @@ def api(
     return send(f"{hub.url}/api/v1/models/{name}/{rest}", token=token, **headers)
 
 
-def test_access_by_token(hub: ModelScopeHub) -> None:
+def test_a_private_repository_needs_a_readers_token(hub: ModelScopeHub) -> None:
     """A private repository answers 401 without a valid token and 404 to other users."""
     queries = ("commits?Ref=master", "repo/files?Revision=master", "repo?FilePath=config.json")
     for query in queries:
@@ -64,7 +64,7 @@ def basic(token: str) -> str:
 
 
 def test_refs_need_the_same_permissions(hub: ModelScopeHub) -> None:
-    """The ref advertisement needs a reader's token as the Basic password."""
+    """Listing a private repository's git refs needs a reader's token as the Basic password."""
     url = f"{hub.url}/org/private.git/info/refs?service=git-upload-pack"
     assert send(url).status == 401
     assert send(url).headers["www-authenticate"].startswith("Basic ")
@@ -79,7 +79,7 @@ def test_refs_need_the_same_permissions(hub: ModelScopeHub) -> None:
 
 @pytest.mark.needs("git")
 def test_git_reads_the_refs(hub: ModelScopeHub) -> None:
-    """The real `git ls-remote` understands the advertisement."""
+    """The real `git ls-remote` lists a private repository's HEAD, branch and tag."""
     repository = hub.find_repository("org/private")
     assert repository is not None
     commit = repository.refs()["refs/heads/master"].commit

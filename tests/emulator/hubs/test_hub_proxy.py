@@ -65,8 +65,9 @@ def test_truncated_response_stays_truncated(
     eventually(lambda: proxy.requests.in_flight == 0)
 
 
-def test_unreachable_origins(proxy: Proxy, session: requests.Session) -> None:
-    """An unreachable origin is 502, forwarded or tunnelled."""
+def test_an_unreachable_origin_gives_502_whether_forwarded_or_tunnelled(
+    proxy: Proxy, session: requests.Session
+) -> None:
     with socket.socket() as taken:  # bound and not listening: nobody else can take the port
         taken.bind(("127.0.0.1", 0))
         port = taken.getsockname()[1]
@@ -87,7 +88,7 @@ def test_malformed_proxy_requests_are_rejected(proxy: Proxy) -> None:
 
 
 def test_tunnels_end_with_the_proxy(hub: HuggingFaceHub, proxy: Proxy) -> None:
-    """Stopping the proxy ends open tunnels, and the log knows what went through."""
+    """Stopping the proxy closes an open tunnel, and its log has the target and the bytes sent."""
     parts = urlsplit(proxy.url)
     target = urlsplit(hub.url).netloc
     with socket.create_connection((parts.hostname, parts.port), TIMEOUT_SECONDS) as sock:

@@ -1,4 +1,4 @@
-"""Folders as repositories, and the ids that git would give."""
+"""Tests the emulated hub's repositories: reading them from folders, LFS rules and git ids."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def test_object_ids_match_git() -> None:
 
 
 def test_lfs_file_is_stored_in_git_as_a_pointer() -> None:
-    """An LFS file's blob is the pointer; its digest is the content's."""
+    """An LFS file's git id is that of its pointer, and its ETag is the SHA-256 of its content."""
     repository = Repository("org/model")
     repository.commit({"model.safetensors": b"weights"})
     commit = repository.resolve("main")
@@ -78,12 +78,13 @@ def test_lfs_file_is_stored_in_git_as_a_pointer() -> None:
         ("tokenizer.json", 10 * 1024 * 1024 + 1, True),
     ],
 )
-def test_lfs_rule(path: str, size: int, *, lfs: bool) -> None:
-    """Weights are LFS files by name, anything large is by size."""
+def test_weights_and_files_over_10_mib_are_stored_in_lfs(
+    path: str, size: int, *, lfs: bool
+) -> None:
     assert LfsRule().covers(path, size) == lfs
 
 
-def test_custom_lfs_rule() -> None:
+def test_custom_lfs_patterns_match_the_path_or_the_file_name() -> None:
     """A pattern with a slash matches the whole path. Any other matches the file name."""
     rule = LfsRule(patterns=("weights/*", "*.q4"), size_bytes=100)
     assert rule.covers("weights/config.json", 1)
@@ -109,7 +110,7 @@ def test_folder_is_read_whole(tmp_path: Path) -> None:
     assert b"".join(files["link.txt"].pieces(0, 1)) == b"a"
 
 
-def test_folders_that_cannot_be_served(tmp_path: Path) -> None:
+def test_an_unusable_folder_is_rejected_with_the_reason(tmp_path: Path) -> None:
     """The error for each unusable folder is one line with its name and the reason."""
     hollow = tmp_path / "hollow"
     (hollow / "deep").mkdir(parents=True)
@@ -146,7 +147,9 @@ def test_folders_that_cannot_be_served(tmp_path: Path) -> None:
         assert folder.name in str(raised.value) or folder is coded
 
 
-def test_unreadable_files_and_folders(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_unreadable_file_or_folder_is_reported(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A permission error is reported; it is mocked, because root never gets one."""
     (tmp_path / "secret").write_bytes(b"x")
 
@@ -177,7 +180,7 @@ def test_all_content_types_give_the_same_ranges_and_digests(tmp_path: Path, size
             assert b"".join(content.pieces(start, length)) == data[start : start + length]
 
 
-def test_invalid_repositories_and_refs(hub: HuggingFaceHub) -> None:
+def test_invalid_repository_names_and_refs_are_rejected(hub: HuggingFaceHub) -> None:
     """Invalid and duplicate names are rejected, as are refs to unknown commits."""
     for name in ("", "a/b/c", "/b", "a/"):
         with pytest.raises(HubError, match="owner/name"):

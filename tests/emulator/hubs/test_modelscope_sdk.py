@@ -42,7 +42,7 @@ def _download(hub: ModelScopeHub, folder: Path, token: str = "", revision: str =
     return Path(str(found))
 
 
-def test_repository_download(tmp_path: Path) -> None:
+def test_the_sdk_downloads_a_repository(tmp_path: Path) -> None:
     """All files arrive unchanged, and the weights come from the content host."""
     with ModelScopeHub() as hub:
         hub.add_repository("org/name", FILES)

@@ -44,7 +44,7 @@ class FakeHub(Hub):
         self.fault = HubFault(reason, "HTTP 503", answered=False).because(Cause.SERVER_ERROR)
 
     def resolve(self, repository: str, revision: str, token: Token | None) -> str:
-        """Resolve a revision."""
+        """Record the call, and return `COMMIT` for any revision."""
         self._called(f"resolve {repository}@{revision}", token)
         return COMMIT
 
@@ -55,7 +55,7 @@ class FakeHub(Hub):
         token: Token | None,
         selection: FileSelection | None = None,
     ) -> tuple[ManifestEntry, ...]:
-        """List a commit."""
+        """Record the call, and return the configured files that `selection` includes."""
         self._called(f"list {repository}@{commit[:4]}", token)
         takes = (selection or FileSelection()).takes
         return tuple(entry for entry in self.entries if takes(entry.path))
@@ -63,13 +63,13 @@ class FakeHub(Hub):
     def probe(
         self, repository: str, commit: str, token: Token | None, patterns: Patterns = EVERYTHING
     ) -> None:
-        """Check access."""
+        """Record the access check, and raise `fault` or `probe_fault` if one is set."""
         self._called(f"probe {repository}@{commit[:4]}", token)
         if self.probe_fault is not None:
             raise self.probe_fault
 
     def accepts(self, token: Token) -> bool:
-        """Check a token."""
+        """Record the token check, and return `accepted`."""
         self._called("accepts", token)
         return self.accepted
 

@@ -36,7 +36,7 @@ _SHORT_LIVED = re.compile(r":\d{4,}$|\.sock_\d+$|^(pod:|watchdog:probe|hub-timeo
 
 
 class RunningCluster:
-    """A cluster with one node, its plugin and its worker, seen from outside."""
+    """A test's handle on an emulated cluster with one node, its plugin and a worker."""
 
     def __init__(self, installation: Installation, other_threads: set[threading.Thread]) -> None:
         self._other_threads = other_threads
@@ -188,7 +188,7 @@ def idle_cluster() -> Iterator[Cluster]:
 
 
 def add_node(cluster: Cluster, name: str) -> None:
-    """Add a node that runs the plugin, and wait for its object."""
+    """Add a fake node with the driver registered, and wait for its NodeModelStore."""
     cluster.fake_nodes.add(name, drivers=[DRIVER_NAME])
 
     def made() -> bool:

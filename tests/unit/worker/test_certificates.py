@@ -48,12 +48,12 @@ HOSTS = ["worker.gpustack-system.svc", "127.0.0.1"]
 
 
 def shared(kube: EmulatedKube, *more: str) -> SharedSecret:
-    """Return a replica's Secret source, with optional extra hosts."""
+    """Return a replica's source for the shared TLS Secret, for `HOSTS` and those in `more`."""
     return SharedSecret(kube, NAMESPACE, "webhook", [*HOSTS, *more])
 
 
 def write(directory: Path, identity: ServingIdentity, *, with_ca: bool = True) -> None:
-    """Write a certificate's files."""
+    """Write tls.crt, tls.key and optionally ca.crt into a folder."""
     (directory / "tls.crt").write_text(identity.pair.certificate_pem)
     (directory / "tls.key").write_text(identity.pair.key_pem)
     if with_ca:
@@ -116,7 +116,7 @@ def test_replicas_that_serve_different_hosts_agree_after_one_round() -> None:
 
 
 def test_concurrent_reissues_converge() -> None:
-    """After a conflict the Secret is read again."""
+    """A replica that loses the race to reissue the certificate serves the winner's."""
     kube = EmulatedKube()
     shared(kube).read()
     update = kube.update
@@ -205,7 +205,7 @@ LOCKED = read_key(OTHER.pair.key_pem).private_bytes(
 def test_the_file_at_fault_is_named(
     tmp_path: Path, name: str, content: str | None, expected: str
 ) -> None:
-    """The other CA has the same name as the right one, as after a rotation."""
+    """The error names the unusable one of tls.crt, tls.key and ca.crt, and says what is wrong."""
     write(tmp_path, generate_identity(HOSTS))
     (tmp_path / name).unlink()
     if content is not None:
@@ -217,7 +217,7 @@ def test_the_file_at_fault_is_named(
 def test_expiry_and_a_missing_name_are_logged(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """The certificate is served all the same; a wildcard counts."""
+    """Expiry and a missing host name are logged but not fatal; a wildcard name matches."""
     write(tmp_path, generate_identity(["*.one.svc"]))
     clock = ManualClock()
     clock.advance(100 * 365 * 86400)
@@ -237,7 +237,7 @@ def served_certificate(server: Server, ca_pem: str) -> bytes:
 
 
 class RotatingSource:
-    """A source that cycles through certificates."""
+    """A fake certificate source that switches to its next certificate on each `rotate`."""
 
     def __init__(self, identities: list[ServingIdentity]) -> None:
         self._identities = itertools.cycle(identities)
@@ -291,7 +291,7 @@ def expiring(clock: ManualClock, leaf_days: int, ca_days: int = 3650) -> Serving
 def test_the_coming_expiry_of_a_certificate_or_its_ca_is_reported(
     tmp_path: Path, leaf_days: int, ca_days: int, quiet_days: int
 ) -> None:
-    """A short-lived certificate must not count as expiring for its whole life."""
+    """`needs_renewal` turns true 14 days before expiry, or later for a short-lived certificate."""
     clock = ManualClock()
     write(tmp_path, expiring(clock, leaf_days, ca_days))
     certificate = ServingCertificate(CertificateDirectory(tmp_path), clock)

@@ -13,7 +13,7 @@ STEPS = 25
 
 @pytest.mark.parametrize("seed", [1, 2])
 def test_no_update_is_lost(seed: int) -> None:
-    """After every step the cluster converges to its desired state."""
+    """After each random action or failure, the cluster converges to its desired state."""
     with Walk(seed) as walk:
         for _ in range(STEPS):
             walk.step()
@@ -21,13 +21,13 @@ def test_no_update_is_lost(seed: int) -> None:
 
 @pytest.mark.parametrize("hours", ["x", "0", "1001", "nan"])
 def test_invalid_hours_are_rejected(hours: str, capsys: pytest.CaptureFixture[str]) -> None:
-    """`terminal.number` accepts only numbers in its range."""
+    """The `--hours` flag of `make walk` accepts only numbers in its range."""
     with pytest.raises(SystemExit):
         main([f"--hours={hours}"])
     assert "--hours" in capsys.readouterr().err
 
 
 def test_every_mutant_can_be_applied(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A rename that breaks a mutant shows here, since only `make walk` runs them."""
+    """Each deliberate bug for `make walk` still applies, which catches renames without that run."""
     for apply in MUTANTS.values():
         apply(monkeypatch)

@@ -36,7 +36,7 @@ OPTIONS = WorkerOptions(
 
 
 def cluster() -> EmulatedKube:
-    """Return a cluster that knows the worker."""
+    """Return a cluster with the CSIDriver, whose SelfSubjectReviews name the worker's account."""
     kube = EmulatedKube()
     kube.reviews["selfsubjectreviews"] = {"status": {"userInfo": {"username": WORKER}}}
     add_driver(kube)
@@ -70,7 +70,10 @@ def call(worker: Worker, path: str, body: bytes | None = None) -> tuple[int, byt
 def test_a_leader_without_controllers_fails_liveness(
     part: type[Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Such a leader would otherwise hold the Lease forever and do nothing."""
+    """If its informers or controllers cannot start, the leader answers /livez with 503.
+
+    It would otherwise hold the Lease forever and do nothing.
+    """
 
     def start(_self: object) -> None:
         raise RuntimeError("can't start new thread")

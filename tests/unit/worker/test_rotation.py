@@ -26,7 +26,7 @@ STEPS = 12
 
 
 class Service:
-    """Two replicas behind one Service, called in turn."""
+    """Worker replicas behind one webhook Service, with ways to rotate their certificate."""
 
     def __init__(self, cluster: Cluster, replicas: list[Replica]) -> None:
         self.cluster = cluster
@@ -67,7 +67,7 @@ class Service:
         self.cluster.client.update(secret | {"data": data})
 
     def join(self) -> None:
-        """Start a third replica, which finds no certificate."""
+        """Delete the certificate Secret and start a third replica, which must issue a new one."""
         self.delete()
         third = Replica(self.cluster, "three")
         self.replicas.append(third)

@@ -1,4 +1,4 @@
-"""After any history of the Settings, nodes, events, the public API and doctor agree."""
+"""After random changes of Settings, nodes, Events, the public API and doctor agree on them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Admission lookups: concurrency, deadline and thread limit."""
+"""Tests the webhooks' API reads (lookups): their concurrency, deadline and thread limit."""
 
 from __future__ import annotations
 
@@ -87,7 +87,7 @@ def slow(clock: SteppedClock, seconds: float) -> SlowKube:
 def test_independent_lookups_run_concurrently(
     pool: ThreadPoolExecutor, clock: SteppedClock
 ) -> None:
-    """Seven lookups of three seconds take only as long as their longest chain."""
+    """API reads of three seconds each overlap, so the whole review takes only six seconds."""
     kube = slow(clock, 3)
     response = pool.submit(review_prefetch, kube, clock, "10s")
     eventually(lambda: kube.reading == 5, "the first lookups, the nodes among them")
@@ -144,7 +144,7 @@ def test_concurrent_lookups_are_limited(pool: ThreadPoolExecutor, clock: Stepped
 
 
 def test_a_lookups_exception_reaches_the_caller(clock: SteppedClock) -> None:
-    """The lookup's slot is released too."""
+    """The lookup also frees its slot in the concurrency limit, so that the next one runs."""
     lookups = Lookups(EmulatedKube(), clock, at_once=1)
     for _ in range(2):
         result = lookups.open(8).submit(lambda _: 1 // 0)
@@ -155,7 +155,7 @@ def test_a_lookups_exception_reaches_the_caller(clock: SteppedClock) -> None:
 def test_thread_exhaustion_fails_one_lookup(
     clock: SteppedClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The next lookup works again."""
+    """A lookup that cannot start a thread raises `Unreachable`, and the next one works."""
     lookups = Lookups(EmulatedKube(), clock, at_once=1)
 
     def fail(_: threading.Thread) -> None:

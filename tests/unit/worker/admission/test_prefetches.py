@@ -40,14 +40,14 @@ BINDING: Json = {"storeRefs": [{"name": "pool"}], "quota": {"bytes": 3 * SIZE}}
 
 @pytest.fixture
 def kube() -> EmulatedKube:
-    """Two GPU nodes, and a binding with a budget of three copies."""
+    """A cluster with two GPU nodes, and a ModelStoreBinding whose quota fits three model copies."""
     kube = cluster("node-a", "node-b")
     add(kube, MODEL_STORE_BINDINGS, "binding", BINDING)
     return kube
 
 
 def review(spec: Json, *, old: Json | None = None, name: str = "warm", **facts: Any) -> Review:
-    """Return the review of an update, or of a creation if there is no old spec."""
+    """Return the admission review of a prefetch's update, or of its creation without `old`."""
     wire = {"namespace": "team-a", "name": name, "object": {"spec": spec}, **facts}
     if old:
         wire["oldObject"] = {"spec": old}
@@ -55,12 +55,12 @@ def review(spec: Json, *, old: Json | None = None, name: str = "warm", **facts: 
 
 
 def lookups(kube: EmulatedKube, clock: SteppedClock | None = None) -> LookupGroup:
-    """Return a group of lookups with eight seconds."""
+    """Return a `LookupGroup` for the API reads of one review, with an eight-second deadline."""
     return Lookups(kube, clock or SteppedClock()).open(8)
 
 
 def denied_field(kube: EmulatedKube, spec: Json, *, old: Json | None = None) -> str:
-    """Return the field that is refused first, "" for none."""
+    """Validate a prefetch spec; return the first denied field, or "" if it is admitted."""
     admission = PrefetchAdmission(kube, SteppedClock())
     return field(admission.validate_prefetch(review(spec, old=old), lookups(kube)))
 
@@ -86,21 +86,23 @@ def test_other_prefetches_count_against_the_budget_unless_terminating(kube: Emul
 
 
 def test_invalid_prefetches_use_no_budget(kube: EmulatedKube) -> None:
-    """A broken prefetch, or one of an artifact that is missing, does not lock its namespace."""
+    """A prefetch that is invalid, or whose artifact is missing, does not block a new one."""
     add_prefetch(kube, "broken", retention={"ttlAfterLastUse": "9" * 30 + "h"})
     add_prefetch(kube, "orphan", artifactRef={"name": "gone"})
     assert denied_field(kube, prefetch_spec()) == ""
 
 
 def test_an_unchanged_spec_is_not_validated_again(kube: EmulatedKube) -> None:
-    """An old prefetch can still be labelled and deleted."""
+    """An update that keeps the spec is admitted without API reads, even if the artifact is gone."""
     spec = prefetch_spec(artifactRef={"name": "gone"})
     assert denied_field(kube, spec, old=spec) == ""
     assert kube.calls == []
 
 
-def test_derived_targets_come_from_deployments_and_kinds(kube: EmulatedKube) -> None:
-    """Without those CRDs there are no derived targets."""
+def test_without_a_placement_the_targets_come_from_the_deployments_instance_types(
+    kube: EmulatedKube,
+) -> None:
+    """`minReady: 1` is denied until a node matches the InstanceType of a ModelDeployment."""
     derived = prefetch_spec(placement={}, minReady=1)
     kube.missing = {"modeldeployments", "instancetypes"}
     assert denied_field(kube, derived) == "spec.minReady"
@@ -136,7 +138,7 @@ def test_a_failed_lookup_is_an_error_not_a_denial(kube: EmulatedKube) -> None:
 
 
 class Creator(threading.Thread):
-    """A client that creates a prefetch, which is stored if it is admitted."""
+    """A thread that submits a prefetch for admission, and stores it if it is admitted."""
 
     def __init__(
         self, kube: EmulatedKube, admission: PrefetchAdmission, group: LookupGroup, name: str
@@ -149,7 +151,7 @@ class Creator(threading.Thread):
         self.refused: str | None = None
 
     def run(self) -> None:
-        """Create the prefetch."""
+        """Validate the prefetch, and store it or set `refused` to the denied field or the error."""
         made = review(prefetch_spec(artifactRef={"name": self._name}), name=self._name)
         try:
             self.refused = field(self._admission.validate_prefetch(made, self._lookups))
@@ -160,7 +162,7 @@ class Creator(threading.Thread):
 
 
 def all_waiting(kube: EmulatedKube, clock: SteppedClock, creators: Sequence[Creator]) -> bool:
-    """Return whether all live creators wait for another prefetch and no lookup is running."""
+    """Return whether every live `Creator` thread waits on the clock, and no API read is running."""
 
     def lookup_running() -> bool:
         return any(thread.name == "look-up" for thread in threading.enumerate())
@@ -229,7 +231,7 @@ def test_a_review_waits_until_an_admitted_prefetch_is_stored_or_expires(
 
 
 def test_a_change_notification_ends_the_wait(kube: EmulatedKube, clock: SteppedClock) -> None:
-    """The review is validated again without the clock advancing."""
+    """A review that waits for another prefetch to be stored is decided once it is notified."""
     admission = PrefetchAdmission(kube, clock)
     shared = Lookups(kube, clock)
     add_artifact(kube, "other", digest=OTHER)
@@ -244,7 +246,7 @@ def test_a_change_notification_ends_the_wait(kube: EmulatedKube, clock: SteppedC
 
 
 def test_the_wait_ends_at_the_reviews_deadline(kube: EmulatedKube, clock: SteppedClock) -> None:
-    """A review that still depends on another one fails with a retryable error."""
+    """A review that still waits for another prefetch to be stored fails with a retryable error."""
     admission = PrefetchAdmission(kube, clock)
     add_artifact(kube, "other", digest=OTHER)
     assert admission.validate_prefetch(review(prefetch_spec()), lookups(kube)) == ()
@@ -257,7 +259,7 @@ def test_the_wait_ends_at_the_reviews_deadline(kube: EmulatedKube, clock: Steppe
 
 
 def test_an_admission_stops_counting_once_listed(kube: EmulatedKube, clock: SteppedClock) -> None:
-    """Admissions in another namespace and dry runs never count against the budget."""
+    """A prefetch that was stored and then deleted uses no quota, and neither does a dry run."""
     admission = PrefetchAdmission(kube, clock)
     add_artifact(kube, "other", digest=OTHER)
     second = review(prefetch_spec(artifactRef={"name": "other"}), name="second")

@@ -102,7 +102,7 @@ def put_pod(
 
 
 def test_a_deletion_names_the_pods_that_still_mount(client: WebhookClient) -> None:
-    """Finished and unmounted Pods, other artifacts and other namespaces cause no warning."""
+    """Deleting an artifact warns of the Pods that have it mounted, and of no others."""
     put_pod(client, "ended", phase="Succeeded")
     put_pod(client, "creating", phase="Pending")
     put_pod(client, "unused", mounted="tmp")
@@ -110,7 +110,7 @@ def test_a_deletion_names_the_pods_that_still_mount(client: WebhookClient) -> No
     put_pod(client, "elsewhere", namespace="team-b")
     assert warnings_of_deletion(client) == []
     sandbox = {"type": "PodReadyToStartContainers", "status": "True"}
-    put_pod(client, "pod-0", phase="Pending", conditions=[sandbox])  # such as one that pulls
+    put_pod(client, "pod-0", phase="Pending", conditions=[sandbox])  # it pulls its image
     for number in range(1, 7):
         attribute = "artifactName" if number % 2 else "artifact"
         put_pod(client, f"pod-{number}", attribute=attribute)
@@ -122,7 +122,7 @@ def test_a_deletion_names_the_pods_that_still_mount(client: WebhookClient) -> No
 
 
 def test_a_deletion_names_the_consumers(client: WebhookClient) -> None:
-    """The warning says that the artifact stays mountable while they reference it."""
+    """Deleting an artifact warns that it stays mountable while a ModelDeployment references it."""
     for name, artifact in {"chat": "qwen", "other": "llama"}.items():
         metadata = {"name": name, "namespace": "team"}
         spec = {"model": {"artifactRef": {"name": artifact}}}
@@ -138,7 +138,7 @@ def test_a_deletion_names_the_consumers(client: WebhookClient) -> None:
 
 
 def test_a_failed_lookup_denies(client: WebhookClient) -> None:
-    """The denial is a 500, so that the client retries."""
+    """If an API read fails, the review is denied with a 500, so that the client retries."""
     client.kube.next_errors = [Unreachable("etcd is away", code=503)]
     response = client.review(
         "nodemodelstores/status", name="node-a", operation="UPDATE", user=PLUGIN, extra=BOUND
@@ -155,7 +155,7 @@ def test_a_failed_lookup_denies(client: WebhookClient) -> None:
 def test_a_review_without_a_rule_is_denied(
     client: WebhookClient, target: str, operation: str
 ) -> None:
-    """The message says to correct the webhook configuration."""
+    """An unexpected resource or operation is denied, with a hint at the webhook configuration."""
     response = client.review(target, operation=operation)
     assert not response["allowed"]
     assert "webhook configuration" in response["status"]["message"]

@@ -20,7 +20,7 @@ PLUGIN = "system:serviceaccount:gpustack-system:model-manager"
 
 
 class WebhookClient:
-    """Calls the webhooks and records their metrics."""
+    """Calls the worker's webhook handler in process, and records the result of each review."""
 
     def __init__(self, kube: EmulatedKube, clock: SteppedClock, timeout: str = "10s") -> None:
         self.kube = kube
@@ -50,7 +50,7 @@ class WebhookClient:
         return response.status, response.body
 
     def review(self, target: str, *, path: str = "/validate", **fields: Any) -> Json:
-        """Send a review; return its response."""
+        """Send an AdmissionReview for `target` (resource[/subresource]); return its `response`."""
         resource, _, subresource = target.partition("/")
         request = {
             "uid": "review-1",

@@ -52,7 +52,7 @@ class ArtifactHarness(ControllerHarness):
         ]
 
     def create(self, source: Json = HUB_SOURCE, **spec: Any) -> None:
-        """Create the artifact and let it settle."""
+        """Create the ModelArtifact team/model, and wait until the controllers are idle."""
         metadata = {"name": "model", "namespace": "team"}
         self.kube.put(MODEL_ARTIFACTS, {"metadata": metadata, "spec": {"source": source, **spec}})
         self.settle()
@@ -70,6 +70,6 @@ class ArtifactHarness(ControllerHarness):
 
     @property
     def condition_summary(self) -> str:
-        """Status and reason of the Resolved and Degraded conditions."""
+        """The artifact's conditions as "status/reason", joined by spaces."""
         conditions = self.body.get("status", {}).get("conditions", [])
         return " ".join(f"{item['status']}/{item['reason']}" for item in conditions)

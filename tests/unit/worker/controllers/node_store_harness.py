@@ -11,7 +11,7 @@ PATH = "/api/v1/nodes/node-a/proxy/configz"
 
 
 def running(kube: EmulatedKube) -> ControllerHarness:
-    """Return the controller on a cluster."""
+    """Return a harness that runs the NodeModelStore controller once it is entered."""
     run = ControllerHarness(kube)
     run.controllers.append(NodeStores(run.context))
     return run
@@ -26,6 +26,6 @@ def cluster() -> EmulatedKube:
 
 
 def spec(kube: EmulatedKube, name: str = "node-a") -> Json:
-    """Return a node's spec, empty while there is none."""
+    """Return the spec of a node's NodeModelStore, or an empty dict if there is none."""
     found = kube.find(NODE_MODEL_STORES, name)
     return found["spec"] if found else {}

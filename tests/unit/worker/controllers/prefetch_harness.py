@@ -32,7 +32,7 @@ SPEC: Json = {
 
 
 def running(kube: EmulatedKube) -> ControllerHarness:
-    """Return the controllers on a cluster."""
+    """Return a harness that runs the store, binding and prefetch controllers once it is entered."""
     run = ControllerHarness(kube)
     digest_index = DigestIndex(run.informers)
     nodes = NodeJudge(run.context)
@@ -68,7 +68,7 @@ def add(
     namespace: str = "team-a",
     generation: int = 1,
 ) -> None:
-    """Store an object's spec and keep its status."""
+    """Create or replace an object with this spec, keeping any status that it has."""
     stored = kube.find(resource, name, namespace) or {}
     metadata = {"name": name, "generation": generation}
     if namespace:
@@ -110,7 +110,7 @@ def add_prefetch(kube: EmulatedKube, name: str = "warm", **overrides: Any) -> No
 
 
 def add_report(kube: EmulatedKube, node: str, *models: Json, total: int = 100) -> None:
-    """Store a NodeModelStore's status and keep its spec."""
+    """Write a NodeModelStore's status with these model entries, as its plugin would."""
     stored = kube.find(NODE_MODEL_STORES, node) or {}
     capacity = {"totalBytes": total, "storedBytes": 0, "usedPercent": 0}
     status = {"capacity": capacity, "models": list(models)}
@@ -119,7 +119,7 @@ def add_report(kube: EmulatedKube, node: str, *models: Json, total: int = 100) -
 
 
 def model_entry(state: str = "Ready", **more: Any) -> Json:
-    """Return an entry of the digest."""
+    """Return an entry of a NodeModelStore's `status.models` for the test artifact's digest."""
     return {"digest": DIGEST, "state": state, "sizeBytes": SIZE, **more}
 
 

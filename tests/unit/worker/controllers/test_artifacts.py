@@ -196,7 +196,7 @@ def test_an_invalid_setting_without_an_earlier_valid_value_is_named() -> None:
 
 
 def test_a_failed_status_write_repeats_the_query(run: ArtifactHarness) -> None:
-    """The schedule is saved only after the status is written."""
+    """After a conflict on the status write, the hub is asked again and the artifact resolves."""
     update = run.kube.update
     refused: list[Json] = []
 
@@ -215,7 +215,7 @@ def test_a_failed_status_write_repeats_the_query(run: ArtifactHarness) -> None:
 
 
 def put_report(run: ArtifactHarness, node: str, *entries: Json) -> None:
-    """Store a node's report."""
+    """Add a node whose NodeModelStore lists these model entries, and let the controllers settle."""
     add_node(run.kube, node)
     spec: Json = {"watermarks": {}, "download": {}, "hub": {}}
     status = {"models": list(entries)}
@@ -229,7 +229,7 @@ def put_report(run: ArtifactHarness, node: str, *entries: Json) -> None:
 def test_a_denied_node_triggers_revalidation(
     run: ArtifactHarness, chosen: str, expected: str
 ) -> None:
-    """The node need not wait a day until it may download from its peers."""
+    """A node's AccessDenied makes the worker recheck the source within minutes, not after a day."""
     set_setting(run.kube, settings.REFUSED_SOURCE, chosen)
     run.create()
     run.hub.fault = DENIED
@@ -275,7 +275,10 @@ def test_revalidation_reports_a_token_that_has_expired_since_resolution(
     ],
 )
 def test_a_tenant_cannot_put_off_a_revocation_by_hiding_its_secret(secrets_in, code, after):
-    """Losing the tenant's grant revokes an artifact. Losing the worker's own rights does not."""
+    """Withdrawing the worker's per-namespace access to the Secret revokes the artifact.
+
+    A 401, or the loss of the worker's cluster-wide access, does not.
+    """
     with ArtifactHarness(secrets_in=secrets_in) as run:
         metadata = {"name": "hub", "namespace": "team"}
         run.kube.put(SECRETS, {"metadata": metadata, "data": secret_data({"token": "hf_old"})})
@@ -320,7 +323,10 @@ def test_nodes_are_counted_at_most_every_thirty_seconds(run: ArtifactHarness) ->
 
 
 def test_a_failed_node_degrades_a_fallback_until_the_hub_is_back(run: ArtifactHarness) -> None:
-    """The node's report, not the revalidation interval, brings the next request."""
+    """An artifact resolved from `expectedDigest` in a hub outage is Degraded once a node fails.
+
+    The failure also makes the worker retry the hub, so the artifact recovers with it.
+    """
     digest = Manifest.of(run.hub.entries).digest
     run.hub.down()
     run.create(expectedDigest=digest)

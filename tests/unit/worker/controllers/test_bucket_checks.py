@@ -1,4 +1,4 @@
-"""Revalidation of a bucket: the changes it detects, its request count, and its role keys."""
+"""Tests how the worker rechecks an S3 artifact, and refreshes its temporary keys from STS."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ REQUEST = {roles.SERVICE_ACCOUNT: "models", roles.ENDPOINT: "lake", roles.ROLE: 
 
 
 class Bucket:
-    """The real client, in front of objects in memory that count their requests."""
+    """A fake in-memory S3 bucket that counts requests; `open` yields the real client for it."""
 
     def __init__(self, count=3):
         self.objects = {f"part-{number:04}": b"xx" for number in range(count)}
@@ -87,7 +87,7 @@ def put_secret(run, notes=None, kind="Opaque", **data):
 
 
 def grant(kube, accounts=("models",), secrets=("lake",), name="lake", user=WORKER):
-    """Bind a Role for these accounts' tokens and these Secrets; () means all, and None none."""
+    """Let `user` request these accounts' tokens and patch these Secrets; () is all, None none."""
     rights = (("serviceaccounts/token", "create", accounts), ("secrets", "patch", secrets))
     rules = [
         {"apiGroups": [""], "resources": [kind], "verbs": [verb], "resourceNames": list(names)}
@@ -174,7 +174,7 @@ def test_a_new_artifact_resolves_to_the_changed_content_and_the_old_one_does_not
 
 
 def test_an_unusable_object_does_not_prevent_revocation():
-    """A tenant could add such an object and make it the largest, so that it is read first."""
+    """Lost access revokes the artifact even if the largest object, read first, is archived."""
     bucket = Bucket()
     with ArtifactHarness(hub=bucket) as run:
         put_secret(run, token="t")
@@ -227,7 +227,7 @@ def test_retries_of_a_refused_artifact_do_not_read_every_object(reason):
 
 @pytest.mark.parametrize("resolved", [True, False])
 def test_a_failure_that_lasts_is_tried_ever_less_often(resolved):
-    """The pause grows from one minute to ten."""
+    """While the bucket answers 503, the pause between retries grows from one minute to ten."""
     bucket = Bucket(2000)
     with ArtifactHarness(hub=bucket) as run:
         put_secret(run, token="t")
@@ -263,7 +263,7 @@ def test_a_failure_that_lasts_is_tried_ever_less_often(resolved):
     ],
 )
 def test_a_failing_checksum_bucket_does_not_prevent_revocation(status, denied, after):
-    """The tenant may control that bucket. The path "" stands for the model's listing."""
+    """A denied object or listing ("") revokes even while the checksum file's own bucket fails."""
     bucket = Bucket()
     bucket.objects["/own/sums"] = bucket.objects["SHA256SUMS"]
     source = {"s3": SOURCE["s3"] | {"checksums": "s3://own/sums"}}
@@ -279,7 +279,7 @@ def test_a_failing_checksum_bucket_does_not_prevent_revocation(status, denied, a
 
 
 def test_the_rate_limit_of_one_bucket_holds_up_no_other():
-    """Otherwise a checksum file's bucket could keep the worker from asking the model's bucket."""
+    """A 429 pauses only its own bucket, so a checksum bucket cannot delay the model's checks."""
     limits = RateLimits(ManualClock())
     url = "https://s3.example/"
     with Bucket().open() as buckets:
@@ -313,7 +313,7 @@ def test_an_expiring_credential_causes_a_warning_until_it_is_renewed(form):
 
 @pytest.fixture
 def with_role(web, request):
-    """Provide a resolved artifact with keys from a token service, and that service's answers."""
+    """Yield a harness with an artifact that uses keys from a fake STS, and STS's editable reply."""
     answer = {"status": 200, "body": ""}
 
     def issue(_):
@@ -349,7 +349,7 @@ def key_id(run):
 
 @pytest.mark.parametrize("with_role", ["", NAMESPACE], indirect=True, ids=["watched", "polled"])
 def test_keys_are_renewed_at_half_of_their_life(with_role, web):
-    """The token is that of the Secret's own namespace, for the administrator's audience."""
+    """One-hour STS keys are replaced after 30 minutes, using the tenant's ServiceAccount token."""
     run, _ = with_role
     form = parse_qs(web.calls[0].request.body.decode())
     assert form["WebIdentityToken"] == ["team:models:lake"]
@@ -444,7 +444,7 @@ def test_api_server_errors_count_as_an_outage_and_do_not_revoke(with_role, call,
 
 
 def test_an_anonymous_denial_blames_no_secret():
-    """Users of EKS expect the role of their Pod's ServiceAccount to be used."""
+    """Without a secretRef, the denial says that a Pod's or a node's IAM role is not used."""
     bucket = Bucket()
     bucket.denied = {"SHA256SUMS"}
     with ArtifactHarness(hub=bucket) as run:
@@ -469,7 +469,7 @@ def test_no_annotation_can_postpone_the_renewal_of_expired_keys(kind):
 
 
 def test_refusals_with_alternating_reasons_still_revoke():
-    """Whoever writes the checksum file can choose the reason, and need not own the model."""
+    """Denied access revokes even if the checksum file alternates between valid and broken."""
     bucket = Bucket()
     whole = bucket.objects
     with ArtifactHarness(hub=bucket) as run:
@@ -489,7 +489,7 @@ def test_refusals_with_alternating_reasons_still_revoke():
     ("size", "status", "after"), [(9000, 400, "False"), (10**5, 502, "False"), (900, 400, "True")]
 )
 def test_a_credential_that_is_too_long_is_no_outage(size, status, after):
-    """A proxy refuses an overlong credential with its own error page, or drops the connection."""
+    """An error page in reply to an overlong token revokes; with a normal token it does not."""
     bucket = Bucket()
     with ArtifactHarness(hub=bucket) as run:
         put_secret(run, token="t")

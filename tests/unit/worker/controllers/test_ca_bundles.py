@@ -47,7 +47,7 @@ def configuration() -> Json:
 
 
 def test_bundles_follow_the_certificate() -> None:
-    """All webhooks get the current CA, even after an upgrade resets their bundle."""
+    """All webhooks get the current CA, even after an upgrade resets their `caBundle`."""
     kube = EmulatedKube()
     ca = [FIRST]
     kube.put(VALIDATING_WEBHOOKS, configuration())
@@ -106,7 +106,7 @@ def test_old_cas_are_dropped() -> None:
 
 
 def test_conflicts_are_retried() -> None:
-    """The number of retries is bounded."""
+    """The `caBundle` patch is retried after a conflict, but five in a row raise `Conflict`."""
     kube = EmulatedKube()
     late = Conflict("moved on", code=409)
     kube.put(VALIDATING_WEBHOOKS, configuration())

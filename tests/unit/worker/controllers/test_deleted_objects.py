@@ -67,7 +67,7 @@ def run_node_store(kube: EmulatedKube) -> None:
 
 @dataclass(frozen=True)
 class Write:
-    """One write in a scenario; `earlier` counts the preceding ones of that verb and kind."""
+    """Selects one API write of a scenario: that of `verb` on `resource` after `earlier` others."""
 
     make_cluster: Callable[[], EmulatedKube]
     scenario: Callable[[EmulatedKube], None]

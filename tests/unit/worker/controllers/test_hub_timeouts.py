@@ -26,7 +26,7 @@ from tests.unit.worker.harness import set_setting
 
 
 class SilentHub(FakeHub):
-    """A real server that accepts requests and does not respond until it is released."""
+    """A fake hub whose HTTP server accepts requests, and answers 503 only once it is released."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -101,7 +101,7 @@ def test_a_call_begun_after_leadership_has_ended_is_aborted_at_once() -> None:
 
 
 def test_a_query_times_out_after_five_minutes() -> None:
-    """The status reports an outage."""
+    """When the hub never answers, the artifact becomes SourceUnavailable after five minutes."""
     with silent_hub() as hub, ArtifactHarness(hub=hub) as run:
         run.create()
         assert hub.requested.wait(20)

@@ -1,4 +1,4 @@
-"""Reading kubelet's thresholds into the NodeModelStore."""
+"""Tests how kubelet's disk thresholds are read from configz into the NodeModelStore."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def test_a_kubelet_with_configz_permission_is_called_directly() -> None:
 def test_the_threshold_that_evicts_first_is_used(
     hard: str | None, soft: str | None, expected: str
 ) -> None:
-    """A soft threshold evicts too, and 100% disables a signal."""
+    """Of kubelet's hard and soft eviction thresholds the larger counts; 100% disables one."""
     kube = cluster()
     kube.raw[PATH] = evicting(hard, soft)
     with running(kube) as run:
@@ -60,7 +60,7 @@ def evicting(hard: str | None, soft: str | None) -> dict[str, object]:
 
 
 def test_a_quantity_is_compared_once_the_size_is_reported() -> None:
-    """On a large disk, 10% is reached before 20Gi."""
+    """A threshold of 20Gi gives way to one of 10% once the node reports a 1 TiB disk."""
     kube = cluster()
     kube.raw[PATH] = evicting("10%", "20Gi")
     with running(kube) as run:
@@ -81,7 +81,7 @@ def test_an_invalid_configz_is_ignored() -> None:
 
 
 def test_thresholds_survive_a_restart_with_a_silent_kubelet() -> None:
-    """The stored thresholds stay until a read succeeds."""
+    """A new worker keeps the stored disk thresholds while it cannot read kubelet's configz."""
     kube = cluster()
     with running(kube) as run:
         run.until(lambda: spec(kube))

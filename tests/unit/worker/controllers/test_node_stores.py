@@ -68,7 +68,7 @@ def test_a_bad_setting_is_reported_and_changes_nothing() -> None:
 
 
 def test_a_misspelled_setting_is_reported() -> None:
-    """A key that is nearly a Setting's is named with the right one; another program's is not."""
+    """An Event suggests the right name for a misspelled key, and unrelated keys are ignored."""
     kube = cluster()
     with running(kube) as run:
         run.until(lambda: spec(kube))
@@ -81,7 +81,7 @@ def test_a_misspelled_setting_is_reported() -> None:
 
 
 def test_last_valid_value_outlives_the_worker() -> None:
-    """A new leader without the saved copy takes the value from a node's spec."""
+    """While a Setting is invalid, a new leader takes its last valid value from a NodeModelStore."""
     kube = cluster()
     set_setting(kube, settings.DOWNLOAD_CONCURRENCY, "5")
     with running(kube) as run:
@@ -116,7 +116,7 @@ def test_only_unowned_stores_of_deleted_nodes_are_removed() -> None:
 
 
 def test_a_recreated_node_owns_its_store() -> None:
-    """This holds even if the garbage collector deletes the old NodeModelStore late."""
+    """The new Node becomes the NodeModelStore's owner, also after a late garbage collection."""
     kube = cluster()
     with running(kube) as run:
         run.until(lambda: spec(kube))

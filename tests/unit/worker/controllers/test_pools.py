@@ -18,7 +18,7 @@ SELECTORS: tuple[Json, ...] = ({}, {"matchLabels": {"pool": "x"}}, {"matchLabels
 
 
 def expected(kube: EmulatedKube) -> set[tuple[str, str]]:
-    """Return the pairs of store and node that belong together, worked out from scratch."""
+    """Return the (ModelStore, Node) name pairs whose selector and labels match, by brute force."""
     return {
         (store["metadata"]["name"], node["metadata"]["name"])
         for store in kube.all(MODEL_STORES)
@@ -47,7 +47,7 @@ def change(kube: EmulatedKube, rng: random.Random) -> None:
 
 @pytest.mark.parametrize("seed", range(4))
 def test_the_index_follows_every_change(seed: int) -> None:
-    """Both directions are correct after the initial lists and after each random change."""
+    """Each store's nodes and each node's stores are correct after every random change."""
     rng = random.Random(seed)  # noqa: S311 - test data
     kube = EmulatedKube()
     for _ in range(6):

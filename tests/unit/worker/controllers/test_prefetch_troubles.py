@@ -1,4 +1,4 @@
-"""Targets that are out of service, and warm-up Pods that are refused."""
+"""Tests prefetches whose target nodes are out of service, or whose warm-up Pods are refused."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ OUTAGES = list(GRACE_SECONDS)
 @pytest.mark.parametrize("has_copy", [True, False])
 @pytest.mark.parametrize("switch", OUTAGES)
 def test_a_new_prefetch_does_not_count_a_node_that_is_out_of_service(switch, has_copy):
-    """The node keeps its pin, and a warm-up Pod waits for it."""
+    """The model is still pinned on the node, which gets a warm-up Pod if it lacks the model."""
     kube = cluster("node-a")
     entries = [model_entry()] if has_copy else []
     add_report(kube, "node-a", *entries)
@@ -91,7 +91,7 @@ def test_a_new_prefetch_does_not_count_a_node_that_is_out_of_service(switch, has
 
 @pytest.mark.parametrize("switch", OUTAGES)
 def test_an_outage_has_a_grace_period(switch):
-    """The grace period hides a plugin rollout. A node that Kubernetes reports as down gets none."""
+    """A node whose plugin is down counts as ready for a grace period; a NotReady Node gets none."""
     kube = cluster("node-a")
     grace = GRACE_SECONDS[switch]
     add_report(kube, "node-a", model_entry())
@@ -113,7 +113,7 @@ def test_an_outage_has_a_grace_period(switch):
 
 @pytest.mark.parametrize("has_copy", [True, False])
 def test_an_invalid_configuration_stops_only_downloads(has_copy):
-    """The node's copies still mount, so they count."""
+    """A misconfigured node counts as ready if it has the model, and as unavailable otherwise."""
     kube = cluster("node-a")
     entries = [model_entry()] if has_copy else []
     add_report(kube, "node-a", *entries)
@@ -147,7 +147,7 @@ def test_a_refused_warm_up_pod_is_quoted_and_no_node_counts_as_downloading(kind,
 
 
 def test_refused_nodes_starve_no_other_and_cause_no_busy_loop(monkeypatch):
-    """The policy refuses a whole batch of nodes, each time in other words."""
+    """While warm-up Pods for eight nodes are refused, the ninth gets one, and retries are paced."""
     kube = cluster(*(f"node-{number}" for number in range(9)))
     numbers = itertools.count()
     create = kube.create

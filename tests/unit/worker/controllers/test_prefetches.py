@@ -54,7 +54,7 @@ def test_nothing_is_warmed_without_a_binding() -> None:
 
 
 def test_a_failed_attempt_is_replaced_after_its_pause() -> None:
-    """The failed Pod is kept during the backoff."""
+    """A failed warm-up Pod is kept during the backoff, and then replaced by a new one."""
     kube = cluster("node-a")
     with running(kube) as run:
         add_prefetch(kube)
@@ -71,7 +71,7 @@ def test_a_failed_attempt_is_replaced_after_its_pause() -> None:
 
 
 def test_a_pod_missing_from_the_cache_is_not_duplicated() -> None:
-    """AlreadyExists causes neither a second Pod nor an Event."""
+    """A warm-up Pod that the informer does not see causes neither a second Pod nor an Event."""
     kube = cluster("node-a")
     with running(kube) as run:
         add_prefetch(kube)
@@ -132,7 +132,7 @@ def test_a_prefetch_of_a_claim_uses_no_budget_and_is_not_requeued() -> None:
 
 
 def test_rejected_pods_of_many_targets_wait_thirty_seconds() -> None:
-    """The targets beyond the first batch do not shorten the delay."""
+    """Refused warm-up Pods are not retried early, even with more nodes than fit one batch."""
     kube = cluster(*(f"node-{number}" for number in range(9)))
     kube.failing["create pods"] = Forbidden("exceeded quota", code=403)
     add_prefetch(kube)

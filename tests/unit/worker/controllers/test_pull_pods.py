@@ -1,4 +1,4 @@
-"""Which Pods get a pull Pod, what it copies from them, and when it is deleted."""
+"""Tests pull Pods, which pull a pending Pod's images while its model is still downloading."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ NOT_STARTED = {"terminated": {"reason": "StartError", "exitCode": 128}}
 
 @pytest.fixture
 def run() -> Iterator[ControllerHarness]:
-    """Run the controller; the node `warm` has the artifact's model."""
+    """Run the controller that pulls images early; only the node `warm` has the model."""
     kube = EmulatedKube()
     resolved = {"manifestDigest": DIGEST, "resolvedTime": "2026-01-01T00:00:00Z"}
     artifact = {"spec": {}, "status": {"resolved": resolved}}
@@ -46,7 +46,7 @@ def run() -> Iterator[ControllerHarness]:
 def put_pod(
     run: ControllerHarness, *, asks: str = "true", status: Json | None = None, **changes: Any
 ) -> None:
-    """Store a pending Pod on a node without its model."""
+    """Store a pending Pod on a node without its model; `asks` opts in to early image pulls."""
     csi = {"driver": DRIVER_NAME, "volumeAttributes": {"artifactName": "qwen"}}
     mounts = [{"name": "model", "mountPath": "/model"}]
     engine = {"name": "engine", "image": "vllm:1", "resources": {"limits": {"nvidia.com/gpu": 8}}}
@@ -64,7 +64,7 @@ def put_pod(
 
 
 def pull_pods(run: ControllerHarness) -> list[Json]:
-    """Return the pull Pods that are not being deleted."""
+    """Return the Pods that the worker created to pull images early, except terminating ones."""
     return [
         pod
         for pod in run.kube.all(PODS)
@@ -74,7 +74,7 @@ def pull_pods(run: ControllerHarness) -> list[Json]:
 
 
 def set_states(run: ControllerHarness, *states: Json, **status: str) -> None:
-    """Write the pull Pod's status, as kubelet does."""
+    """Set the container states of the one Pod that pulls images early, as kubelet would."""
     (pod,) = pull_pods(run)
     containers = [{"name": f"image-{n}", "state": state} for n, state in enumerate(states)]
     run.kube.put(PODS, pod | {"status": {"containerStatuses": containers, **status}})

@@ -1,6 +1,6 @@
-"""Seeded histories of outages, renewals, edits and restarts: only a lasting refusal revokes.
+"""Under random outages, Secret edits and restarts, only a lasting refusal revokes an artifact.
 
-The worker's real controllers and clients ask servers that stand behind a proxy.
+The worker's real controllers and clients talk to fake servers, which can fail as a proxy would.
 """
 
 from __future__ import annotations
@@ -86,7 +86,7 @@ REFUSALS = {
 
 
 class History:
-    """An artifact of one kind with its servers, and a worker that can be restarted."""
+    """A test scenario: one artifact, fake servers for its source, and a restartable worker."""
 
     def __init__(self, web, kind, seed):
         self.kind = kind
@@ -146,14 +146,14 @@ class History:
         self.stack.enter_context(self.run)
 
     def edit(self, notes=(), **data):
-        """Patch the Secret; each patch is a new version of it."""
+        """Patch the artifact's Secret with annotations and data, always changing its version."""
         notes = {"edit": str(self.random.random()), **dict(notes)}
         patch = {"metadata": {"annotations": notes}, "data": secret_data(data)}
         self.kube.merge_patch(SECRETS, "lake", patch, "team")
         self.run.settle()
 
     def feign_an_outage(self):
-        """Request keys that cannot be issued, and forge the evidence of an earlier issue."""
+        """Edit the Secret as a tenant might to fake an STS outage: expired keys, a wrong role."""
         wrong = self.random.choice([{roles.ENDPOINT: "unknown"}, {roles.ROLE: "arn:foreign"}])
         request = REQUEST | wrong
         past = format_time(self.run.clock.now() - 1)
@@ -261,7 +261,7 @@ def test_a_lasting_refusal_revokes_whatever_the_tenant_writes(web, kind, seed):
 
 @pytest.mark.parametrize("trouble", ["the token service is down", "Roles cannot be listed"])
 def test_an_outage_revokes_nothing_before_a_role_is_recorded(web, trouble):
-    """Release 0.2.0 recorded no accepted role, and its CRD drops the field."""
+    """An artifact without `status.acceptedRole`, as release 0.2.0 left it, survives an outage."""
     with History(web, "role", 0) as history:
         history.stack.close()
         body = history.run.body
@@ -279,7 +279,10 @@ def test_an_outage_revokes_nothing_before_a_role_is_recorded(web, trouble):
 
 @pytest.mark.parametrize("kind", ["keys", "role"])
 def test_a_faked_outage_does_not_prevent_revocation_after_a_restart(web, kind):
-    """The new leader knows from the artifact's status which role has worked."""
+    """A Secret forged to look like an STS outage does not stop a new leader from revoking.
+
+    The leader knows from the artifact's status which role has worked.
+    """
     with History(web, kind, 0) as history:
         history.refusing = True
         for _ in range(3):
@@ -292,7 +295,10 @@ def test_a_faked_outage_does_not_prevent_revocation_after_a_restart(web, kind):
 
 @pytest.mark.parametrize(("lasted", "requests", "recovery"), [(0, 10, 60), (DAY, 1, 600)])
 def test_a_token_service_that_keeps_refusing_is_asked_less_often(web, lasted, requests, recovery):
-    """Ceph refuses while it cannot reach the issuer, so a fresh refusal must end quickly."""
+    """A refusing STS is retried every minute at first, and every ten minutes after a day.
+
+    Ceph refuses while it cannot reach the issuer, so a fresh refusal must end quickly.
+    """
     with History(web, "role", 0) as history:
         history.down["sts"] = s3_error(403, "AccessDenied")
         history.restart(4000)

@@ -30,7 +30,7 @@ from tests.unit.worker.harness import add_node
 
 
 def test_capacities_are_added_up_twice_a_minute_at_most() -> None:
-    """Reports that change only the capacity are batched."""
+    """A change of a node's capacity reaches the ModelStore's status only after 30 seconds."""
     kube = cluster("node-a")
     with running(kube) as run:
         assert status(kube, MODEL_STORES, "pool")["capacity"]["totalBytes"] == 100
@@ -109,7 +109,7 @@ def test_an_object_recreated_during_a_watch_outage_gets_its_status(resource: Res
     "resource", [MODEL_STORES, MODEL_STORE_BINDINGS, MODEL_PREFETCHES], ids=lambda r: r.kind
 )
 def test_a_status_recovers_from_a_stale_cache(resource: Resource) -> None:
-    """A change is undone before the informer has seen the status that it caused."""
+    """The status is corrected if a change is undone while the object's own watch is down."""
     kube = cluster("node-a")
     add_report(kube, "node-a", model_entry())
     add_prefetch(kube, minReady=1)

@@ -43,7 +43,7 @@ class FakeForwarder:
         self._max_timeout_seconds = max_timeout_seconds
 
     def forward(self, request: ForwardedRequest, *, timeout_seconds: float) -> Reply:
-        """Check the timeout and respond."""
+        """Check the timeout, record the request, and return or raise `reply`."""
         assert timeout_seconds <= self._max_timeout_seconds
         self.requests.append(request)
         if isinstance(self.reply, ApiFault):

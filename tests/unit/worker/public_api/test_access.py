@@ -50,7 +50,7 @@ def test_the_review_has_the_callers_identity() -> None:
     ],
 )
 def test_authorization_fails_closed(reply: Reply | Unreachable, code: int) -> None:
-    """A missing allowance, a denial, an empty status, an error and silence all reject a request."""
+    """A review that does not allow the request gives 403, and a review that fails gives 500."""
     with pytest.raises(StatusError) as refused:
         AccessReviewer(FakeForwarder(reply)).authorize(CALLER, ACTION)
     assert refused.value.code == code

@@ -23,7 +23,7 @@ HEADERS = (
 
 
 def config_map(**changes: Any) -> dict[str, Any]:
-    """Return the ConfigMap as an API server publishes it, with changes."""
+    """Return the extension-apiserver-authentication ConfigMap, with some keys changed."""
     data = {
         "requestheader-client-ca-file": "PEM",
         "requestheader-allowed-names": '["front-proxy-client"]',
@@ -35,7 +35,7 @@ def config_map(**changes: Any) -> dict[str, Any]:
 
 
 def request(name: str | None, headers: tuple[tuple[str, str], ...] = HEADERS) -> Request:
-    """Return a request with the certificate of a name, None for one without a certificate."""
+    """Return a request whose client certificate has this common name; None means no certificate."""
     subject = ((("organizationName", "o"),), (("commonName", name),))
     certificate = None if name is None else {"subject": subject}
     return Request("GET", "/", "/", "", Headers(headers), client_certificate=certificate)

@@ -64,7 +64,7 @@ def operation(action: str, kind: str) -> Json:
 
 
 def paths(plural: str, kind: str, *, namespaced: bool = True) -> Json:
-    """Return the paths of one stored kind."""
+    """Return the OpenAPI paths that an API server publishes for one of our v1alpha1 CRDs."""
     within = f"{STORED}/namespaces/{{namespace}}" if namespaced else STORED
     place = [{"name": "namespace", "in": "path", "required": True, "schema": {"type": "string"}}]
     collection = {"get": "list", "post": "post", "delete": "deletecollection"}
@@ -84,7 +84,7 @@ def paths(plural: str, kind: str, *, namespaced: bool = True) -> Json:
 
 
 def stored_document(note: str = "") -> Json:
-    """Return a minimal OpenAPI document of the stored version."""
+    """Return a minimal OpenAPI v3 document of the CRDs' storage version, v1alpha1."""
     schemas: Json = {f"{META}{name}": {"type": "object"} for name in ("ObjectMeta", "ListMeta")}
     for kind in ("ModelArtifact", "NodeModelStore", "Instance"):
         name = f"ai.gpustack.worker.v1alpha1.{kind}"
@@ -188,7 +188,7 @@ def test_openapi_v2_is_never_stricter_than_v3() -> None:
 
 
 def stored_reply(version: str) -> Reply:
-    """Return the stored version's document, with `version` as description and ETag."""
+    """Return a reply with the CRDs' OpenAPI document, with `version` as description and ETag."""
     return Reply(200, stored_document(version), version)
 
 
@@ -210,7 +210,7 @@ def get(api: OpenApi, path: str, tag: str = "") -> tuple[int, str, Any]:
 
 
 def test_the_index_leads_to_documents_by_their_hash() -> None:
-    """A document's ETag is its hash, which changes with the stored version's document."""
+    """A public OpenAPI document's ETag is its hash, which changes when the CRDs' document does."""
     forwarder = FakeForwarder(stored_reply("one"))
     api = loaded(forwarder)
     index = get(api, "/openapi/v3")[2]["paths"]

@@ -37,7 +37,7 @@ class FakePlugins:
         self.queried: list[str] = []
 
     def read(self, address: str, port: int, *, timeout_seconds: float) -> bytes:
-        """Return an address's response, or raise if it has none."""
+        """Return the canned download progress for a plugin's address, or raise `HostFault`."""
         assert port == 32444
         assert timeout_seconds == 2.0
         with self._lock:
@@ -65,7 +65,7 @@ def artifact() -> Json:
 
 
 def downloads(amount: int, digest: str = DIGEST) -> Json:
-    """Return a plugin's response."""
+    """Return a plugin's progress response, with `amount` of 1000 bytes downloaded."""
     return {"downloads": [{"digest": digest, "downloadedBytes": amount, "sizeBytes": 1000}]}
 
 

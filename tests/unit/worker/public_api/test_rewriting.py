@@ -1,4 +1,4 @@
-"""The public and the stored version of objects and patches."""
+"""Tests the conversion of objects and patches between the public v1 and the stored v1alpha1."""
 
 from __future__ import annotations
 
@@ -24,12 +24,12 @@ MERGE = "application/merge-patch+json"
 
 
 def managed(version: str) -> dict[str, Any]:
-    """Return metadata with one manager of a version and one of another group."""
+    """Return metadata with two managedFields entries: one of this apiVersion, one of apps/v1."""
     return {"managedFields": [{"apiVersion": version}, {"apiVersion": "apps/v1"}]}
 
 
 def encoded(body: Any) -> bytes:
-    """Return JSON."""
+    """Encode a body as JSON bytes."""
     return json.dumps(body).encode()
 
 
@@ -108,7 +108,7 @@ def test_merge_and_apply_patches_are_converted_and_strategic_ones_rejected() -> 
 
 
 def test_delete_options_are_converted_to_core_v1() -> None:
-    """Other bodies and protobuf are rejected."""
+    """DeleteOptions get the apiVersion v1; a JSON array or a protobuf body is rejected."""
     options = {"apiVersion": PUBLIC, "kind": "DeleteOptions", "preconditions": {"uid": "u"}}
     assert json.loads(delete_options(encoded(options), "application/json")) == options | {
         "apiVersion": "v1"

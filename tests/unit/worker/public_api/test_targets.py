@@ -13,7 +13,7 @@ ARTIFACTS = f"{ROOT}/namespaces/team-a/modelartifacts"
 
 
 def request(method: str, path: str, query: str = "") -> Request:
-    """Return a request."""
+    """Return an HTTP request without headers or body."""
     return Request(method, path, path, query, Headers())
 
 

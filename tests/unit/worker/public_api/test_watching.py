@@ -21,7 +21,7 @@ PATH = "/apis/worker.gpustack.ai/v1/namespaces/team-a/modelartifacts"
 
 
 def event(kind: str, name: str, version: str) -> bytes:
-    """Return a line of the stored version's watch."""
+    """Return a JSON watch event of type `kind` for a v1alpha1 ModelArtifact."""
     metadata = {"name": name, "resourceVersion": version}
     api_version = "worker.gpustack.ai/v1alpha1"
     body = {"kind": "ModelArtifact", "apiVersion": api_version, "metadata": metadata}
@@ -51,7 +51,7 @@ class WatchReply(Reply):
 
 
 class FakeApiServer:
-    """Returns the replies in order; each advances the clock by the read timeout."""
+    """A fake API server that returns watches in order; each uses up the read timeout."""
 
     def __init__(self, *responses: WatchReply) -> None:
         self.clock = ManualClock()
@@ -86,7 +86,10 @@ def timing_out(*lines: bytes) -> WatchReply:
 
 
 def test_a_watch_resumes_from_the_newest_version() -> None:
-    """Initial events are ordered by name, so the last version is not the newest."""
+    """After a read timeout, the watch resumes from the highest resourceVersion, not the last.
+
+    Initial events are ordered by name, so the two can differ.
+    """
     begin = (event("ADDED", "a", "900"), event("ADDED", "b", "500"))
     server = FakeApiServer(
         timing_out(*begin), timing_out(), WatchReply(event("MODIFIED", "a", "910"))
