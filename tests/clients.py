@@ -1,9 +1,9 @@
-"""Real Helm 3, Helm 4, kubectl and promtool for the tests: from PATH, else conda-forge or Debian.
+"""Finds or installs the real programs that tests run, such as Helm, kubectl, MinIO and cosign.
 
     python -m tests.clients
 
 `make setup` runs it. It links each program beside the interpreter, where `tests/conftest.py` looks
-before the rest of PATH. What cannot be had is named and is no error: the tests that need it are
+before the rest of PATH. A missing program is reported but is no error: the tests that need it are
 then listed as not run.
 """
 
@@ -25,9 +25,9 @@ BESIDE: Final = Path(sys.executable).parent
 
 @dataclass(frozen=True, slots=True)
 class Client:
-    """A program, and the conda-forge package that has it.
+    """An external program that tests need, and the packages from which it can be installed.
 
-    `version` matches what a suitable one prints when it is run with `asked`.
+    `version` matches the output of a suitable version when it is run with the arguments `asked`.
     """
 
     program: str
@@ -37,10 +37,10 @@ class Client:
     debian: tuple[str, ...] = ()
     """The Debian packages that have it in one release or another, if conda-forge has none."""
     pypi: tuple[str, ...] = ()
-    """Its makers' package on PyPI, and what that needs; it gets an environment of its own."""
+    """The program's official PyPI package and extra dependencies, for a separate virtualenv."""
 
     def install(self, folder: Path) -> Path:
-        """Install it, and return the program."""
+        """Install the program into `folder`, and return the path of its executable."""
         if self.pypi:
             return _from_pypi(folder, self.pypi) / self.program
         if self.debian:
@@ -77,16 +77,16 @@ CLIENTS: Final = {
         "docker-registry", "", ("--version",), "distribution", ("docker-registry",)
     ),
 }
-"""By the name under which the tests run them."""
+"""The programs, by the command name under which the tests run them."""
 
 
 def helm(major: str) -> str:
-    """Return the Helm of a major version: by its own name, or else whichever there is."""
+    """Return the path of `helm3` or `helm4`, falling back to plain `helm` of any version."""
     return shutil.which(f"helm{major}") or shutil.which("helm") or "helm"
 
 
 def link(folder: Path) -> list[str]:
-    """Link every client into a folder of programs, and return a line for each that is missing."""
+    """Find or install each program, and symlink it into `folder`; return the failure messages."""
     missing = []
     for name, client in CLIENTS.items():
         (folder / name).unlink(missing_ok=True)

@@ -10,7 +10,7 @@ from typing import Final
 from tests import progress
 
 _TIMEOUT_SECONDS: Final = 900
-"""A network that drops packets must not hold `make setup` for ever."""
+"""The limit for one installation, so that a network that drops packets cannot hang `make setup`."""
 
 
 class NotInstalled(Exception):

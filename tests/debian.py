@@ -15,7 +15,7 @@ _UNPACK: Final = 'cd "$1" && apt-get download "$2" && dpkg-deb --extract ./*.deb
 
 
 def install(folder: Path, program: str, *packages: str) -> Path:
-    """Replace a folder by one whose `bin` has the program, from the first package that has it.
+    """Recreate `folder` with the program from the first package that has it; return its `bin`.
 
     Raises:
         NotInstalled: this is not Debian or one of its kin, or no package can be had.

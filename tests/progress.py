@@ -21,7 +21,7 @@ from typing import IO, Final, TextIO
 
 
 class Steps:
-    """The steps in progress. Of those that overlap, the oldest is shown. Thread-safe.
+    """Prints a progress line for the oldest long operation that is still running. Thread-safe.
 
     A terminal has one line that is rewritten; a log gets a line every `pause_seconds`.
     """
@@ -78,7 +78,7 @@ def run(
     timeout_seconds: float | None = None,
     steps: Steps = STEPS,
 ) -> subprocess.CompletedProcess[str]:
-    """Run a program as a step whose detail is its last line, and return what it printed."""
+    """Run a program and capture its output, showing its latest line as progress if it is slow."""
     with tempfile.TemporaryFile() as out, tempfile.TemporaryFile() as errors:
         with steps.step(what, lambda: _last_line(out, errors)):
             done = subprocess.run(  # noqa: S603 - our own words

@@ -38,12 +38,12 @@ KEYS: Final = {"AWS_ACCESS_KEY_ID": KEY_ID, "AWS_SECRET_ACCESS_KEY": PASSWORD}
 REGION: Final = "eu-test-1"
 AUDIENCE: Final = "lake"
 DOMAIN: Final = "s3.test"
-"""Below this name MinIO takes a host's first label for the bucket."""
+"""The domain under which MinIO serves virtual-hosted buckets, as in BUCKET.s3.test."""
 _BCRYPT: Final = "$2b$04$PRVoF.pvF0cGziw1b7pBB.e36vff4bN3oI1k1aGPsI/eOBGN3AvvO"  # of PASSWORD
 
 
 def environment(home: Path, **variables: str) -> dict[str, str]:
-    """Return an environment without the user's keys and proxies, and with no metadata look-up."""
+    """Return an environment without the user's keys and proxies, and with EC2 metadata disabled."""
     plain = {"PATH": os.environ["PATH"], "HOME": str(home), "AWS_EC2_METADATA_DISABLED": "true"}
     return plain | variables
 
@@ -93,7 +93,7 @@ class S3Server:
 
     @property
     def entry(self) -> str:
-        """Return its entry in the Setting, under the name `lake`."""
+        """Return this server's entry, named `lake`, for the Setting that lists S3 endpoints."""
         return f"lake={self.url} region={REGION}"
 
     @cached_property
@@ -113,7 +113,7 @@ class S3Server:
         self.upload(bucket, prefix, {**files, "SHA256SUMS": sums(files)})
 
     def session(self, bucket: str, *readable: str) -> dict[str, str]:
-        """Return a Secret's data for a session that lists a bucket, and reads only some keys."""
+        """Return temporary STS credentials that can list a bucket and read only `readable`."""
         arn = f"arn:aws:s3:::{bucket}"
         rights = {"s3:ListBucket": [arn], "s3:GetObject": [f"{arn}/{key}" for key in readable]}
         statements = [{"Effect": "Allow", "Action": [a], "Resource": r} for a, r in rights.items()]
@@ -142,7 +142,7 @@ class S3Server:
 
 @contextmanager
 def minio(home: Path, host: str = "127.0.0.1", **more: str) -> Iterator[S3Server]:
-    """Run MinIO, with more variables."""
+    """Run a MinIO server with its data in `home`; `more` adds environment variables."""
     address = f"{host}:{free_port()}"
     command = ["minio", "server", "--quiet", "--address", address, str(home / "data")]
     variables = {
@@ -162,7 +162,7 @@ def minio(home: Path, host: str = "127.0.0.1", **more: str) -> Iterator[S3Server
 def minio_with_role(
     home: Path, host: str, jwks: str, subject: str
 ) -> Iterator[tuple[S3Server, str]]:
-    """Run MinIO with a role that lets one subject of an issuer read; give the role's ARN too."""
+    """Run MinIO with a read-only role for OIDC tokens of `subject`; yield it and the role's ARN."""
     only = {"StringEquals": {"jwt:sub": [subject]}}
     rights = {"Action": ["s3:ListBucket", "s3:GetObject"], "Resource": ["arn:aws:s3:::*"]}
     policy = {
@@ -201,14 +201,14 @@ def rclone_s3(home: Path) -> Iterator[S3Server]:
 
 
 def rclone(server: S3Server, home: Path) -> dict[str, str]:
-    """Return the environment in which rclone has a server as `lake:`."""
+    """Return environment variables that configure `server` as rclone's remote `lake:`."""
     options = {"TYPE": "s3", "PROVIDER": "Minio", "ENDPOINT": server.url, "REGION": REGION}
     options |= {"ACCESS_KEY_ID": KEY_ID, "SECRET_ACCESS_KEY": PASSWORD}
     return environment(home, **{f"RCLONE_CONFIG_LAKE_{key}": v for key, v in options.items()})
 
 
 class TokenService:
-    """Gives a user tokens for the repositories below their name, and anybody those of `public/`."""
+    """A fake registry token service, which gives users `USER/*` and everybody `public/*`."""
 
     def __init__(self) -> None:
         self._key = ec.generate_private_key(ec.SECP256R1())
@@ -219,7 +219,7 @@ class TokenService:
         self.server = Origin(self._answer)
 
     def token(self, access: Mapping[str, Sequence[str]], seconds: int = 600) -> str:
-        """Return a token with some actions on some repositories; it may have expired."""
+        """Return a JWT that allows the given actions per repository, and expires in `seconds`."""
         der = self.certificate.public_bytes(serialization.Encoding.DER)
         header = {"typ": "JWT", "alg": "ES256", "x5c": [base64.b64encode(der).decode()]}
         rights = [{"type": "repository", "name": n, "actions": a} for n, a in access.items()]
@@ -258,7 +258,7 @@ class Registry:
 
     @property
     def entry(self) -> str:
-        """Return its entry in the Setting."""
+        """Return this registry's entry for the Setting that lists the allowed OCI registries."""
         return " ".join([f"http://{self.address}", *(f"host={host}" for host in self.hosts)])
 
     def secret(self, user: str, password: str = PASSWORD) -> dict[str, str]:

@@ -29,12 +29,12 @@ CODE_SIGNING: Final = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.CODE_SIGNING])
 
 
 def policy(*signers: Mapping[str, object], namespaces: Sequence[str] = ("team-a",)) -> str:
-    """Return a value of the Setting."""
+    """Return a signature policy Setting that requires one of `signers` in `namespaces`."""
     return json.dumps({"namespaces": namespaces, "signers": signers})
 
 
 class Key:
-    """A key pair, with a certificate of `issuer`, or else of its own."""
+    """A signing key pair, with a certificate that is signed by `issuer` or else self-signed."""
 
     def __init__(
         self,
@@ -56,19 +56,19 @@ class Key:
 
     @property
     def signer(self) -> dict[str, str]:
-        """Return its entry in a policy."""
+        """Return the signature policy entry that trusts this public key."""
         pem = self.private.public_key().public_bytes(
             Encoding.PEM, PublicFormat.SubjectPublicKeyInfo
         )
         return {"name": self.name, "publicKey": pem.decode()}
 
     def authority_for(self, name: str) -> dict[str, str]:
-        """Return the entry for the certificates that it gives to a name."""
+        """Return the signature policy entry that trusts this CA's certificates for `name`."""
         pem = self.certificate.public_bytes(Encoding.PEM).decode()
         return {"name": name, "authority": pem, "subject": f"CN={name},O=Acme"}
 
     def sign(self, files: Mapping[str, bytes], method: str = "files", kind: str = "") -> bytes:
-        """Return a `model.sig`, without the seconds that the real signer takes to start."""
+        """Build a `model.sig` for the files in-process, because the real tool starts slowly."""
         resources = [
             {"name": path, "algorithm": "sha256", "digest": hashlib.sha256(data).hexdigest()}
             for path, data in files.items()
@@ -89,7 +89,7 @@ class Key:
         return json.dumps(bundle).encode()
 
     def model_signing(self, home: Path, files: Mapping[str, bytes], issuer: Key | None) -> bytes:
-        """Return the `model.sig` of the real signer, by certificate if the issuer is given."""
+        """Return a `model.sig` from the real `model_signing`, with a certificate if `issuer`."""
         write_files(home / "model", files)
         secret = self.private.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
         (home / "key.pem").write_bytes(secret)
@@ -103,7 +103,7 @@ class Key:
 
 
 def offline_cosign(home: Path) -> tuple[str, ...]:
-    """Write files that name no service, and return the flags that keep cosign to them."""
+    """Write an empty Sigstore configuration, and return the flags that keep cosign offline."""
     for name, kind in (
         ("config", "signingconfig.v0.2+json"),
         ("root", "trustedroot+json;version=0.1"),
@@ -113,7 +113,7 @@ def offline_cosign(home: Path) -> tuple[str, ...]:
 
 
 def cosign(home: Path, reference: str) -> dict[str, str]:
-    """Sign an artifact of team-a with a new key, and return that key's entry in a policy."""
+    """Sign an OCI artifact with a new cosign key, and return that key's signature policy entry."""
     offline = offline_cosign(home)
     login = ("--registry-username=team-a", f"--registry-password={PASSWORD}")
     _run(home, "cosign", "generate-key-pair")

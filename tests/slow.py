@@ -64,4 +64,4 @@ SLOW: Final = (
     "tests/unit/worker/test_many_writers.py",
     "tests/unit/worker/test_rotation.py",
 )
-"""The beginnings of their node ids."""
+"""The prefixes of the slow tests' pytest node ids."""

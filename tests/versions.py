@@ -1,4 +1,4 @@
-"""Runs tests on other versions than the locked ones.
+"""Runs tests with the lowest allowed dependency versions, or on the newest Python.
 
     python -m tests.versions lowest    the demo and the tests that meet our dependencies, with the
                                        lowest versions that pyproject.toml allows
@@ -33,7 +33,7 @@ _VERSION: Final = "import sys; print(*sys.version_info[:3], sep='.')"
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Run one kind, named by the only argument."""
+    """Run the `lowest` or `newest` tests, as the only argument says; return the exit status."""
     if arguments == ["lowest"]:
         python, lock = sys.executable, REQUIREMENTS / "lowest.lock"
     elif arguments == ["newest"]:
@@ -71,7 +71,7 @@ def _not_run(reason: str) -> int:
 
 
 def _environment(folder: Path, python: str, lock: Path) -> Path | None:
-    """Return the interpreter of an environment with what a lock file says, None without wheels."""
+    """Create or reuse a virtualenv for a lock file; return its Python, or None if pip fails."""
     ready, ours = folder / ".ready", folder / "bin" / "python"
     state = hashlib.sha256(lock.read_bytes() + python.encode()).hexdigest()
     if ready.is_file() and ready.read_text() == state:
@@ -133,7 +133,7 @@ def _output(*command: str) -> str:
 
 
 def _run(*command: str) -> None:
-    """Run a command; what it says is enough when it fails."""
+    """Run a command, and exit with its status if it fails."""
     if status := _status(*command):
         sys.exit(status)
 

@@ -55,7 +55,7 @@ class Cluster:
         return sorted(int(disk.name) for disk in folder.iterdir()) if folder.exists() else []
 
     def serve(self, *repositories: str) -> str:
-        """Start an emulated hub and return its URL; see `hub.py` for the repository syntax."""
+        """Start an emulated hub unless one runs, and return its URL. `hub.py` has the syntax."""
         file = self.config.folder / "hub.url"
         if not self.config.pid("hub", CONTROL_PLANE):
             file.unlink(missing_ok=True)
@@ -71,7 +71,7 @@ class Cluster:
         return eventually(url, "the hub serves")
 
     def model_folder(self) -> Path:
-        """Return the generated model that the hub serves as demo/model."""
+        """Return the folder that the hub serves as demo/model, generating it on first use."""
         folder = self.config.folder / "model"
         if not folder.exists():
             generate_model(partial_folder := folder.with_suffix(".partial"))
@@ -79,7 +79,10 @@ class Cluster:
         return folder
 
     def serve_models(self, *others: str) -> str:
-        """Serve the demo model, a large one and `others`; set the endpoint, and return its URL."""
+        """Serve demo/model, demo/large and `others` from an emulated hub, and return its URL.
+
+        The Hugging Face endpoint Setting is set to that URL.
+        """
         if others:
             self.config.kill("hub", CONTROL_PLANE)
         url = self.serve(f"demo/model={self.model_folder()}", "demo/large=600M", *others)

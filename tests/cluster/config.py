@@ -46,7 +46,7 @@ class Config:
     path: str = ""
     """PATH for the cluster's programs."""
     cni_plugins: str = ""
-    """The directory of the CNI plugins."""
+    """The folder of the CNI plugins."""
 
     @classmethod
     def from_environment(cls, **overrides: str) -> Config:
@@ -67,7 +67,7 @@ class Config:
 
     @property
     def certificates(self) -> Path:
-        """Certificates, keys and kubeconfigs of the control plane."""
+        """The folder with the control plane's certificates, keys and kubeconfigs."""
         return self.folder / "pki"
 
     @property
@@ -77,7 +77,7 @@ class Config:
 
     @property
     def registries(self) -> Path:
-        """containerd's settings for registries, which it reads at each pull."""
+        """The folder of containerd's registry configuration, which it reads at each pull."""
         return self.folder / "registries"
 
     @property

@@ -15,7 +15,7 @@ from tests.cluster.config import CONTROL_PLANE, SERVICES, Config
 from tests.cluster.waiting import eventually
 
 _COMPONENTS: Final = ("relay", "scheduler", "controllers", "api-server", "etcd")
-"""Each needs only those after it."""
+"""The control plane's processes in shutdown order: each depends only on those after it."""
 _KUBEADM: Final = """\
 apiVersion: kubeadm.k8s.io/v1beta3
 kind: InitConfiguration

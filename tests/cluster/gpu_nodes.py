@@ -29,7 +29,7 @@ KINDS: Final = ((GPU_LABELS, GPU_RESOURCES), (_AMD_LABELS, {"amd.com/gpu": "8"})
 
 
 def label_gpu_nodes(kubectl: Callable[..., str], nodes: list[str]) -> None:
-    """Label the nodes alternately as NVIDIA and AMD nodes."""
+    """Give the nodes, alternately, the labels and GPU capacity of NVIDIA and AMD nodes."""
     for index, node in enumerate(nodes):
         labels, resources = KINDS[index % len(KINDS)]
         args = [f"{label}={value}" for label, value in labels.items()]

@@ -1,6 +1,6 @@
-"""What `guest.py` runs in its virtual machine: a node's containerd, and a container on it.
+"""Checks, inside the cgroup v2 virtual machine of `guest.py`, that a node can run a container.
 
-Kubernetes is too slow in the emulator, so the checks ask of the node what kubelet would.
+Kubernetes is too slow under QEMU, so the checks test kubelet's requirements directly.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from tests.cluster import control_plane, nodes
 from tests.cluster.config import NEWEST, ClusterUnavailable, Config
 
 _CONTROLLERS: Final = {"cpu", "cpuset", "memory", "pids"}
-"""kubelet exits without these."""
+"""The cgroup controllers without which kubelet exits."""
 _MEMORY_LIMIT: Final = 64 << 20
 _STAND_INS: Final = {
     "kubeadm": "true",
@@ -42,7 +42,7 @@ def main(folder: Path) -> None:
 
 
 def _check_host(config: Config) -> None:
-    """Check that the virtual machine has the host features that this test is about."""
+    """Check that the VM has cgroup v2, a login session and systemd-resolved's resolv.conf."""
     sys.stdout.write(f"Linux {platform.release()}\n")
     for program in ("systemctl", "containerd"):
         sys.stdout.write(config.run(program, "--version").splitlines()[0] + "\n")

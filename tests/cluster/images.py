@@ -20,7 +20,7 @@ from tests.cluster.config import Config
 PAUSE: Final = "localhost/pause:1"
 """containerd's sandbox image."""
 _KEPT: Final = 4
-"""Product archives to keep, since other clusters may not have loaded theirs yet."""
+"""How many of our image archives are kept; other clusters may not have loaded theirs yet."""
 _BASE: Final = "localhost/debian-python:3"
 _HELPER: Final = "localhost/helper:1"
 _HELPER_SCRIPT: Final = """\
@@ -60,7 +60,7 @@ class Image:
 
 
 def build(config: Config, checkout: Path) -> list[Image]:
-    """Build a checkout's image and the helper image.
+    """Build a checkout's image, and the one that stands in for all third-party images.
 
     The tag is derived from the image ID, so Helm rolls out every change.
     """

@@ -1,4 +1,4 @@
-"""A kind cluster whose workers look like GPU nodes, with the chart and the specification on it."""
+"""Creates a kind cluster with fake GPU nodes, installs the chart and runs the conformance suite."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from tests.cluster.waiting import eventually
 _REPOSITORY: Final = "docker.io/gpustack/gpustack-delivery"
 _CONTROL_PLANE: Final = "node-role.kubernetes.io/control-plane"
 _WORKERS: Final = 3
-"""An NVIDIA node, an AMD node, and one without accelerators for everything else."""
+"""The number of worker nodes: one NVIDIA, one AMD, and one without accelerators."""
 
 
 def node_image(environment: Mapping[str, str]) -> str:
@@ -57,7 +57,7 @@ def api_server_addresses(nodes: Sequence[Json]) -> list[str]:
 
 
 class KindCluster:
-    """The cluster. Every method raises `ClusterUnavailable` when a program is missing or fails."""
+    """A kind cluster. Every method raises `ClusterUnavailable` if a program is missing or fails."""
 
     def __init__(self, config: Config, checkout: Path) -> None:
         config = replace(config, path=os.environ.get("PATH", os.defpath))
@@ -75,7 +75,7 @@ class KindCluster:
         self._kubeconfig_flag = f"--kubeconfig={self.kubeconfig}"
 
     def create(self) -> None:
-        """Create it unless it runs, write its kubeconfig, and make GPU nodes of two workers."""
+        """Create or reuse the cluster, write its kubeconfig, and mark two nodes as GPU nodes."""
         self.kubeconfig.parent.mkdir(parents=True, exist_ok=True)
         flags = (f"--name={self.name}", self._kubeconfig_flag)
         if self.name in self._run("kind", "get", "clusters").split():
@@ -116,7 +116,7 @@ class KindCluster:
         self._run("docker", "tag", image_id, f"{_REPOSITORY}:{tag}")
         load = ("kind", "load", "docker-image", f"--name={self.name}")
         self._show("Loading the image", *load, f"{_REPOSITORY}:{tag}")
-        # Where Docker lacks it, or some of its platforms, the nodes pull it.
+        # If Docker lacks the test Pods' image, or some of its platforms, the nodes pull it.
         with suppress(ProgramFailed):
             self._run("docker", "image", "inspect", IMAGE)
             self._show("Loading the image of the test Pods", *load, IMAGE)
@@ -146,7 +146,7 @@ class KindCluster:
         eventually(reported, "every plugin reports its status")
 
     def restore(self) -> None:
-        """Undo what a killed run of the suite has left, which Helm would keep."""
+        """Revert what a killed conformance run changed in the installation; Helm would keep it."""
         journal = ("get", "secret", JOURNAL, "-n", NAMESPACE, "--ignore-not-found")
         if self._kubectl(*journal):
             self._show("Restoring the installation", *self._suite("--restore"))

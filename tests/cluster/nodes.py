@@ -129,7 +129,7 @@ def _boot(config: Config, node: int) -> None:
 
 
 def _wait_for(config: Config, node: int, program: str, probe: Sequence[str]) -> None:
-    """Wait until a probe of a node's program succeeds, and show that program's errors meanwhile."""
+    """Wait until the command `probe` succeeds, showing the last error of `program` meanwhile."""
     logs = config.disk(node) / "log"
 
     def is_ready() -> bool:

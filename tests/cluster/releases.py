@@ -11,7 +11,7 @@ from tests.cluster.config import ClusterUnavailable
 
 RELEASES = ("f282205", "7af8f4f", "8b65e76", "c6f4093", "d8739b4", "6a2849a")
 LATEST_VERSION = "0.4.0"
-"""The version of the last of these commits. Its stored reports and figures are final."""
+"""The newest released version, whose published reports and benchmark results are final."""
 
 
 def released(checkout: Path, folder: Path, commit: str) -> Path:

@@ -1,4 +1,4 @@
-"""Real MinIO on a real cluster: a signed model, and keys for a ServiceAccount."""
+"""Delivery from MinIO on a real cluster: a signed model, and login with a ServiceAccount token."""
 
 from __future__ import annotations
 
@@ -95,7 +95,7 @@ def test_the_bucket_sends_a_signed_model_once(
 
 
 def test_a_service_account_needs_no_stored_key(cluster: Cluster, tmp_path: Path) -> None:
-    """The manual's objects work, but not for another account and not without their Role."""
+    """The documented ServiceAccount reads the bucket; another, or one without its Role, cannot."""
     own, other, ungranted = (cluster.namespace(name) for name in ("own", "other", "ungranted"))
     jwks = cluster.kubectl("get", "--raw", "/openid/v1/jwks")
     page = (ROOT / "docs/short-lived-logins.md").read_text()

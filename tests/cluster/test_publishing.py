@@ -64,7 +64,7 @@ class Owner:
         return done.stdout + done.stderr
 
     def rehearse_install(self, flags: str = "") -> str:
-        """Return the objects and notes of the published chart."""
+        """Return the output of `helm install --dry-run` for the published chart."""
         chart = f"oci://{self.registry}/charts/gpustack-delivery"
         return self.run(f"{helm('4')} install a {chart} --plain-http --dry-run=client {flags}")
 
@@ -98,7 +98,7 @@ def owner(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Owner]:
 
 @pytest.fixture(scope="module")
 def digest(owner: Owner) -> str:
-    """Publish after a run that failed at the push, and return the image's digest."""
+    """Run a `make publish` whose push fails, then one that succeeds; return the image's digest."""
     owner.run(f"make publish REGISTRY=127.0.0.1:{free_port()} PLATFORMS=linux/s390x", status=2)
     owner.run(f"make publish HELM={helm('3')}")
     image = f"{owner.registry}/gpustack-delivery:{VERSION}"
@@ -112,14 +112,17 @@ def test_the_image_has_both_architectures(owner: Owner, digest: str) -> None:
 
 
 def test_a_published_version_is_not_replaced(owner: Owner, digest: str) -> None:
-    """Clusters pin the image by digest, and a registry may delete an image that loses its tag."""
+    """A second `make publish` fails and leaves the image's tag alone.
+
+    Clusters pin the image by digest, and a registry may delete an image that loses its tag.
+    """
     for major in ("3", "4"):
         assert "already published" in owner.run(f"make publish HELM={helm(major)}", status=2)
     image = f"{owner.registry}/gpustack-delivery:{VERSION}"
     assert owner.run(f"oras resolve --plain-http {image}").strip() == digest
 
 
-def test_everything_is_signed(owner: Owner, digest: str) -> None:
+def test_image_sbom_chart_and_checksums_are_signed(owner: Owner, digest: str) -> None:
     trust = "--key ../cosign.pub --insecure-ignore-tlog --trusted-root ../root"
     image = f"{owner.registry}/gpustack-delivery:{VERSION}"
     # The attestation alone would satisfy `cosign verify`.

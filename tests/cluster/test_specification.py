@@ -8,7 +8,7 @@ from tests.cluster.conftest import ROOT
 
 
 def test_the_cluster_target_gives_verdicts(cluster, tmp_path):
-    """The sample has one rule that needs real Pods, and one that needs fake nodes."""
+    """The suite passes one rule that needs real Pods and one that needs fake nodes."""
     command = [sys.executable, "-m", "pytest", "spec_tests", f"--spec-report={tmp_path}"]
     command += ["--target=cluster", "--manifest", "conformance/gpustack-delivery.toml"]
     done = subprocess.run(  # noqa: S603 - our own suite

@@ -10,7 +10,7 @@ from spec_tests import waiting
 from tests.progress import STEPS
 
 TIMEOUT_SECONDS = 600
-"""Long enough for the slowest operation."""
+"""The timeout of every wait, long enough for the slowest cluster operation."""
 
 PAUSE_SECONDS = 0.5
 """The pause between polls, after the first few."""

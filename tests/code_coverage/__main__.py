@@ -30,7 +30,7 @@ def combine(output: Path, folders: list[Path]) -> Coverage:
 
 
 def main(folder: Path, spec: Path, *others: Path) -> int:
-    """Print the figures and what is wrong, and return the exit status."""
+    """Print the coverage; return 1 if it is too low or a rule's tests miss code that cites it."""
     expected = tomllib.loads(EXPECTED.read_text(encoding="utf-8"))
     measured = {
         "specification": combine(folder / "specification", [spec]),

@@ -33,7 +33,7 @@ def _cited_bodies(file: Path) -> Iterator[tuple[str, str, range]]:
 
 
 def problems(citations: dict[str, bool], exceptions: list[dict]) -> Iterator[str]:
-    """Yield a message for each unreached citation that is not listed, and for each stale entry."""
+    """Yield a message for each unreached citation without an exception, and each bad exception."""
     listed = {citation: entry for entry in exceptions for citation in entry["citations"]}
     for citation, is_reached in citations.items():
         if not is_reached and citation not in listed:

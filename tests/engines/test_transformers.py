@@ -40,7 +40,7 @@ class Delivered:
     commit: str
 
     def mount(self, name: str, node: str, **attributes: str) -> Path:
-        """Start a Pod, and return its volume."""
+        """Start a Pod with these volume attributes, and return its read-only mount point."""
         client = self.demo.cluster.client
         csi = {"driver": "model.csi.gpustack.ai", "readOnly": True, "volumeAttributes": attributes}
         mounts = [{"name": "model", "mountPath": "/models"}]
@@ -100,15 +100,15 @@ def run_job(home: Path, *arguments: str | Path, **variables: str) -> Json:
     return found
 
 
-def test_by_name(delivered: Delivered, tmp_path: Path) -> None:
-    """The repository's name finds the model, which computes the published values, saved too."""
+def test_a_model_loads_by_its_repository_name(delivered: Delivered, tmp_path: Path) -> None:
+    """The mounted model, and a copy saved from it, compute the published sentence similarities."""
     cache = delivered.mount("named", "node-a", artifactName="branch", layout="HuggingFaceCache")
     found = run_job(tmp_path, DEFAULT_REPOSITORY, HF_HUB_CACHE=str(cache))
     assert found == {"mounted": PUBLISHED, "saved": PUBLISHED}
 
 
-def test_by_pinned_commit(delivered: Delivered, tmp_path: Path) -> None:
-    """So does the commit that an artifact pins, on another node and through a `subPath`."""
+def test_a_model_loads_by_its_pinned_commit(delivered: Delivered, tmp_path: Path) -> None:
+    """The model computes the published similarities on a second node and through a `subPath`."""
     cache = delivered.mount("pinned", "node-b", artifactName="pinned", layout="HuggingFaceCache")
     (repository,) = cache.iterdir()
     target = tmp_path / "models" / repository.name
@@ -123,7 +123,7 @@ def test_by_pinned_commit(delivered: Delivered, tmp_path: Path) -> None:
     assert found == {"mounted": PUBLISHED, "saved": PUBLISHED}
 
 
-def test_by_path(delivered: Delivered, tmp_path: Path) -> None:
-    """So does the path of the default layout."""
+def test_a_model_loads_by_its_mount_path(delivered: Delivered, tmp_path: Path) -> None:
+    """A model in the default volume layout computes the published sentence similarities."""
     found = run_job(tmp_path, delivered.mount("plain", "node-a", artifactName="branch"))
     assert found == {"mounted": PUBLISHED, "saved": PUBLISHED}

@@ -28,7 +28,7 @@ from tests.gate.results import FOLDER, Outcome, Result
 from tests.gate.runner import Runner, missing, say
 
 _INTERRUPTED: Final = 130
-"""What a shell reports after Ctrl-C."""
+"""The exit status that a shell reports after Ctrl-C."""
 _NARROWING: Final = (
     "MAKEFLAGS",
     "GNUMAKEFLAGS",
@@ -45,16 +45,16 @@ _NARROWING: Final = (
     "SOAK_SECONDS",
     "WALK_ARGS",
 )
-"""Variables with which a part would pass without doing its work, as after `make -i` or `-k one`.
+"""Environment variables that are hidden from the checks, which could otherwise skip their work.
 
 With CLUSTER_NAME, the tests would use a running cluster, of any version and with any installation.
 """
 _environment_lock = threading.Lock()
-"""`omissions.persists` changes the environment, so no other thread may start git or a probe."""
+"""Keeps other threads from starting programs while `omissions.persists` has changed PATH."""
 
 
 def run_test(more: Sequence[str]) -> int:
-    """Run the targets of `make test` and some others, and store nothing."""
+    """Run the targets of `make test` and `more` without caching results; return the exit status."""
     runner = Runner()
     found = {target: runner.run(Part(target)) for target in dict.fromkeys([*TEST, *more])}
     _print_table(found)
@@ -65,7 +65,7 @@ def run_test(more: Sequence[str]) -> int:
 
 
 def run_gate(parts: Sequence[Part]) -> int:
-    """Run each part that has not passed with today's inputs."""
+    """Run each release check that has not passed for the current files; return the exit status."""
     FOLDER.mkdir(exist_ok=True)
     began = time.monotonic()
     with (FOLDER / "lock").open("w") as lock, ThreadPoolExecutor(len(parts)) as pool:
@@ -94,7 +94,10 @@ def run_gate(parts: Sequence[Part]) -> int:
 
 
 def _run_if_due(runner: Runner, part: Part) -> None:
-    """Run a part unless it has passed with today's inputs, and store its result at once."""
+    """Run a check and store its result, unless it lacks a prerequisite or has already passed.
+
+    A pass counts only for the same input files, and while its skipped tests still cannot run.
+    """
     with _environment_lock:
         snapshot = Snapshot()
         inputs = snapshot.hash_of(part)
@@ -128,7 +131,7 @@ def _run_if_due(runner: Runner, part: Part) -> None:
 
 
 def show_status(parts: Sequence[Part]) -> int:
-    """Say whether some parts have passed with today's inputs."""
+    """Print the checks' stored results for the current files; return 0 if all have passed."""
     snapshot = Snapshot()
     found = {part.name: _result(snapshot, part) for part in parts}
     _print_table(found)

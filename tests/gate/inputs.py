@@ -1,4 +1,4 @@
-"""The hash of a part's inputs, under which its result is kept."""
+"""Hashes the files on which a release check depends, as the cache key of its result."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _BLOCK_OF_CODE: Final = re.compile(r"```.*?```", re.DOTALL)
 
 
 class Snapshot:
-    """The checkout's files at one moment, committed or not, without those that git ignores."""
+    """The hashes of the checkout's files at one moment, except for those that git ignores."""
 
     def __init__(self) -> None:
         listed = _git("ls-files", "-z", "--cached", "--others", "--exclude-standard")
@@ -27,7 +27,7 @@ class Snapshot:
         self._digests = {name: _digest(Path(name)) for name in names}
 
     def hash_of(self, part: Part) -> str:
-        """Return the hash of everything on which a part's result depends."""
+        """Return a hash of a check's input files, command, platform and prerequisite checks."""
         lines = [platform.python_version(), platform.machine(), part.make]
         for name, digest in self._digests.items():
             if is_input(name, part.inputs):
@@ -39,7 +39,7 @@ class Snapshot:
 
 
 def is_input(name: str, patterns: Sequence[str]) -> bool:
-    """Return whether the last pattern that matches a file includes it."""
+    """Return whether glob patterns select a file. The last match decides, and `!` excludes."""
     for pattern in reversed(patterns):
         if fnmatchcase(name, pattern.removeprefix("!")):
             return not pattern.startswith("!")

@@ -1,4 +1,4 @@
-"""Stops a part as Ctrl-C does.
+"""Stops a running `make` and its descendants with SIGINT, as Ctrl-C does.
 
 SIGTERM would not do: make passes it on to a recipe's shell, but the shell not to its programs.
 """

@@ -1,6 +1,6 @@
-"""How a part tells the runner what it could not run, which its exit status cannot say.
+"""Lets a release check report its skipped tests to the runner, which an exit status cannot do.
 
-The runner names a file in an environment variable, and the part appends lines to it.
+The runner names a file in an environment variable, and the check appends lines to it.
 """
 
 from __future__ import annotations
@@ -21,12 +21,12 @@ VARIABLE: Final = "GATE_OMISSIONS"
 
 
 def report(ran: int, reasons: Sequence[str]) -> None:
-    """Record how many checks ran, and a reason for each that did not, if a runner listens."""
+    """Record how many tests ran and why each other was skipped, if GATE_OMISSIONS names a file."""
     _append(os.environ.get(VARIABLE, ""), ran, reasons)
 
 
 def read(file: Path) -> tuple[int, list[str]]:
-    """Return the sum of what a part has reported."""
+    """Return the number of tests that ran and the skip reasons, from a file that `report` wrote."""
     entries = [json.loads(line) for line in file.read_text("utf-8").splitlines()]
     return sum(ran for ran, _ in entries), [reason for _, each in entries for reason in each]
 

@@ -22,16 +22,17 @@ _NO_PLUGIN_OR_WORKER: Final = tuple(
 
 
 def code(*changes: str) -> tuple[str, ...]:
-    """Return the usual inputs, with the patterns that a part adds or takes away.
+    """Return the input patterns of a check that depends on the code, amended by `changes`.
 
-    A file is an input unless it is named here, so that a new kind of file makes every part run.
+    A file is an input unless it is excluded, as the manual and test files are, so that a new kind
+    of file makes every check run.
     """
     return ("*", *_READ_BY_FEW, *changes, *_MANUAL)
 
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """One check.
+    """One check of `make gate`: a `make` command, the files it depends on, and its scheduling.
 
     Args:
         inputs: the files on which its result depends. The last pattern that matches a file
@@ -62,7 +63,7 @@ class Part:
 
 
 def _on_kind(name: str, tests: str) -> Part:
-    """Return a part of the suite on a kind cluster of the gate's own."""
+    """Return a check that runs the chosen conformance tests on a fresh kind cluster."""
     return Part(
         f"kind-{name}",
         code("spec_tests/*"),
@@ -171,7 +172,7 @@ BY_NAME: Final = {part.name: part for part in GATE}
 
 
 def with_prerequisites(names: list[str]) -> list[Part]:
-    """Return some parts and those whose output they read, in the table's order."""
+    """Return the named checks and those whose output they read, in running order."""
     wanted = set(names)
     for part in reversed(GATE):
         if part.name in wanted:
@@ -180,12 +181,12 @@ def with_prerequisites(names: list[str]) -> list[Part]:
 
 
 def is_read_later(part: Part) -> bool:
-    """Return whether another part reads this one's output."""
+    """Return whether another release check reads this one's output folder."""
     return any(part.name in other.after for other in GATE)
 
 
 def hosted_jobs() -> list[str]:
-    """Return the parts for a workflow's matrix. A job also runs its part's prerequisites."""
+    """Return the checks for GitHub's job matrix, except those that run as a prerequisite."""
     hosted = [part for part in GATE if not part.not_hosted]
     included = {name for part in hosted for name in part.after}
     return [part.name for part in hosted if part.name not in included]

@@ -1,4 +1,4 @@
-"""The result of each part, kept under the hash of its inputs."""
+"""Stores the result of each release check under the hash of its input files."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from typing import Final
 from tests.gate.parts import Part
 
 FOLDER: Final = Path(".gate")
-"""Not under build/, which `make release` removes."""
+"""The folder of the stored results. It is not under build/, which `make release` removes."""
 
 
 class Outcome(StrEnum):
-    """How a part ended."""
+    """How a release check ended."""
 
     PASSED = "passed"
     PASSED_IN_PART = "passed in part"
@@ -27,7 +27,7 @@ class Outcome(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """One part's latest run.
+    """The result of a release check's latest run.
 
     Args:
         note: what was not run, and why.
@@ -45,17 +45,17 @@ class Result:
 
     @property
     def passed(self) -> bool:
-        """Return whether the part ran, and nothing in it failed."""
+        """Return whether the check passed, even if some of its tests were skipped."""
         return self.outcome in (Outcome.PASSED, Outcome.PASSED_IN_PART)
 
 
 def output_folder(part: Part) -> Path:
-    """Return where a part leaves what later parts read."""
+    """Return the folder in which a check leaves files for later checks."""
     return FOLDER / part.name / "output"
 
 
 def load(part: Part, inputs: str) -> Result:
-    """Return a part's result for a hash of its inputs."""
+    """Return a check's stored result for the hash `inputs`, or NOT_RUN if there is none."""
     try:
         text = (FOLDER / part.name / f"{inputs}.json").read_text("utf-8")
         return Result(**json.loads(text))
@@ -64,7 +64,7 @@ def load(part: Part, inputs: str) -> Result:
 
 
 def store(part: Part, inputs: str, result: Result) -> None:
-    """Replace a part's result in one step, so that a kill leaves a whole file."""
+    """Atomically store a check's result under the hash `inputs`."""
     draft = FOLDER / part.name / "draft"
     draft.parent.mkdir(parents=True, exist_ok=True)
     draft.write_text(json.dumps(asdict(result), indent=1) + "\n", "utf-8")
@@ -72,7 +72,7 @@ def store(part: Part, inputs: str, result: Result) -> None:
 
 
 def discard_output(part: Part, inputs: str) -> None:
-    """Remove a part's output, and first the results for other inputs, whose output it may be."""
+    """Empty a check's output folder, and delete its results for other inputs, which rely on it."""
     for file in (FOLDER / part.name).glob("*.json"):
         if file.stem != inputs:
             file.unlink()

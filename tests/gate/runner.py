@@ -1,4 +1,4 @@
-"""Runs the `make` command of one part, and turns what happens into a result."""
+"""Runs the `make` command of a release check, and derives its result from status and skips."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from tests.gate.results import FOLDER, Outcome, Result, output_folder
 
 
 def missing(needs: Sequence[str]) -> list[str]:
-    """Return those of a part's needs that are not met here."""
+    """Return the prerequisites, such as programs or a clean checkout, that are missing here."""
     probes = {**PROBES, "commit": clean_commit}
     return [
         need for need in needs if not (probes[need]() if need in probes else shutil.which(need))
@@ -32,7 +32,7 @@ def missing(needs: Sequence[str]) -> list[str]:
 
 
 def command_of(part: Part) -> str:
-    """Return a part's command as a person would type it."""
+    """Return a check's `make` command line."""
     return f"make {part.make or part.name}".format(output=output_folder(part)).strip()
 
 
@@ -43,7 +43,7 @@ def say(line: str) -> None:
 
 
 class Runner:
-    """Runs parts until Ctrl-C or SIGTERM, and lets the running parts clean up after themselves.
+    """Runs release checks until Ctrl-C or SIGTERM, and then lets the running ones clean up.
 
     Args:
         hidden_variables: the variables that the parts do not get.
@@ -73,7 +73,7 @@ class Runner:
         return ["bash", "-c", f'trap : INT; "$@" {self._lock}>&-', "bash", *make]
 
     def run_in_background(self, part: Part) -> Result:
-        """Run one part, and print its output only at its end so that it mixes with no other."""
+        """Run a check into a log file, and print that at the end so that no outputs interleave."""
         log = FOLDER / f"{part.name}.log"
         say(f"\n==== {command_of(part)}, in the background; follow it in {log}")
         with log.open("w+", encoding="utf-8", errors="replace") as output:
@@ -83,7 +83,7 @@ class Runner:
         return result
 
     def run(self, part: Part, output: IO[str] | None = None) -> Result:
-        """Run one part, with its output on ours or in a file."""
+        """Run a check and return its result. It prints to `output`, or else to the terminal."""
         if self.interrupted:
             return Result(Outcome.NOT_RUN, note="interrupted")
         print(f"\n==== {command_of(part)}", file=output, flush=True)

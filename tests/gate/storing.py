@@ -1,4 +1,7 @@
-"""Copies the gate's reports and figures into the manual: `python -m tests.gate.storing`."""
+"""Copies the conformance reports and benchmark results of `make gate` into docs/.
+
+Run it as `python -m tests.gate.storing`.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +25,7 @@ _DOCS: Final = Path("docs")
 
 
 def main() -> None:
-    """Merge kind's parts, and store every report and the figures."""
+    """Merge the kind runs' reports and copy all results to docs/, unless already released."""
     snapshot = Snapshot()
     parts = [BY_NAME[name] for name in BY_NAME["store-results"].after]
     found = {part.name: results.load(part, snapshot.hash_of(part)) for part in parts}

@@ -1,6 +1,6 @@
 """Mutation tests of the suite: broken versions of the product, and the rules that catch them.
 
-A mutant patches one seam of the implementation before the in-process target starts it. Each of its
+A mutant patches one place in the implementation before the in-process target starts it. Each of its
 rules needs a test that fails with the patch and passes without it: a mutant that survives means
 that the tests of that rule cannot fail. `make mutants` runs them all.
 
@@ -18,7 +18,7 @@ from typing import Final
 from tests.mutants.seams import Mutant
 
 _NOT_MUTANTS: Final = {"__main__", "forking"}
-"""The runner, which reads the list and so cannot be part of it."""
+"""The modules that run the mutants. They are not searched for mutants."""
 
 MUTANTS: Final[Mapping[str, Mutant]] = {
     found.name: found

@@ -77,7 +77,7 @@ class MutationRun:
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_runtestloop(self, session: pytest.Session) -> bool | None:
-        """Run the mutants, and then the tests that failed for them."""
+        """Run the mutants, then check that each test that caught one passes without it."""
         if session.testsfailed:
             return None  # pytest reports what it could not collect
         _prepare_for_forks()
@@ -93,7 +93,7 @@ class MutationRun:
         return True
 
     def _with_mutants(self, tests: Sequence[pytest.Item]) -> dict[tuple[str, str], list[str]]:
-        """Return the mutants that failed a rule, by that rule and the test that failed."""
+        """Run all mutants; return the names of those caught, by rule and failing test."""
         failed: dict[tuple[str, str], list[str]] = {}
         for trial, finding in self._run(self._trials(tests)):
             name = trial.mutant.name

@@ -22,7 +22,7 @@ from tests.mutants.seams import Patch, breaks, wrapping
 def ignores_new_secrets(
     original: Any, status: Any, credential: Any, pace: Any, interval: float
 ) -> Any:
-    """Wait for the interval even if the Secret changes."""
+    """Deliberate bug: do not revalidate an artifact early when its Secret changes."""
     version = pace.credential_version if pace else ""
     return original(status, SecretLookup(version), pace, interval)
 
@@ -37,7 +37,7 @@ def revokes_at_the_first_refusal(patch: Patch) -> None:
 def confirms_a_refusal_by_an_outage(
     original: Any, status: Any, types: Any, reason: Any, now: float
 ) -> Any:
-    """Count the minute from the start of an outage that came before the refusal."""
+    """Deliberate bug: count a preceding hub outage towards the minute that confirms a refusal."""
     outage = original(status, types, ResolutionReason.SOURCE_UNAVAILABLE, now)
     if outage is None:
         return original(status, types, reason, now)
@@ -97,7 +97,7 @@ def counts_outages_across_a_refusal(patch: Patch) -> None:
 def anchors_around_refusals(
     original: Any, spec: Any, status: Any, refusal: Any, *times: float
 ) -> Any:
-    """Treat a persistent refusal as an outage."""
+    """Deliberate bug: treat access denied as an outage, so `expectedDigest` alone resolves."""
     if status.resolved is None and refusal.reason is ResolutionReason.ACCESS_DENIED:
         return resolution._unavailable(spec, status, replace(refusal, answered=False), *times)
     return original(spec, status, refusal, *times)
@@ -106,7 +106,7 @@ def anchors_around_refusals(
 @breaks("AR-ANC-03")
 @wrapping(resolution, "_hub_step")
 def probes_what_is_anchored(original: Any, spec: Any, status: Any) -> Step:
-    """Revalidate an artifact with an expected digest without listing its files."""
+    """Deliberate bug: revalidate an artifact with `expectedDigest` without listing its files."""
     step = original(spec, status)
     if step.action is ResolutionAction.RELIST:
         return Step(ResolutionAction.PROBE)
@@ -116,7 +116,7 @@ def probes_what_is_anchored(original: Any, spec: Any, status: Any) -> Step:
 @breaks("AR-ANC-03")
 @wrapping(HubQuery, "run")
 def lists_the_branch_again(original: Any, query: Any, hub: Any, action: Any) -> Any:
-    """Revalidate an artifact with an expected digest at its branch instead of its commit."""
+    """Deliberate bug: recheck `expectedDigest` against the branch, not the resolved commit."""
     if action is ResolutionAction.RELIST:
         query = replace(query, artifact=replace(query.artifact, status=ArtifactStatus()))
     return original(query, hub, action)
@@ -137,11 +137,11 @@ def finds_claims_in_any_namespace(patch: Patch) -> None:
 
 @breaks("AR-RES-07")
 def counts_every_percent(patch: Patch) -> None:
-    """Show progress in steps of one."""
+    """Deliberate bug: report an artifact's download progress in steps of one percent."""
     patch.setattr(node_counts, "STEP_PERCENT", 1)
 
 
 @breaks("AR-RES-08")
 def releases_referenced_artifacts(patch: Patch) -> None:
-    """Let an artifact be deleted although consumers use it."""
+    """Deliberate bug: let an artifact be deleted although consumers use it."""
     patch.setattr(artifacts, "_referenced_artifacts", lambda *_: ())

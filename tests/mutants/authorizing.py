@@ -37,7 +37,7 @@ def ignores_revocations(patch: Patch) -> None:
 
 @breaks("NS-AUT-09")
 def believes_the_pods_attributes(patch: Patch) -> None:
-    """Read the namespace from the attributes that the Pod's author wrote."""
+    """Deliberate bug: trust a namespace that the Pod's author put in the volume attributes."""
     start_plugin = embedded.Embedded.start_plugin
     read = csi._read
     clusters: list[Any] = []
@@ -81,7 +81,7 @@ def creates_the_target_before_authorization(
 @breaks("NS-AUT-01")
 @wrapping(csi, "_read")
 def assumes_ephemeral(original: Any, request: Any) -> Any:
-    """Refuse only volumes that say they are not ephemeral."""
+    """Deliberate bug: treat a volume without the `ephemeral` attribute as an inline volume."""
     value = request.volume_context.get("csi.storage.k8s.io/ephemeral", "")
     return replace(original(request), ephemeral=value != "false")
 
@@ -152,13 +152,13 @@ def finds_artifacts_in_any_namespace(original: Any, self: Any, request: Any, *re
 
 @breaks("NS-AUT-06")
 def serves_every_source(patch: Patch) -> None:
-    """Mount a claim's content if its digest lies on the disk."""
+    """Deliberate bug: mount an artifact whose source is a PVC if its digest is in the cache."""
     patch.setattr(authorization, "HubSource", object)
 
 
 @breaks("NS-AUT-08")
 def ignores_the_volumes_digest(patch: Patch) -> None:
-    """Mount what the artifact is resolved to, regardless of the volume's digest."""
+    """Deliberate bug: mount the artifact's digest even if the volume names another one."""
 
     def corrected(request: Any, _: Any, artifact: Any) -> Any:
         resolved = artifact and artifact.status.resolved
@@ -192,7 +192,7 @@ def reauthorizes_existing_mounts(patch: Patch) -> None:
 @breaks("NS-AUT-13")
 @wrapping(Mounter, "publish")
 def unmounts_what_is_revoked(original: Any, self: Any, request: Any, *rest: Any) -> None:
-    """Unmount the volumes of revoked artifacts at the next publish."""
+    """Deliberate bug: unmount the volumes of revoked artifacts at the next mount call."""
     for reference in list(self.cache.references._by_target.values()):
         resolved = (
             found.status.resolved.manifest_digest
@@ -215,7 +215,7 @@ def serves_before_informer_sync(patch: Patch) -> None:
 
 
 def _authorize_changed(patch: Patch, change: Callable[[Any, Any, Any], Any]) -> None:
-    """Authorize a modified request, built from the original, kubelet's directory and artifact."""
+    """Make the plugin authorize `change(request, kubelet, artifact)` instead of the request."""
     original = authorization.authorize
 
     def patched(request: Any, kubelet: Any, artifact: Any) -> Any:

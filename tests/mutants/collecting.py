@@ -1,4 +1,4 @@
-"""Mutants of collection and capacity."""
+"""Mutants of the cache's garbage collection and disk capacity limits."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def evicts_without_a_grace_period(patch: Patch) -> None:
 
 
 def _choose(patch: Patch, **value: Any) -> None:
-    """Override arguments of `choose_trees`."""
+    """Override keyword arguments of `choose_trees`, which picks the trees to evict."""
     choose = collection.choose_trees
     patch.setattr(
         planning, "choose_trees", lambda trees, **facts: choose(trees, **{**facts, **value})
@@ -67,7 +67,7 @@ def ages_partials_from_the_first_request(patch: Patch) -> None:
 @breaks("NS-GC-05")
 @wrapping(DigestRecords, "update")
 def ages_failures_from_the_first(original: Any, self: Any, digest: str, **changes: Any) -> Any:
-    """Note when a digest first failed, and no later failure."""
+    """Deliberate bug: keep the time of a digest's first failure instead of its latest."""
     if changes.get("failed_at"):
         changes["failed_at"] = self.get(digest).failed_at or changes["failed_at"]
     return original(self, digest, **changes)
@@ -76,7 +76,7 @@ def ages_failures_from_the_first(original: Any, self: Any, digest: str, **change
 @breaks("NS-GC-08")
 @wrapping(Collector, "_collect")
 def collects_under_an_invalid_spec(original: Any, self: Any, *need: int) -> Any:
-    """Clear old partial downloads whatever the configuration is."""
+    """Deliberate bug: delete old partials even while the node's configuration is invalid."""
     self._remove_aged()
     return original(self, *need)
 
@@ -142,7 +142,7 @@ def ignores_foreign_disk_usage(patch: Patch) -> None:
 
 @breaks("OP-CAP-02")
 def keeps_kubelets_first_thresholds(patch: Patch) -> None:
-    """Read kubelet's thresholds once, at the start."""
+    """Deliberate bug: ignore later changes of kubelet's disk eviction thresholds."""
     effective = capacity.effective
     first: list[Any] = []
 
@@ -155,7 +155,7 @@ def keeps_kubelets_first_thresholds(patch: Patch) -> None:
 
 @breaks("NS-REQ-03")
 def hides_assumed_thresholds(patch: Patch) -> None:
-    """Assume kubelet's defaults without reporting it."""
+    """Deliberate bug: assume kubelet's default eviction thresholds without reporting it."""
     cap = capacity._cap
     patch.setattr(
         capacity,
@@ -167,7 +167,7 @@ def hides_assumed_thresholds(patch: Patch) -> None:
 @breaks("NS-RES-24")
 @wrapping(Collector, "_collect")
 def hides_a_full_disk(original: Any, self: Any, *need: int) -> Any:
-    """Do not report a full disk as long as the cache holds a tree."""
+    """Deliberate bug: do not report a full disk as long as the cache holds a tree."""
     found = original(self, *need)
     full = found.nothing_to_remove and not self._cache.trees.markers()
     return replace(found, nothing_to_remove=full)

@@ -1,4 +1,4 @@
-"""Mutants of configurations."""
+"""Mutants of node configuration from Settings, ModelStores and kubelet's thresholds."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def ignores_pools(patch: Patch) -> None:
 
 @breaks("MP-RES-03")
 def lets_the_last_name_win(patch: Patch) -> None:
-    """Prefer the store that comes last in the alphabet."""
+    """Deliberate bug: if several ModelStores match a node, use the alphabetically last."""
     patch.setattr(
         configuration,
         "winner",
@@ -49,13 +49,13 @@ def lets_the_last_name_win(patch: Patch) -> None:
 
 @breaks("NS-OWN-04")
 def ignores_setting_changes(patch: Patch) -> None:
-    """Apply a Setting only when the node changes for another reason."""
+    """Deliberate bug: apply a Setting only when the node changes for another reason."""
     patch.setattr(Settings, "subscribe", do_nothing)
 
 
 @breaks("NS-OWN-05")
 def falls_back_to_the_default(patch: Patch) -> None:
-    """Replace an invalid value with the default."""
+    """Deliberate bug: replace an invalid Setting with its default, not its last valid value."""
 
     rolled_back = kept_settings._rolled_back
     patch.setattr(
@@ -65,7 +65,7 @@ def falls_back_to_the_default(patch: Patch) -> None:
 
 @breaks("NS-OWN-06")
 def reads_kubelets_once(patch: Patch) -> None:
-    """Never refresh kubelet's thresholds."""
+    """Deliberate bug: never refresh kubelet's disk eviction thresholds periodically."""
     patch.setattr(kubelets, "READ_SECONDS", 1e9)
 
 
@@ -81,7 +81,7 @@ def skips_the_kubelet_read_before_a_write(original: Any, self: Any, node: str) -
 def drops_thresholds_on_failure(
     original: Any, self: Any, node: str, _last: Any
 ) -> tuple[ThresholdReading, float]:
-    """Clear the thresholds when kubelet does not respond."""
+    """Deliberate bug: forget kubelet's last known disk thresholds when it does not respond."""
     reading, again = original(self, node, None)
     return replace(reading, hard=reading.hard or KubeletThresholds()), again
 
@@ -97,7 +97,7 @@ def omits_the_imagefs_threshold(patch: Patch) -> None:
 
 @breaks("OP-SET-02")
 def starts_on_a_bad_seed(patch: Patch) -> None:
-    """Skip the validation of seeds at startup."""
+    """Deliberate bug: start the worker although its environment has an invalid Setting."""
     patch.setattr(options, "check_seeds", do_nothing)
 
 
@@ -111,7 +111,7 @@ def omits_the_variable_from_seed_errors(environment: Any) -> None:
 
 
 def _limit(patch: Patch, change: Any) -> None:
-    """Override the store's download limit."""
+    """Compute a node's download limits from `change(spec)` instead of its ModelStore's spec."""
     limits = configuration._limits
 
     def limited(values: Any, store: Any) -> Any:

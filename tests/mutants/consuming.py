@@ -18,7 +18,7 @@ def prefers_unlimited_nodes(patch: Patch) -> None:
 
 @breaks("SC-PRF-02")
 def prefers_unready_nodes(patch: Patch) -> None:
-    """Count nodes whose configuration is invalid."""
+    """Deliberate bug: give Pods an affinity to nodes whose NodeModelStore is not Ready."""
     patch.setattr(preference, "holds", lambda *_: True)
 
 
@@ -29,7 +29,7 @@ def sets_no_node_preference(patch: Patch) -> None:
 
 @breaks("NS-REQ-02")
 def mounts_claims_by_the_plugin(patch: Patch) -> None:
-    """Treat every source as a hub's."""
+    """Deliberate bug: render a CSI volume even for an artifact whose source is a PVC."""
     patch.setattr(consuming, "mounted", pods.volume)
 
 
@@ -50,5 +50,5 @@ def omits_the_secret_ref(patch: Patch) -> None:
 
 @breaks("NS-MNT-01")
 def mounts_nothing(patch: Patch) -> None:
-    """Render the template as it is."""
+    """Deliberate bug: give a consumer's Pod an emptyDir instead of the model's volume."""
     patch.setattr(consuming, "mounted", lambda _artifact, name: {"name": name, "emptyDir": {}})

@@ -56,7 +56,7 @@ def times_publication_from_the_last_mount_call(
 
 @breaks("NS-MET-06")
 def counts_removals_and_not_bytes(patch: Patch) -> None:
-    """Count one for each tree that was removed."""
+    """Deliberate bug: add 1 to the removed-bytes metric for each tree, instead of its size."""
     removed = Metrics.removed
     patch.setattr(Metrics, "removed", lambda self, _size: removed(self, 1))
 

@@ -50,7 +50,7 @@ def token_follows_redirects(patch: Patch) -> None:
 
 @breaks("NS-DL-03")
 def lists_the_branch(patch: Patch) -> None:
-    """List what the branch shows now, and not the commit that was resolved."""
+    """Deliberate bug: list the files of the branch `main` instead of the resolved commit."""
     list_tree = HuggingFace.list_tree
     patch.setattr(
         HuggingFace,
@@ -83,7 +83,7 @@ def ignores_markers(patch: Patch) -> None:
 @breaks("NS-DL-01")
 @replacing(reporting, "format_size")
 def counts_in_thousands(size_bytes: int) -> str:
-    """Show progress in decimal units under binary names."""
+    """Deliberate bug: divide sizes in progress messages by 1000, but label them KiB or MiB."""
     power = min((len(str(size_bytes)) - 1) // 3, len(reporting._UNITS))
     if not power:
         return f"{size_bytes} B"
@@ -93,7 +93,7 @@ def counts_in_thousands(size_bytes: int) -> str:
 
 @breaks("NS-DL-02")
 def needs_one_call_more(patch: Patch) -> None:
-    """Report the first call after a publication as still pending."""
+    """Deliberate bug: fail the first mount call after a download has finished."""
     authorize_and_mount = Mounter._authorize_and_mount
     seen: set[str] = set()
 
@@ -136,7 +136,7 @@ def reserves_the_full_size_on_resume(self: Any) -> Any:
 
 @breaks("NS-DL-07")
 def refuses_before_it_collects(patch: Patch) -> None:
-    """Never collect to make room for a reservation."""
+    """Deliberate bug: never evict unused trees to make room for a download."""
     collect = Collector._collect
     patch.setattr(
         Collector,
@@ -184,7 +184,7 @@ def ignores_no_proxy(patch: Patch) -> None:
 @breaks("NS-DL-12", "NS-DL-13")
 @wrapping(Scheduler, "fill")
 def limits_each_download_by_itself(original: Any, self: Any, *given: Any) -> Any:
-    """Give every attempt the node's whole concurrency and bandwidth."""
+    """Deliberate bug: give every attempt the node's whole concurrency and bandwidth."""
     rate = self.bandwidth.bytes_per_second
     alone = Scheduler(self._clock, concurrency=self.budget.streams, bytes_per_second=rate)
     return original(alone, *given)
@@ -218,7 +218,7 @@ def starts_a_stalled_range_over(original: Any, self: Any, request: Any, failure:
 @breaks("NS-DL-17")
 @wrapping(Ingest, "_verify")
 def hashes_from_the_disk(original: Any, self: Any, file: Any) -> None:
-    """Read a file back when it is whole."""
+    """Deliberate bug: hash a finished file by reading it back, instead of as it arrives."""
     file._hasher = Hashing().start(file.entry.algorithm, file.entry.size_bytes)
     file._hasher.update(file.path.read_bytes())
     original(self, file)
@@ -259,7 +259,7 @@ def writes_credentials_to_disk(original: Any, self: Any) -> None:
 @breaks("NS-DL-30")
 @wrapping(trees.Trees, "hold")
 def delays_the_first_mount(original: Any, self: Any, digest: str, waiting: Any) -> Any:
-    """Mount a tree five minutes after its publication."""
+    """Deliberate bug: do not mount a tree until five minutes after its download."""
     marker = self._markers.get(digest)
     fresh = marker is not None and self._clock.now() - marker.published_at < 300
     return original(self, "" if fresh else digest, waiting)

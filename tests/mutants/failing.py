@@ -21,7 +21,7 @@ from tests.mutants.seams import Patch, breaks, replacing, wrapping
 
 @breaks("NS-DL-26")
 def never_backs_off(patch: Patch) -> None:
-    """Try again at every mount."""
+    """Deliberate bug: retry a failed download at every mount call, without a backoff."""
     patch.setattr(attempts, "is_backing_off", lambda *_: False)
 
 
@@ -54,7 +54,7 @@ def loses_the_retry_time_on_restart(original: Any, self: Any, now: float) -> Non
 
 @breaks("NS-DL-27")
 def keeps_the_first_secret(patch: Patch) -> None:
-    """Use the credential that an artifact brought first, in every later attempt too."""
+    """Deliberate bug: keep using an artifact's first credential after its Secret changes."""
     join = Attempt.join
     first: dict[str, Any] = {}
 
@@ -76,7 +76,7 @@ def backs_off_after_an_invalid_spec(patch: Patch) -> None:
 
 @breaks("NS-DL-29")
 def cancels_by_age(patch: Patch) -> None:
-    """Count five minutes from the first mount request."""
+    """Deliberate bug: time a download's idle limit from its first mount call, not its last."""
     patch.setattr(Attempt, "requested_at", property(lambda attempt: attempt.started))
 
 

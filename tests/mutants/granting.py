@@ -1,4 +1,4 @@
-"""Mutants of grants and budgets."""
+"""Mutants of the admission of ModelStoreBindings and ModelPrefetches, and of their quotas."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def accepts_any_binding_update(patch: Patch) -> None:
 @breaks("MP-RES-07")
 @replacing(prefetch_admission, "validate_binding_update")
 def lets_pinning_be_left_out(old: Any, new: Any) -> Any:
-    """Refuse `allowPinned: false`, but accept removing the field."""
+    """Deliberate bug: refuse an update to `allowPinned: false`, but accept removing the field."""
     value = new.get("allowPinned") is not None
     return [
         denial
@@ -78,13 +78,13 @@ def accepts_any_placement(patch: Patch) -> None:
 
 @breaks("MP-PLC-05")
 def admits_by_another_expansion(patch: Patch) -> None:
-    """Let admission see more targets than delivery does."""
+    """Deliberate bug: validate a prefetch against all nodes instead of those it selects."""
     patch.setattr(prefetch_admission, "expand", lambda _means, nodes: tuple(sorted(nodes)))
 
 
 @breaks("MP-BUD-01")
 def charges_one_holder(patch: Patch) -> None:
-    """Count a digest once, however many nodes hold it."""
+    """Deliberate bug: charge a digest to the quota once, however many nodes hold it."""
     patch.setattr(
         bindings, "measure", lambda named, held: measure(named, lambda digest: held(digest)[:1])
     )

@@ -15,7 +15,7 @@ from tests.mutants.seams import Patch, keeps, wrapping
     *("NS-DL-21", "NS-DL-29", "NS-FR-07"),
 )
 def asks_for_other_ranges(patch: Patch) -> None:
-    """Ask for one piece at a time, two of a file at most, and for a whole file without a Range."""
+    """Allowed variant: request single pieces, two per file at most; omit Range for a whole file."""
     may_run_ahead = choosing._may_run_ahead
     range_header = origin._range_header
 
@@ -41,7 +41,10 @@ def asks_for_other_ranges(patch: Patch) -> None:
 def computes_a_share_in_floating_point(
     original: Any, name: str, text: str, default_percent: int, total_bytes: int
 ) -> Any:
-    """Divide first, so that 35 of 125 is a little more than 28 %."""
+    """Allowed variant: convert an eviction threshold to a percentage with floating-point error.
+
+    For example, 35 of 125 comes out a little above 28 %, and is rounded up to 29 %.
+    """
     if text.endswith("Mi"):
         return math.ceil(capacity.parse_bytes(text) / total_bytes * 100), ""
     return original(name, text, default_percent, total_bytes)

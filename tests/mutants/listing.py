@@ -57,7 +57,7 @@ def stops_at_the_first_page(patch: Patch) -> None:
 @breaks("AR-HF-01")
 @wrapping(HubQuery, "run")
 def follows_the_branch(original: Any, query: Any, hub: Any, _action: Any) -> Any:
-    """Resolve the revision again at every revalidation."""
+    """Deliberate bug: resolve the revision again at every revalidation."""
     anew = replace(query.artifact, status=ArtifactStatus())
     return original(replace(query, artifact=anew), hub, ResolutionAction.RESOLVE)
 
@@ -123,7 +123,7 @@ def includes_the_hub_in_the_digest(original: Any, query: Any, hub: Any, action: 
 @breaks("AR-RES-05")
 @replacing(patterns, "matches")
 def stops_stars_at_slashes(pattern: str, path: str) -> bool:
-    """Match a path segment by segment, as shells do."""
+    """Deliberate bug: do not let `*` in a file pattern match a slash."""
     if pattern.endswith("/"):
         return path.startswith(pattern)
     wanted = pattern.split("/")

@@ -41,7 +41,7 @@ def mounts_writable(patch: Patch) -> None:
 
 @breaks("NS-REF-07")
 def stacks_mounts(patch: Patch) -> None:
-    """Bind at every publish, whatever is mounted there."""
+    """Deliberate bug: bind-mount at every call, even if the target is already mounted."""
     mount = mounting.Mounter._mount
 
     def mounted(self: Any, *args: Any) -> None:
@@ -57,7 +57,7 @@ def stacks_mounts(patch: Patch) -> None:
 
 @breaks("NS-MNT-03")
 def serves_its_own_pods_alone(patch: Patch) -> None:
-    """Refuse a Pod that the worker has not rendered."""
+    """Deliberate bug: refuse mounts for Pods that the worker has not created."""
     original = authorization.authorize
 
     def patched(request: Any, *rest: Any) -> Any:
@@ -71,7 +71,7 @@ def serves_its_own_pods_alone(patch: Patch) -> None:
 @breaks("NS-MNT-04")
 @replacing(embedded, "render")
 def lets_kubelet_change_the_owner(*given: Any, **more: Any) -> Any:
-    """Register a driver whose volumes follow a Pod's fsGroup."""
+    """Deliberate bug: register a driver whose volumes follow a Pod's fsGroup."""
     objects = render(*given, **more)
     for found in objects:
         if found["kind"] == "CSIDriver":
@@ -120,7 +120,7 @@ def records_the_reference_after_the_bind(patch: Patch) -> None:
 @breaks("NS-REF-03")
 @wrapping(References, "record")
 def mounts_without_a_record(original: Any, self: Any, reference: Any) -> None:
-    """Mount although the reference could not be recorded."""
+    """Deliberate bug: mount although the reference could not be recorded."""
     with suppress(HostFault):
         original(self, reference)
 
@@ -130,7 +130,7 @@ def mounts_without_a_record(original: Any, self: Any, reference: Any) -> None:
 def unmounts_only_what_it_mounted(
     original: Any, self: Any, volume_id: str, target: str, *rest: Any
 ) -> None:
-    """Fail for a target without a reference."""
+    """Deliberate bug: fail to unmount a target that has no recorded reference."""
     if target not in self.cache.references._by_target:
         raise HostFault("the volume is not mounted")
     original(self, volume_id, target, *rest)
@@ -152,6 +152,6 @@ def keeps_orphaned_partials(patch: Patch) -> None:
 
 @breaks("NS-DL-18")
 def clears_every_partial_at_the_start(patch: Patch) -> None:
-    """Treat every partial as orphaned."""
+    """Deliberate bug: delete all partial downloads at startup, even resumable ones."""
     discard = Partials.discard_orphans
     patch.setattr(Partials, "discard_orphans", lambda self, _: discard(self, frozenset()))

@@ -1,4 +1,4 @@
-"""Mutants of the plugin that show only with a second actor, after long use, or after an update."""
+"""Mutants of the plugin that show only with several Pods or downloads, over time, or on updates."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def counts_only_one_other_download(self: Any) -> int:
 
 @breaks("NS-GC-03", "NS-GC-06")
 def releases_a_tree_at_the_first_unmount(patch: Patch) -> None:
-    """Drop all of a digest's references with one, and do not look at the mount table."""
+    """Deliberate bug: treat a tree as unused after one unmount, although other Pods mount it."""
     drop = References.drop
     uses = Collector._uses
 

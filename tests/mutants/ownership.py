@@ -69,7 +69,7 @@ def never_recreates_a_store(original: Any, self: Any, name: str, node: Any, stor
 @breaks("NS-OWN-11")
 @wrapping(NodeStores, "_reconcile")
 def clears_up_after_the_driver(original: Any, self: Any, key: Any) -> Any:
-    """Remove the object of a node whose driver stays away for five minutes."""
+    """Deliberate bug: delete a NodeModelStore five minutes after its CSI driver unregisters."""
     stored = self._informers.node_stores.get(key[1])
     away = self.__dict__.setdefault("away", set())
     if stored is None or self._informers.csi_nodes.get(key[1]):
@@ -84,7 +84,7 @@ def clears_up_after_the_driver(original: Any, self: Any, key: Any) -> Any:
 
 @breaks("NS-OWN-13")
 def lets_anybody_write_a_status(patch: Patch) -> None:
-    """Accept every write of a node's status."""
+    """Deliberate bug: accept anybody's write of a NodeModelStore's status."""
     patch.setattr(webhooks, "store_status_denials", lambda *_: ())
 
 
@@ -114,14 +114,14 @@ def ignores_the_tokens_node_name(patch: Patch) -> None:
 @breaks("NS-OWN-18")
 @replacing(webhooks, "validate_artifact_status")
 def lets_anybody_resolve(*_: Any) -> tuple[()]:
-    """Accept every write of an artifact's status."""
+    """Deliberate bug: accept every write of an artifact's status."""
     return ()
 
 
 @breaks("NS-OWN-19")
 @replacing(operator, "discover_username")
 def starts_without_a_name(*given: Any) -> str:
-    """Start although the API server does not report the worker's identity."""
+    """Deliberate bug: start the worker although it cannot discover its own username."""
     try:
         return discover_username(*given)
     except ConfigurationFault:

@@ -31,7 +31,7 @@ from tests.mutants.seams import Patch, breaks, replacing, wrapping
 @breaks("NS-DL-05")
 @wrapping(delivery.Delivery, "run")
 def asks_the_hub_about_anchors(original: Any, self: Any) -> None:
-    """Download an unconfirmed expected digest from the hub's branch if no peer has it."""
+    """Deliberate bug: ask the hub's `main` for an artifact that has a digest but no commit."""
     resolved = self.grant.resolved
     if not resolved.revision:
         grant = replace(self.grant, resolved=replace(resolved, revision="main"))
@@ -65,7 +65,7 @@ def accepts_the_api_servers_audience(patch: Patch) -> None:
 
 @breaks("PS-SRV-03")
 def follows_links_out_of_a_tree(patch: Patch) -> None:
-    """Open a listed file by its path."""
+    """Deliberate bug: follow symlinks when opening a file to serve to a peer."""
     patch.setattr(
         server, "_open_published", lambda tree, part: os.open(tree / part.path, os.O_RDONLY)
     )
@@ -73,7 +73,7 @@ def follows_links_out_of_a_tree(patch: Patch) -> None:
 
 @breaks("PS-CLI-01")
 def ignores_downloading_peers(patch: Patch) -> None:
-    """Neither read from nor wait for peers that are still downloading."""
+    """Deliberate bug: neither read from nor wait for peers that are still downloading."""
     patch.setattr(Neighbours, "see", lambda *_: None)
 
 
@@ -95,7 +95,7 @@ def accepts_a_peer_listing_of_another_digest(
 def starts_over_at_every_source(
     original: Any, self: Any, stats: Any, entry: Any, *rest: Any
 ) -> None:
-    """Throw a file's bytes away when a peer that sent them fails."""
+    """Deliberate bug: throw a file's bytes away when a peer that sent them fails."""
     original(self, stats, entry, *rest)
     if stats.source.kind is ByteSource.PEER:
         self._end(AttemptFault(FailureReason.SOURCE_UNAVAILABLE))
@@ -116,7 +116,7 @@ def reports_source_peer_after_one_byte(original: Any, self: Any) -> Any:
 @breaks("PS-OFF-01")
 @replacing(delivery.Delivery, "_join")
 def ignores_the_setting(self: Any) -> Any:
-    """Pull from peers as long as there is a port."""
+    """Deliberate bug: download from peers although the Setting for peer sync is off."""
     peers = self.peers
     if peers is None:
         return nullcontext()
@@ -138,13 +138,13 @@ def requires_the_node_name_in_tokens(patch: Patch) -> None:
 
 @breaks("NS-REQ-05")
 def never_asks_a_peer(patch: Patch) -> None:
-    """Download from the hub although a peer has the tree."""
+    """Deliberate bug: download from the hub although a peer has the tree."""
     patch.setattr(Steering, "steer", lambda *_: None)
 
 
 @breaks("NS-DL-11")
 def fetches_files_past_the_proxy(patch: Patch) -> None:
-    """Connect directly although a proxy is set."""
+    """Deliberate bug: connect directly although a proxy is set."""
     manager = Http._manager
     patch.setattr(Http, "_manager", lambda self, _proxy: manager(self, ""))
 

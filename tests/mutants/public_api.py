@@ -40,7 +40,7 @@ def counts_unreachable_plugins_as_live(patch: Patch) -> None:
 
 @breaks("VW-PRG-02")
 def waits_for_unreachable_plugins(patch: Patch) -> None:
-    """Give a plugin a minute to answer."""
+    """Deliberate bug: let a progress request wait a minute for a plugin that does not answer."""
     patch.setattr(progress, "LIVE_SECONDS", 60.0)
 
 
@@ -68,7 +68,7 @@ def omits_the_reason_for_empty_progress(patch: Patch) -> None:
 
 @breaks("NS-OWN-09")
 def lets_node_stores_be_written(patch: Patch) -> None:
-    """Serve every verb of every kind."""
+    """Deliberate bug: let the public API accept writes to kinds such as NodeModelStore."""
     plain = targets.PublicResource
 
     def opened(group: tuple[targets.PublicResource, ...]) -> tuple[targets.PublicResource, ...]:
@@ -91,7 +91,7 @@ def prints_the_crds_columns(patch: Patch) -> None:
 
 @breaks("NS-MET-09")
 def ignores_live_progress(patch: Patch) -> None:
-    """Count only stored bytes."""
+    """Deliberate bug: compute progress from stored statuses, without asking the plugins."""
     patch.setattr(ProgressApi, "_live", lambda *_: {})
 
 
@@ -102,7 +102,7 @@ def accepts_every_setting(patch: Patch) -> None:
 
 @breaks("OP-SET-01")
 def needs_no_driver(patch: Patch) -> None:
-    """Allow Node delivery although no plugin is installed."""
+    """Deliberate bug: accept the delivery mode `Node` although the CSIDriver is missing."""
     patch.setattr(settings_store.SettingsStore, "_lacks_driver", lambda *_: False)
 
 

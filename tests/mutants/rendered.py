@@ -1,4 +1,4 @@
-"""Mutants of charts."""
+"""Mutants of the chart's rendered objects: RBAC, webhook configurations and CRDs."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def validates_only_labelled_statuses(patch: Patch) -> None:
 
 @breaks("NS-RES-01")
 def is_in_no_category(patch: Patch) -> None:
-    """Leave the nodes' objects out of `kubectl get gpustack`."""
+    """Deliberate bug: leave NodeModelStores out of `kubectl get gpustack`."""
 
     def changed(spec: Any) -> None:
         spec["names"]["categories"] = ["all"]
@@ -39,19 +39,19 @@ def is_in_no_category(patch: Patch) -> None:
 
 @breaks("NS-RES-12")
 def prints_capacity_for_readiness(patch: Patch) -> None:
-    """Print another condition under Ready."""
+    """Deliberate bug: show the CapacityLow condition in a NodeModelStore's Ready column."""
     wanted = '.status.conditions[?(@.type=="CapacityLow")].status'
     _print(patch, "nodemodelstores", "Ready", wanted)
 
 
 @breaks("MP-STA-06")
 def prints_what_is_desired_for_ready(patch: Patch) -> None:
-    """Print the count of all targets under Ready."""
+    """Deliberate bug: show the number of desired nodes in a ModelPrefetch's Ready column."""
     _print(patch, "modelprefetches", "Ready", ".status.desiredNodes")
 
 
 def _change_guard(patch: Patch, **fields: Any) -> None:
-    """Change the configuration of the node status webhook."""
+    """Set fields of the chart's webhook that validates NodeModelStore statuses."""
 
     def changed(body: Any) -> None:
         for webhook in body.get("webhooks", ()):
@@ -62,7 +62,7 @@ def _change_guard(patch: Patch, **fields: Any) -> None:
 
 
 def _change_kind(patch: Patch, plural: str, change: Any) -> None:
-    """Change a CRD."""
+    """Call `change` on the spec of the chart's CRD for `plural` before it is installed."""
 
     def changed(body: Any) -> None:
         if body["kind"] == "CustomResourceDefinition" and body["spec"]["names"]["plural"] == plural:
@@ -72,7 +72,7 @@ def _change_kind(patch: Patch, plural: str, change: Any) -> None:
 
 
 def _print(patch: Patch, plural: str, column: str, path: str) -> None:
-    """Print something else in a kind's column."""
+    """Set the JSONPath of one of a CRD's printer columns."""
 
     def changed(spec: Any) -> None:
         for version in spec["versions"]:

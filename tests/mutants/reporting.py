@@ -108,7 +108,7 @@ def writes_any_progress_every_30_seconds(patch: Patch) -> None:
 
 @breaks("NS-RES-17")
 def writes_every_step_at_once(patch: Patch) -> None:
-    """Write every five percent of progress without waiting 30 seconds."""
+    """Deliberate bug: write the status at every 5 % of progress, without waiting 30 seconds."""
     patch.setattr(reporting, "PROGRESS_SECONDS", 0.0)
 
 
@@ -122,7 +122,7 @@ def delays_usage_changes(original: Any, status: Any) -> Any:
 @breaks("NS-RES-18")
 @wrapping(reporter.Reporter, "_write")
 def writes_stale_progress(original: Any, self: Any, body: Any) -> None:
-    """Write a change at once, but within 30 seconds of a write keep that write's progress."""
+    """Deliberate bug: repeat the old progress in a status written within 30 s of the last."""
     if self._written and self._clock.monotonic() - self._written_at < reporting.PROGRESS_SECONDS:
         last = {each["digest"]: each for each in self._written["status"].get("models") or ()}
         for entry in body["status"].get("models") or ():
@@ -139,7 +139,7 @@ def resets_transition_times(patch: Patch) -> None:
 
 @breaks("NS-RES-20")
 def lists_the_recent_before_the_mounted(patch: Patch) -> None:
-    """Truncate the list only by last use."""
+    """Deliberate bug: give mounted models no priority when `status.models` is truncated."""
     rank = reporting._rank
     patch.setattr(reporting, "_rank", lambda entry: rank(replace(entry, referenced=False)))
 
@@ -159,7 +159,7 @@ def ignores_a_missing_ca_bundle(patch: Patch) -> None:
 @breaks("NS-RES-23")
 @wrapping(Mounter, "_authorize_and_mount")
 def mounts_nothing_while_invalid(original: Any, self: Any, request: Any, *rest: Any) -> None:
-    """Block every mount until the configuration is valid."""
+    """Deliberate bug: refuse even cached models while the node's configuration is invalid."""
     fault = self.attempts._configuration.fault
     if fault:
         raise NotReady(fault)

@@ -37,17 +37,17 @@ class Mutant:
 
 
 def breaks(*rules: str) -> Callable[[Mutation], Mutant]:
-    """Make a mutant of a function that patches the implementation, and name what it breaks."""
+    """Return a decorator that turns a patch function into a mutant that must fail `rules`."""
     return lambda apply: Mutant(apply, rules)
 
 
 def keeps(*rules: str) -> Callable[[Mutation], Mutant]:
-    """Make a legal variant of a function that patches the implementation, and name its rules."""
+    """Return a decorator that turns a patch function into a variant that must pass `rules`."""
     return lambda apply: Mutant(apply, rules, legal=True)
 
 
 def replacing(owner: object, name: str) -> Callable[[Callable[..., Any]], Mutation]:
-    """Put the decorated function in place of a module's function or a class's method."""
+    """Return a decorator that turns a function into a patch that installs it as `owner.name`."""
 
     def replace(new: Callable[..., Any]) -> Mutation:
         _check_arguments(new, getattr(owner, name))
@@ -81,7 +81,7 @@ def _check_arguments(new: Callable[..., Any], original: Callable[..., Any]) -> N
 
 
 class Overridden:
-    """A port with some of its methods or attributes replaced."""
+    """A proxy for an object, with some of its methods or attributes replaced."""
 
     def __init__(self, port: Any, **calls: Any) -> None:
         self._port = port
@@ -92,7 +92,7 @@ class Overridden:
 
 
 def change_ports(patch: Patch, **changes: Callable[[Any], Any]) -> None:
-    """Wrap some of the ports that embedded plugins get."""
+    """Wrap injected dependencies, such as `disk` or `mounts`, of the suite's in-process plugins."""
 
     def changed(options: PluginOptions, **ports: Any) -> Plugin:
         ports |= {name: change(ports[name]) for name, change in changes.items()}

@@ -56,7 +56,7 @@ def ignores_match_expressions(self: Selector, labels: Any) -> bool:
 
 @breaks("MP-PLC-02")
 def expands_once(patch: Patch) -> None:
-    """Keep the nodes that a selector matched at first."""
+    """Deliberate bug: do not update a prefetch's target nodes when Nodes change."""
     patch.setattr(targets.Targets, "_node_changed", do_nothing)
 
 
@@ -74,7 +74,7 @@ def replaces_running_warm_up_pods(patch: Patch) -> None:
 
 @breaks("MP-POD-02")
 def forgets_the_secret(patch: Patch) -> None:
-    """Mount a private artifact without its credential."""
+    """Deliberate bug: leave a private artifact's Secret out of the warm-up Pod's volume."""
     patch.setattr(pods, "_secret_name", lambda _: "")
 
 
@@ -88,14 +88,14 @@ def runs_warm_up_pods_as_root(*given: Any) -> Any:
 
 @breaks("MP-POD-04")
 def reads_the_top_folder_only(patch: Patch) -> None:
-    """Leave files in folders unread."""
+    """Deliberate bug: let the warm-up Pod skip the model's files in subfolders."""
     patch.setattr(pods, "_SCRIPT", pods._SCRIPT.replace("find .", "find . -maxdepth 1"))
 
 
 @breaks("MP-POD-05")
 @wrapping(Mounter, "unpublish")
 def keeps_a_tree_for_its_mounts(original: Any, self: Any, *given: Any) -> None:
-    """Delete a tree when its last mount ends, even that of a warm-up Pod."""
+    """Deliberate bug: delete a tree when its last mount ends, even that of a warm-up Pod."""
     original(self, *given)
     store = self.cache
     for marker in store.trees.markers():
@@ -127,13 +127,16 @@ def pins_only_the_first_target(original: Any, *args: Any) -> Any:
 
 @breaks("MP-PIN-02")
 def shares_a_field_manager(patch: Patch) -> None:
-    """Apply pins with the configuration's field manager."""
+    """Deliberate bug: apply `spec.pinned` with the same field manager as the rest of the spec."""
     patch.setattr(pins, "FIELD_MANAGER", node_stores.FIELD_MANAGER)
 
 
 @breaks("MP-PIN-02")
 def drops_the_pins_at_a_rewrite(patch: Patch) -> None:
-    """Remove the pins when the spec is rewritten. They return at once, so only a watch sees it."""
+    """Deliberate bug: drop `spec.pinned` whenever a NodeModelStore's spec is rewritten.
+
+    The pins return at once, so only a watch sees it.
+    """
     removal_patch = node_stores._removal_patch
 
     def with_pins(actual: Any, wanted: Any) -> Any:
@@ -147,7 +150,7 @@ def drops_the_pins_at_a_rewrite(patch: Patch) -> None:
 
 @breaks("MP-PIN-03")
 def never_lapses(patch: Patch) -> None:
-    """Keep every copy for ever."""
+    """Deliberate bug: never let a prefetched model's retention TTL expire."""
     patch.setattr(prefetching, "_lapses_in", lambda *_: None)
 
 
@@ -166,7 +169,7 @@ def warms_lapsed_copies(original: Any, self: Any, facts: Any, states: Any, now: 
 
 @breaks("MP-STA-04")
 def forgets_lapses(patch: Patch) -> None:
-    """Warm a lapsed copy again as soon as collection has taken it."""
+    """Deliberate bug: prefetch a model again after its TTL has expired and it was evicted."""
     patch.setattr(prefetching, "_lapsed_nodes", lambda _: frozenset())
 
 
@@ -186,7 +189,7 @@ def reports_lapsed_for_any_shortfall(original: Any, *given: Any) -> Condition:
 def counts_failures_as_downloading(
     original: Any, self: TargetSummary, standing: TargetState
 ) -> Any:
-    """Count a failed node as downloading."""
+    """Deliberate bug: count a failed node as downloading."""
     failed = 0
     if standing is TargetState.WAITING:
         failed = original(self, TargetState.FAILED)
@@ -200,6 +203,6 @@ def ignores_min_ready(patch: Patch) -> None:
 
 @breaks("MP-STA-03")
 def hides_failures(patch: Patch) -> None:
-    """Never say Degraded."""
+    """Deliberate bug: never set a ModelPrefetch's Degraded condition to True."""
     healthy = Condition(DEGRADED, FALSE, "NoFailures", "no target node failed")
     patch.setattr(availability, "_degraded", lambda _: healthy)

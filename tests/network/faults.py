@@ -19,7 +19,7 @@ class Link(StrEnum):
     PEER = "peer"
     API = "api-server"
     WORKER = "worker"
-    """The API server calls the worker's webhook for each status that a node writes."""
+    """The link from the API server to the worker's webhook, which each status write needs."""
 
 
 class Way(StrEnum):
@@ -34,7 +34,7 @@ class Way(StrEnum):
 
 
 class Scope(StrEnum):
-    """Whose link fails."""
+    """Which nodes of a fleet have the failing link."""
 
     FIRST = "first"
     """The node that the others depend on: a ready node, or else the head."""
@@ -63,7 +63,10 @@ class Outcome:
     detours: float = 0.05
 
     def most_copies(self, nodes: int) -> float:
-        """Return what counts as about one copy. Trials weigh much in these short downloads."""
+        """Return how many copies of the model the hub may send where about one is expected.
+
+        The margin covers the nodes' speed tests of the hub, which weigh much in short downloads.
+        """
         return 1.2 + self.detours * nodes
 
 

@@ -24,7 +24,7 @@ RESERVED_SEEDS: Final = (101, 102, 103)
 
 
 class Outcome(NamedTuple):
-    """How a fleet has done, or the limits for that.
+    """A simulated fleet's download times and traffic, or upper limits for them.
 
     Attributes:
         median: the time of the median node, divided by that of the median node downloading alone.
@@ -41,7 +41,7 @@ class Outcome(NamedTuple):
 
 @dataclass(frozen=True)
 class CloudFleet:
-    """A kind of fleet, of which each seed gives one.
+    """The parameters from which a simulated fleet is generated at random.
 
     Args:
         uneven: whether links and disks have a half to all of the rate, and one link in 16 a fifth.
@@ -61,7 +61,7 @@ class CloudFleet:
     ready_zones: int = 0
 
     def build(self, seed: int) -> Fleet:
-        """Return the fleet before it starts."""
+        """Generate the simulated fleet for a random seed, without running it."""
         fleet = Fleet(seed, self.nodes, self.gigabytes * 1e9 / LINK, hub_rate=inf, sharded=True)
         fleet.tick = HOP_SECONDS
         chance = fleet.random
@@ -83,7 +83,7 @@ class CloudFleet:
 
 
 def outcome(fleet: Fleet) -> Outcome:
-    """Run a fleet, and return how it has done."""
+    """Simulate until all surviving nodes have the model, and return the times and traffic."""
     survivors = [node for node in fleet.nodes if not node.done and node.dies_at == inf]
     fleet.run(survivors)
     seconds = [node.done_at - node.starts_at for node in survivors]

@@ -22,20 +22,23 @@ def test_a_fleet_stays_within_its_limits(name, seed):
 @pytest.mark.parametrize("part", [0.1, 0.2, 0.3, 0.5])
 @pytest.mark.parametrize(("gigabytes", "limit"), [(16, 1.25), (65, 1)])
 def test_one_slow_link_does_not_hold_back_the_others(nodes, place, part, gigabytes, limit):
-    """The limit is in multiples of the time that each would need alone."""
+    """The other nodes finish within `limit` times what each would need from the hub alone."""
     fleet = CloudFleet(nodes, gigabytes).build(1)
     slow = fleet.nodes[place]
     slow.up = slow.down = part * LINK_RATE
     others = [node for node in fleet.nodes if node is not slow]
     fleet.run(others)
-    # Two nodes have no use for a line, and still wait two seconds for it and six for a trial.
+    # Two nodes need no line, but still wait two seconds for it and six for a speed test.
     limit += 0.1 if nodes == 2 else 0
     for node in others:
         assert node.done_at - node.starts_at <= limit * fleet.size / node.from_hub
 
 
 def test_a_dead_head_is_not_replaced_by_a_cycle():
-    """Its former helpers have bytes that the second node lacks, and stand behind that node."""
+    """The second node turns to the hub within six seconds of the head's death.
+
+    It must not wait for the former helpers, which have bytes that it lacks but follow it in line.
+    """
     fleet = CloudFleet(8, 140).build(1)
     fleet.nodes[0].dies_at = 20
     fleet.run_until(20 + 6)
@@ -84,8 +87,8 @@ def test_a_model_crosses_into_each_zone_about_once(ready, ready_zones, gigabytes
 
 @pytest.mark.parametrize("seed", [5, 6, 7, 8])
 @pytest.mark.parametrize(("ready", "ready_zones"), [(3, 0), (5, 0), (8, 1)])
-def test_leads_from_the_first_seconds_do_not_mix_the_zones(ready, ready_zones, seed):
-    """The model takes eight seconds, so the two seconds before the line forms weigh much."""
+def test_early_progress_causes_little_traffic_between_zones(ready, ready_zones, seed):
+    """Few copies cross zones, although the line forms only 2 s into an 8 s download."""
     kind = CloudFleet(24, 16, zones=3, ready=ready, ready_zones=ready_zones)
     found = outcome(kind.build(seed))
     assert found.crossed <= 4.2

@@ -1,4 +1,4 @@
-"""Every row of the table of faults in seeded fleets, beside the same history without peer sync."""
+"""Simulates each network fault of `faults.TABLE` in fleets with and without peer sync."""
 
 from __future__ import annotations
 
@@ -15,7 +15,10 @@ SEEDS_BY_SIZE = {2: 8, 8: 4, 33: 2, 200: 1}
 
 
 def history(link, way, scope, count, seed, *, peer_sync):
-    """Run a fleet whose hub could serve every node at full speed, which flatters no peer."""
+    """Simulate a random fleet with one network fault; return it and a description of the run.
+
+    The hub could serve every node at full speed, so peer sync gets no unfair advantage.
+    """
     chance = random.Random(f"{link} {way} {scope} {count} {seed}")  # noqa: S311 - repeatable
     seconds = chance.choice([0.001, 20, 90])
     fleet = Fleet(seed, count, seconds, hub_rate=inf, sharded=chance.random() < 0.5)
@@ -48,7 +51,7 @@ def _never_served(fault):
 @pytest.mark.parametrize("count", SEEDS_BY_SIZE, ids="{}-nodes".format)
 @pytest.mark.parametrize("scope", Scope)
 @pytest.mark.parametrize(("link", "way"), TABLE)
-def test_the_outcome_of_a_fault(link, way, scope, count):
+def test_a_fault_keeps_delay_and_hub_traffic_within_limits(link, way, scope, count):
     outcome = TABLE[link, way]
     for seed in range(SEEDS_BY_SIZE[count]):
         fleet, story = history(link, way, scope, count, seed, peer_sync=True)
@@ -85,7 +88,7 @@ def test_a_slow_hub_sends_one_copy(count, limit):
 
 @pytest.mark.parametrize("way", [Way.LARGE_LOST, Way.CRAWLING, Way.FLAPPING])
 @pytest.mark.parametrize("ready", [0, 5])
-def test_returns_to_broken_peers_fit_the_promise_in_a_long_download(way, ready):
+def test_retrying_broken_peers_delays_a_long_download_no_more_than_promised(way, ready):
     fleet = Fleet(1, 8, 2000, hub_rate=inf)
     for node in fleet.nodes:
         node.faults[Link.PEER] = Fault(way)
@@ -96,7 +99,7 @@ def test_returns_to_broken_peers_fit_the_promise_in_a_long_download(way, ready):
 
 @pytest.mark.parametrize("ready", [0, 5])
 def test_a_hub_that_was_as_slow_as_the_peers_is_tried_again(ready):
-    """Alone, a node would finish 20 seconds after the hub has recovered."""
+    """After the hub recovers, nodes finish within the promised delay of the 20 s needed alone."""
     fleet = Fleet(1, 8, 2, hub_rate=inf)
     for node in fleet.nodes:
         node.from_hub = LINK / 10
@@ -109,7 +112,7 @@ def test_a_hub_that_was_as_slow_as_the_peers_is_tried_again(ready):
 
 @pytest.mark.parametrize("count", [2, 4])
 def test_a_head_is_replaced_if_a_slow_hub_recovers_for_all_but_it(count):
-    """Alone, the others would finish a minute after that."""
+    """The other nodes then finish within the promised delay of the minute needed alone."""
     fleet = Fleet(1, count, 6, hub_rate=inf)
     for node in fleet.nodes:
         node.from_hub = LINK / 10
@@ -121,8 +124,8 @@ def test_a_head_is_replaced_if_a_slow_hub_recovers_for_all_but_it(count):
 @pytest.mark.parametrize("way", [Way.CRAWLING, Way.LARGE_LOST])
 @pytest.mark.parametrize("sharded", [False, True])
 @pytest.mark.parametrize(("count", "place", "seconds"), [(4, 1, 600), (4, 2, 200), (8, 4, 200)])
-def test_a_broken_node_in_the_middle_of_a_line(way, sharded, count, place, seconds):
-    """If its follower is a helper, that node still receives its own share."""
+def test_a_broken_node_in_mid_line_causes_little_delay(way, sharded, count, place, seconds):
+    """The fleet is on time even if the next node is a helper, whose share still makes progress."""
     fleet = Fleet(1, count, seconds, hub_rate=inf, sharded=sharded)
     fleet.nodes[place].faults[Link.PEER] = Fault(way, 20, crawl_rate=2e6)
     assert fleet.run(fleet.nodes) <= seconds + 0.75 + count * TICK + PROMISED_SECONDS
@@ -140,7 +143,10 @@ def test_a_long_line_does_not_hide_a_broken_helper_for_longer(count):
 
 
 def test_a_fleet_returns_to_its_peers_when_they_recover():
-    """The nodes share one link to the hub, so staying there would take eight times as long."""
+    """After 30 s of broken peer links the fleet finishes on time, with about one hub copy.
+
+    The nodes share one link to the hub, so staying there would take eight times as long.
+    """
     fleet = Fleet(1, 8, 700)
     for node in fleet.nodes:
         node.faults[Link.PEER] = Fault(Way.LARGE_LOST, 20, 50)

@@ -1,4 +1,4 @@
-"""The rows of the table of faults in which the source ignores ranges, on a manual clock."""
+"""Network faults stay within time and traffic limits if the source ignores HTTP Range headers."""
 
 from __future__ import annotations
 

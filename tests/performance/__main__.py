@@ -3,8 +3,8 @@
     python -m tests.performance [--json] [--rounds N] [--only WORD] [--scale X] [--directory DIR]
 
 Each round runs both sides of a comparison in random order, and the result is the median of the
-per-round ratios. A round in which a peer takes several times its usual time is repeated. The exit
-status is 1 if a limit is missed, or a peer stays that slow. The plugin uses kernel mounts, so this
+per-round ratios. A round in which a rival takes several times its usual time is repeated. The exit
+status is 1 if a limit is missed, or a rival stays that slow. The plugin uses kernel mounts, so this
 needs root.
 """
 

@@ -16,19 +16,19 @@ from typing import Final, TypeVar
 
 OURS: Final = "ours"
 OUTLIER_FACTOR: Final = 2
-"""A peer that takes this many times its usual time was disturbed, which would flatter us."""
+"""A baseline run this many times slower than usual is repeated, since it would flatter us."""
 _NOISE_SECONDS: Final = 1.0  # the shortest runs vary by that factor on a quiet machine too
 
 Run = TypeVar("Run")
 
 
 class Disturbed(Exception):
-    """A peer stayed several times slower than usual, so the comparison says nothing."""
+    """A baseline stayed several times slower than usual, so the comparison says nothing."""
 
 
 @dataclass(frozen=True, slots=True)
 class Bench:
-    """One benchmark run.
+    """The options and shared state of one benchmark run.
 
     Args:
         folder: holds both the served and the downloaded files.
@@ -47,13 +47,13 @@ class Bench:
     omitted: list[str] = field(default_factory=list)
 
     def not_run(self, reason: str) -> None:
-        """Note that a measurement or one of its peers is left out."""
+        """Log and record why a measurement or one of its baselines is skipped."""
         self.log(f"not run: {reason}")
         self.omitted.append(reason)
 
     @contextmanager
     def scratch(self) -> Iterator[Path]:
-        """Yield a temporary directory."""
+        """Yield a temporary folder."""
         with tempfile.TemporaryDirectory(dir=self.folder) as folder:
             yield Path(folder)
 
@@ -71,10 +71,10 @@ class Bench:
         seconds_of: Callable[[Run], float] = float,
         links_seconds: float = math.inf,
     ) -> dict[str, list[Run]]:
-        """Run all sides in each round, in random order, and return each side's runs.
+        """Call each contender in `sides` once per round, in random order; return their results.
 
-        A round in which a peer took over twice its usual time is replaced by a new one. Its
-        usual time is that of its fastest round, or what the links allow. The side `OURS` is never
+        A round in which a baseline took over twice its usual time is replaced by a new one. Its
+        usual time is that of its fastest round, or `links_seconds` if less. `OURS` is never
         a reason to repeat.
 
         Raises:
@@ -101,7 +101,7 @@ class Bench:
 
 
 def sha256_bytes_per_second() -> float:
-    """Measure one core. Without the CPU's SHA extensions it is up to ten times slower."""
+    """Measure one core's SHA-256 speed, which is up to ten times lower without SHA extensions."""
     content, seconds = b"x" * (32 << 20), []
     for _ in range(3):
         began = time.perf_counter()
@@ -111,7 +111,7 @@ def sha256_bytes_per_second() -> float:
 
 
 def _outlier(peers: Mapping[str, list[float]], least: float) -> tuple[int, str] | None:
-    """Return the number of a round in which a peer was disturbed, and the evidence."""
+    """Return the index of a round with an unusually slow baseline and a message, or None."""
     for peer, times in peers.items():
         usual, worst = min(least, *times), max(times)
         if worst > max(OUTLIER_FACTOR * usual, usual + _NOISE_SECONDS):

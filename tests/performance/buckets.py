@@ -1,4 +1,4 @@
-"""A model from real MinIO behind a rate-limited link, beside S3 clients that verify no SHA-256."""
+"""Benchmarks delivery from MinIO over a limited link against S3 clients that verify no SHA-256."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ PROGRAMS: Final = ("minio", *_CLIENTS)
 
 
 def from_minio(bench: Bench) -> list[MeasuredRow]:
-    """Deliver to one node, and download with each client in that node's network."""
+    """Compare the plugin's download time with that of s5cmd and rclone over the same link."""
     clients = [name for name in _CLIENTS if shutil.which(name)]
     if missing := [name for name in PROGRAMS if not shutil.which(name)]:
         bench.not_run(f"not installed: {', '.join(missing)}")
@@ -88,6 +88,6 @@ def environment(minio: servers.S3Server, folder: Path) -> Sequence[str]:
 
 
 def download(command: Sequence[str], model: ServedModel, folder: Path) -> float:
-    """Return the seconds of a client, whose last argument is the destination."""
+    """Run a download command with an empty destination folder appended, and return its seconds."""
     with empty(folder / "destination") as destination:
         return timed_download(model.source, [*command, f"{destination}/"]).seconds

@@ -29,7 +29,7 @@ _STATED_MIB = 302  # leaves a margin below the 320Mi that the chart requests
 
 
 def delivery(scenario: Scenario, bench: Bench) -> list[MeasuredRow]:
-    """Run all rounds of a scenario."""
+    """Compare the plugin's download time with other clients', and measure its CPU and memory."""
     peers = [peer for peer in CONTENDERS if not (peer.one_file and scenario.count > 1)]
     for peer in peers:
         if peer.missing:
@@ -119,7 +119,7 @@ def _floors(source: HubRepository, folder: Path) -> DeliveryRun:
 
 @contextmanager
 def empty(folder: Path) -> Iterator[Path]:
-    """Create a directory and remove it on exit."""
+    """Create a folder and remove it on exit."""
     folder.mkdir()
     try:
         yield folder

@@ -125,7 +125,7 @@ class Clients:
         self._start.wait(timeout=120)
 
     def join(self) -> None:
-        """Wait for all of them. Raises RuntimeError when one failed."""
+        """Wait for all client processes to exit. Raises RuntimeError if one failed."""
         for process in self._processes:
             process.join()
         if any(process.exitcode for process in self._processes):

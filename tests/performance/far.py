@@ -1,6 +1,6 @@
-"""Deliveries from a hub as users have it: far away, and with a limit on each connection.
+"""Benchmarks against a realistic hub, with high latency and a rate limit on each connection.
 
-There the links decide and not the cores, so these rows carry over to a large node.
+The network is the bottleneck and not the CPU, so these results carry over to a large node.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ _SETTLED_SECONDS: Final = 2.0
 
 @dataclass(frozen=True)
 class _Link(UnconditionalFault):
-    """A file's content after a delay, at a steady rate."""
+    """A hub fault that delays a response, and then sends its body at a limited rate."""
 
     seconds: float
     bytes_per_second: int
@@ -59,7 +59,7 @@ class _Link(UnconditionalFault):
 
 @dataclass(frozen=True, slots=True)
 class FarHub:
-    """A model, and the connections that it comes over."""
+    """A benchmark case: a model's file count and size, and the hub's latency and rate limits."""
 
     name: str
     count: int
@@ -79,7 +79,7 @@ class FarHub:
     def served(
         self, bench: Bench, prefix: Sequence[str] = ()
     ) -> Iterator[tuple[Testbed, ServedModel, Path]]:
-        """Yield a testbed with this model and these links, and a scratch folder."""
+        """Yield a testbed whose hub has these limits, the served model, and a scratch folder."""
         files = Scenario(self.name, self.count, self.file_mib * MIB, tls=False, limits={})
         with bench.scratch() as folder, start_testbed(prefix=prefix) as testbed:
             model = serve_scenario(testbed, files, folder / "source", bench.scale)
@@ -103,7 +103,7 @@ _MANY: Final = FarHub("far streams", 30, 64, 0.1, 64, 10)
 
 
 def delivery(hub: FarHub, bench: Bench) -> list[MeasuredRow]:
-    """Deliver beside aria2, and count the requests that the hub's rate limit would."""
+    """Compare the download time with aria2's; measure memory and `/resolve/` requests per file."""
     asked: list[float] = []
     peaks: list[float] = []
     with hub.served(bench) as (testbed, model, folder):
@@ -138,7 +138,7 @@ def delivery(hub: FarHub, bench: Bench) -> list[MeasuredRow]:
 
 
 def streams(bench: Bench) -> list[MeasuredRow]:
-    """Count what is in flight at the highest concurrency, while the hub holds every body back."""
+    """Count the requests and files that the plugin opens at concurrency 64 while the hub stalls."""
     with _MANY.served(bench) as (testbed, model, _):
         hub, plugin = testbed.world.hub, testbed.plugin
         hub.faults.clear()
@@ -158,14 +158,14 @@ def streams(bench: Bench) -> list[MeasuredRow]:
 
 
 class _Held(UnconditionalFault):
-    """The headers, and no byte of the body."""
+    """A hub fault that sends the headers, and stalls before the body."""
 
     def apply(self, request: Request, reply: HubReply, gate: Gate) -> Response:
         return Stall(offset=reply.start).apply(request, reply, gate)
 
 
 def beside_a_trickle(bench: Bench) -> list[MeasuredRow]:
-    """Deliver a small model while another one's source holds every stream, and alone."""
+    """Measure how much a small model is delayed while a very slow download holds every stream."""
     shards = Scenario("trickle", _DEFAULT_CONCURRENCY, 4 * MIB, tls=False, limits={})
     one_file = Scenario("small", 1, MIB, tls=False, limits={})
     with bench.scratch() as folder, start_testbed() as testbed:
@@ -195,7 +195,7 @@ def beside_a_trickle(bench: Bench) -> list[MeasuredRow]:
 
 
 class _Trickle(UnconditionalFault):
-    """Two KiB a second of every range that is longer than the small model."""
+    """A hub fault that sends responses of more than 1 MiB at 2 KiB/s."""
 
     def apply(self, request: Request, reply: HubReply, gate: Gate) -> Response:
         def body() -> Iterator[bytes]:
@@ -209,7 +209,7 @@ class _Trickle(UnconditionalFault):
 
 
 def slow_disk(bench: Bench) -> list[MeasuredRow]:
-    """Deliver with every fsync delayed, and without."""
+    """Compare the download time with and without a delay of 20 ms in every fsync."""
     with bench.scratch() as folder:
         delay = folder / "seconds"
         with SHARDS.served(bench, (sys.executable, slow_sync.__file__, str(delay))) as served:

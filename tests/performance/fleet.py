@@ -58,7 +58,7 @@ class _Run(NamedTuple):
 
 
 def concurrent(bench: Bench) -> list[MeasuredRow]:
-    """Deliver to one node, to four and to eight, and then to fleets with slow and ready nodes."""
+    """Measure time and hub traffic for 1, 4 and 8 nodes, and with slow nodes or ready peers."""
     # The README shows one node and eight, so those are repeated. A round takes five minutes.
     rounds = [_at_once(bench, _NODE_COUNTS)]
     for _ in range(min(bench.rounds, _MOST_ROUNDS) - 1):
@@ -161,7 +161,7 @@ def _next_revision(testbed: Testbed, model: ServedModel, folder: Path) -> float:
 
 
 def _beside_a_slow_node(testbed: Testbed, network: Links, model: ServedModel, place: int) -> float:
-    """Return the others' seconds if one node of the line has a tenth of their link."""
+    """Slow the node at `place` in the line to a tenth, and return the other nodes' seconds."""
     line = sorted(testbed.plugins, key=lambda plugin: rank(model.artifact.digest, plugin.node.name))
     slow = line.pop(place)
     network.limit_both_ways(slow.node.name, _LINK_BITS_PER_SECOND // 10)
@@ -212,7 +212,7 @@ def warm_up(testbed: Testbed, folder: Path) -> None:
 
 
 def deliver(plugins: Sequence[PluginProcess], model: ServedModel) -> float:
-    """Return the seconds until the last node has mounted."""
+    """Mount a model on all nodes at once, then unmount; return the seconds to the last mount."""
     calls = [plugin.call(model, pod=model.artifact.name) for plugin in plugins]
     started = time.monotonic()
     with ThreadPoolExecutor(len(plugins)) as pool:

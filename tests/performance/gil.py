@@ -2,7 +2,7 @@
 
     LD_PRELOAD=FOLDER/gil.so python gil.py FOLDER gpustack-delivery model-manager ...
 
-Receiving, writing, hashing, syncing and sending have an account of their own, because they grow
+Receiving, writing, hashing, syncing and sending are counted separately, because they grow
 with the bytes. The rest, such as polls and requests, mostly grows with time, so a slow machine
 overstates what it costs per GiB.
 """
@@ -30,7 +30,7 @@ _PROBES: Final = 1000
 
 
 class Usage(NamedTuple):
-    """The two accounts of a process."""
+    """How often and how long a process held the GIL: for other work, and for moving file data."""
 
     other_takes: float
     other_nanoseconds: float
@@ -39,7 +39,7 @@ class Usage(NamedTuple):
 
 
 def prefix(folder: Path, checkout: Path) -> tuple[str, ...]:
-    """Build the counter, and return the command prefix that runs a checkout's code under it."""
+    """Compile gil.c, and return a command prefix that runs a checkout with its GIL use counted."""
     library, source = folder / "gil.so", Path(__file__).with_suffix(".c")
     subprocess.run([COMPILER, "-O2", "-shared", "-fPIC", "-o", library, source], check=True)  # noqa: S603 - our own source
     variables = (f"LD_PRELOAD={library}", f"PYTHONPATH={checkout}")
@@ -47,7 +47,7 @@ def prefix(folder: Path, checkout: Path) -> tuple[str, ...]:
 
 
 def usage(folder: Path, pid: int) -> Usage:
-    """Return what a counted process has used so far."""
+    """Return the GIL counters of a process that was started with `prefix`."""
     return Usage(*_ACCOUNTS.unpack((folder / f"{pid}.gil").read_bytes()))
 
 
@@ -65,7 +65,7 @@ def _charge_to_bytes(counter: ctypes.PyDLL, owner: object, name: str) -> None:
 
 
 def main() -> int:
-    """Keep the accounts in a file, check the counter on known work, and run the command."""
+    """Map the GIL counters to a file, check that they count correctly, and run the command."""
     folder, counter = Path(sys.argv[1]), ctypes.PyDLL(None)
     with (folder / f"{os.getpid()}.gil").open("w+b") as file:
         file.truncate(_ACCOUNTS.size)

@@ -16,7 +16,7 @@ _SEGMENTS: Final = 128
 
 
 def throughput(bench: Bench) -> list[MeasuredRow]:
-    """Hash a GiB with each, segment by segment as the engine does."""
+    """Compare the speed of our resumable SHA-256 with hashlib's, on 1 GiB in 8 MiB updates."""
     hashing, segment = Hashing(), memoryview(bytearray(_SEGMENT))
 
     def seconds(update: Callable[[memoryview], None]) -> float:

@@ -28,7 +28,7 @@ Json = dict[str, Any]
 
 
 def cycle(channel: CsiChannel, request: Json, lines: queue.Queue[str]) -> list[float]:
-    """Publish and unpublish in turn."""
+    """Mount and unmount repeatedly until told to stop, and return the seconds of each mount."""
     calls = [_call(wire) for wire in request["calls"]]
     seconds: list[float] = []
     while len(seconds) < request["least"] or lines.empty():

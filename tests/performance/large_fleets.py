@@ -1,4 +1,4 @@
-"""Fleets that no one machine can run: the simulated ones, and the lookups of 1,000 nodes."""
+"""Benchmarks of fleets too large to run: simulated downloads, and peer lookups by 1,000 nodes."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ _DIGESTS = [f"sha256:{number:064x}" for number in range(256)]
 
 
 def slow_node(bench: Bench) -> list[MeasuredRow]:
-    """Simulate 100 nodes and 700 GB, with the slow node at several places of the line."""
+    """Simulate how much one slow node, at various places in the line, delays 99 others."""
 
     def seconds(place: int | None) -> float:
         fleet = Fleet(1, 100, 700 * bench.scale)
@@ -45,7 +45,7 @@ def slow_node(bench: Bench) -> list[MeasuredRow]:
 
 
 def cloud_fleets(bench: Bench) -> list[MeasuredRow]:
-    """Simulate each kind of fleet with the reserved seeds, and report the worst outcomes."""
+    """Simulate each fleet of `LIMITS` with seeds not used for tuning; report the worst results."""
     rows = []
     for name, (kind, limits) in LIMITS.items():
         bench.log(f"cloud fleets: {name}")
@@ -60,7 +60,7 @@ def cloud_fleets(bench: Bench) -> list[MeasuredRow]:
 
 
 def lookups(bench: Bench) -> list[MeasuredRow]:
-    """Have every node ask one plugin, within a second."""
+    """Measure one plugin's CPU time when 1,000 nodes ask it at once which peers have a model."""
     found = []
     for models in (10, 50, 255):
         name = f"lookups of {_NODES} nodes with {models} models each, at the plugin that lists"
@@ -71,7 +71,10 @@ def lookups(bench: Bench) -> list[MeasuredRow]:
 
 
 def _round(kube: _ListedFleet) -> float:
-    """The clock stands while they arrive, or a busy machine would stretch the round."""
+    """Return the CPU seconds in which one plugin answers a peer lookup from every node.
+
+    The clock is frozen while the lookups arrive, or a busy machine would spread them out.
+    """
     spent, clock = [], ManualClock()
 
     def ask() -> None:
@@ -94,7 +97,7 @@ def _round(kube: _ListedFleet) -> float:
 
 
 class _ListedFleet:
-    """An API server that costs only the decoding of its pages."""
+    """A fake Kubernetes client that lists 1,000 plugin Pods and NodeModelStores from memory."""
 
     def __init__(self, models: int) -> None:
         ready = {"state": "Ready", "sizeBytes": 1 << 30, "source": "Peer"}

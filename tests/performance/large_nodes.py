@@ -87,7 +87,7 @@ def _nodes(
 
 
 def from_a_bucket(bench: Bench) -> list[MeasuredRow]:
-    """Deliver from MinIO to one node, beside the defaults and beside s5cmd."""
+    """Time a download from MinIO with the large-node values, with the defaults, and with s5cmd."""
     if missing := [name for name in ("minio", "s5cmd") if not shutil.which(name)]:
         bench.not_run(f"not installed: {', '.join(missing)}")
         return []
@@ -118,7 +118,7 @@ def from_a_bucket(bench: Bench) -> list[MeasuredRow]:
 
 
 def along_a_line(bench: Bench) -> list[MeasuredRow]:
-    """Deliver to three nodes at once, with one limit for connections to the hub and to peers."""
+    """Compare the large-node values with the defaults when three nodes pass a model on."""
     rate = MIB * 3 // 8
 
     def seconds(values: Mapping[str, Any]) -> float:
@@ -134,7 +134,7 @@ def along_a_line(bench: Bench) -> list[MeasuredRow]:
 
 
 def one_file(bench: Bench) -> list[MeasuredRow]:
-    """Follow a node that downloads one file four times as fast as one connection to it carries."""
+    """Measure whether a follower keeps up with its head on one file, which takes four streams."""
     with _nodes(bench, 2, DEFAULTS) as nodes, ThreadPoolExecutor(2) as pool:
         model = serve_scenario(nodes.testbed, _ONE_FILE, nodes.folder / "model", bench.scale)
         nodes.start(hub_rate=MIB, peer_rate=2 * MIB)
@@ -163,7 +163,7 @@ def interpreter(bench: Bench) -> list[MeasuredRow]:
 
 
 def _relay(bench: Bench, values: Mapping[str, Any], checkout: Path) -> gil.Usage:
-    """Return the middle node's use of the GIL per GiB."""
+    """Pass a model along three nodes, and return the middle one's use of the GIL per GiB."""
     bench.log(f"large nodes, GIL: {_concurrency(values)} streams, the code in {checkout}")
     with bench.scratch() as folder, _nodes(bench, 3, values, gil.prefix(folder, checkout)) as nodes:
         model = serve_scenario(nodes.testbed, _RELAYED, nodes.folder / "model", bench.scale)

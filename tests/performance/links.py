@@ -45,7 +45,7 @@ class Links:
         return ("nsenter", f"--net={self._folder / node}")
 
     def join(self, network: str, own: str) -> None:
-        """Connect a network to the switch.
+        """Connect a network namespace to the bridge by a rate-limited veth pair.
 
         Args:
             own: its source address and prefix length.

@@ -1,4 +1,4 @@
-"""A sample of the table of network faults, with three real plugins in network namespaces.
+"""Measures some of the faults of `tests/network/faults.py` with three real plugins.
 
 The fault never ends. During it the nodes download one model with peer sync, and then an equal one
 without. The hub's own link has room for all of them.
@@ -46,7 +46,7 @@ _SAMPLE: Final = (
 
 
 def sample(bench: Bench) -> list[MeasuredRow]:
-    """Measure what each fault costs the nodes that can reach the hub and the API server."""
+    """Measure the delay and hub traffic of each fault, for nodes that reach hub and API server."""
     if not shutil.which("iptables"):
         bench.not_run("the network faults need iptables")
         return []

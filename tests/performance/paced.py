@@ -1,4 +1,4 @@
-"""Limits each connection of a server that this process runs or has started.
+"""Rate-limits each TCP connection of a server that this process runs or has started.
 
 A connection inherits its listener's pacing rate, which the kernel's TCP then enforces. So the same
 limit applies to the emulated hub, to MinIO and to a plugin, and no relay competes for the cores.

@@ -47,7 +47,7 @@ _PUBLISHED: Final = re.compile(r"published: digest=(\S+) seconds=([\d.]+)")
 
 
 def waiting(bench: Bench) -> list[MeasuredRow]:
-    """Start all Pods at once; then delete one that still waits."""
+    """Measure Pod startup time beyond the download, and the deletion of a Pod that still waits."""
     cluster, baseline = _cluster(), baseline_start_seconds()
     if cluster is None or baseline is None:
         bench.not_run("needs the cluster of `make cluster`")
@@ -77,7 +77,7 @@ def waiting(bench: Bench) -> list[MeasuredRow]:
 
 
 def pulling_early(bench: Bench) -> list[MeasuredRow]:
-    """Time a pull and a download alone, then a Pod that needs both, with and without a pull Pod."""
+    """Time a Pod that needs a slow image and a slow model, with and without early image pull."""
     cluster = _cluster()
     if cluster is None or not shutil.which(registry.PROGRAM):
         bench.not_run(f"needs the cluster of `make cluster`, and {registry.PROGRAM}")

@@ -18,7 +18,7 @@ from tests.performance.testbed import PluginProcess, ServedModel, start_testbed
 
 
 def first_read(bench: Bench) -> list[MeasuredRow]:
-    """Measure the plugin and the baseline in random order."""
+    """Compare the time to download, verify and read a model with that of aria2c and sha256sum."""
     if shutil.which("aria2c") is None:
         bench.not_run("not installed: aria2c")
         return []

@@ -1,4 +1,4 @@
-"""Simulates real models on large fleets, beside nodes that each download alone.
+"""Simulates models of realistic size on large fleets, compared with each node downloading alone.
 
 `python -m tests.performance.real_models` prints the table of docs/large-nodes.md.
 """
@@ -29,7 +29,7 @@ LARGE_NODES: Final = Rates(hub=3e9, peers=3e9)  # 64 streams fill a link of 25 G
 
 
 def simulate(count: int, gigabytes: float, rates: Rates, *, ready=0, sharded=True) -> Fleet:
-    """Return a fleet whose nodes have started together and have all finished."""
+    """Simulate `count` nodes that download one model at once, and return the finished fleet."""
     fleet = Fleet(1, count, gigabytes * 1e9 / LINK, hub_rate=inf, sharded=sharded)
     fleet.tick = HOP_SECONDS
     for node in fleet.nodes:
@@ -46,7 +46,7 @@ def slowest(fleet: Fleet) -> float:
 
 
 def many_nodes(bench: Bench) -> list[MeasuredRow]:
-    """Scale out beside ready nodes, and start long lines with a small model."""
+    """Simulate 16 GB on 500 and 1,000 nodes, and compare the slowest with downloading alone."""
     rows = []
     for name, count, rates, options, limit in (
         ("500 simulated nodes, 200 of them ready", 500, DEFAULTS, {"ready": 200}, 0.6),

@@ -13,12 +13,12 @@ from tests.performance.scenarios import ONE_FILE, serve_scenario
 from tests.performance.testbed import MIB, ServedModel, Testbed, start_testbed
 
 _MOST_MIB: Final = 64.0 + 128.0
-"""What lies behind a checkpoint, and what runs ahead of the hash at the default concurrency."""
+"""The most that may be downloaded twice: one checkpoint interval plus the unhashed read-ahead."""
 _RANGE: Final = re.compile(r"bytes=(\d+)-(\d+)")
 
 
 def after_kill(bench: Bench) -> list[MeasuredRow]:
-    """Kill the plugin at a random point of a large download, and resume it."""
+    """Measure the bytes downloaded twice when the plugin is killed at a random point."""
     with bench.scratch() as folder, start_testbed() as testbed:
         model = serve_scenario(testbed, ONE_FILE, folder / "source", bench.scale)
         again = [_redownloaded_mib(testbed, model) for _ in bench.each("resume")]
@@ -26,7 +26,7 @@ def after_kill(bench: Bench) -> list[MeasuredRow]:
 
 
 def _redownloaded_mib(testbed: Testbed, model: ServedModel) -> float:
-    """Return the MiB requested again after the restart."""
+    """Kill and restart the plugin during a download, and return the MiB that it requests again."""
     plugin, log = testbed.plugin, testbed.world.hub.requests
     ((size, _),) = model.source.files.values()
     log.clear()

@@ -16,7 +16,7 @@ _CHANGED_BYTES = 8 << 10
 
 
 def second(bench: Bench) -> list[MeasuredRow]:
-    """Deliver both, one after the other, to an empty node."""
+    """Compare time and hub traffic of a model's second revision with those of its first."""
     seconds, sent = [], []
     with bench.scratch() as folder, start_testbed() as testbed:
         weights = SHARDS.build(folder / "first", bench.scale)

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 @dataclass(frozen=True, slots=True)
 class MeasuredRow:
-    """A row with its results.
+    """A row of the benchmark report with its measured values.
 
     Args:
         ours, theirs: medians over the rounds; `theirs` is None without a baseline.
@@ -51,7 +51,7 @@ class MeasuredRow:
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """One comparison.
+    """The definition of a row in the benchmark report: a quantity, its baseline and its limits.
 
     Args:
         name: the measured quantity.

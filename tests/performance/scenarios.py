@@ -21,12 +21,12 @@ _LARGE: Final = 1 << 20
 
 @dataclass(frozen=True, slots=True)
 class Scenario:
-    """One repository over one kind of connection.
+    """A download benchmark: the number and size of the files, HTTP or HTTPS, and time limits.
 
     Args:
         count: how many files.
         size_bytes: each file's size at full scale.
-        limits: by peer, the most that our time divided by the peer's may be.
+        limits: for each other client, the most that our time divided by its time may be.
     """
 
     name: str

@@ -1,4 +1,4 @@
-"""Four cold plugins beside one, where the hub limits each connection or each node."""
+"""Measures how much faster four nodes download than one if the hub limits connections or nodes."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _LINK_BITS_PER_SECOND: Final = 2_000_000_000
 
 
 def cold_start(bench: Bench) -> list[MeasuredRow]:
-    """Deliver a sharded model to one node, and an equal one to four nodes at once."""
+    """Compare four nodes' download time with one node's, under each kind of hub rate limit."""
     return [row for each in ("connection", "node") for row in _limited(bench, each)]
 
 

@@ -24,7 +24,7 @@ _FILES: Final = 10
 
 
 def to_ready(bench: Bench) -> list[MeasuredRow]:
-    """Measure startup with each cache size."""
+    """Compare the plugin's time to readiness with 1,000 cached trees and with 10."""
     with start_testbed() as testbed:
 
         def start_with(trees: int) -> float:

@@ -91,14 +91,14 @@ class PluginProcess:
             remove_folder(path) if path.is_dir() else path.unlink()
 
     def call(self, model: ServedModel, pod: str = "pod") -> PublishCall:
-        """Return a Pod's publish call, and create its target's parent directory."""
+        """Return a Pod's NodePublishVolume request, and create its target's parent folder."""
         call = replace(self.node.call(model.artifact, pod=pod), secrets=model.secret)
         call.target.parent.mkdir(parents=True, exist_ok=True)
         os.utime(call.target.parents[3])  # a new Pod, even if an earlier round had its name
         return call
 
     def begin(self, call: PublishCall) -> float:
-        """Call until the node has read its configuration; return the time of the last call."""
+        """Start a download, retrying while the plugin starts; return the last call's start time."""
         while True:
             called_at = time.monotonic()
             if self._publish(call) != _STARTING:
@@ -106,7 +106,7 @@ class PluginProcess:
             pause(_RETRY_SECONDS)
 
     def mount(self, call: PublishCall) -> None:
-        """Publish until the volume is mounted; like kubelet, call again after an early refusal."""
+        """Repeat NodePublishVolume until it succeeds, tolerating errors in the first seconds."""
         seen_at = time.monotonic() + _WATCH_SECONDS
         while self._publish(call, may_refuse=time.monotonic() < seen_at) != "OK":
             pause(_RETRY_SECONDS)
@@ -157,7 +157,7 @@ class PluginProcess:
         return next(int(line.split()[1]) / 1024 for line in lines if line.startswith("VmHWM"))
 
     def _publish(self, call: PublishCall, *, may_refuse: bool = False) -> str:
-        """Publish and return the gRPC status code.
+        """Call NodePublishVolume once, and return the gRPC status code.
 
         Raises:
             RuntimeError: the status is unexpected for a download.
@@ -254,11 +254,11 @@ def _digest(repository: str, hub: HuggingFaceHub, commit: str) -> str:
 def start_testbed(
     *, nodes: int = 1, peer_port: int = 0, networks: Path | None = None, prefix: Sequence[str] = ()
 ) -> Iterator[Testbed]:
-    """Yield a testbed; needs permission to mount.
+    """Yield an emulated cluster and hub with unstarted plugins; needs permission to mount.
 
     Args:
         networks: the folder of the network namespaces from `links`, if used.
-        prefix: runs the plugin's command.
+        prefix: a wrapper command that is put before the plugin's.
     """
     names = tuple(f"node-{number}" for number in range(nodes))
     options = WorldOptions(nodes=names, plugins=False, peer_port=peer_port)

@@ -1,4 +1,4 @@
-"""Real plugins in network namespaces, in fleets that are not all alike.
+"""Benchmarks nine real plugins with a slow head, a lost node, paused processes, or three zones.
 
 The links determine the time, so one round is enough. Each node has a link of 100 Mbit/s, and the
 hub's own link has room for all of them.
@@ -52,7 +52,7 @@ class _Fleet:
     folder: Path
 
     def new_model(self) -> tuple[ServedModel, list[PluginProcess]]:
-        """Return a model that no node has, and the plugins sorted by their rank for it."""
+        """Serve a model that no node has; return it and the plugins in the order of its line."""
         folder = self.folder / f"model-{next(_numbers)}"
         model = serve_scenario(self.testbed, _MODEL, folder, self.bench.scale)
         digest = model.artifact.digest
@@ -67,13 +67,13 @@ class _Fleet:
         return subprocess.run(command, check=True, capture_output=True, text=True).stdout  # noqa: S603 - fixed words
 
     def alarms(self) -> int:
-        """Return how often a plugin has blamed its peers so far."""
+        """Count the log lines so far in which a plugin drops a peer or falls back to the hub."""
         log = self.testbed.world.backend.log.text
         return sum(log.count(alarm) for alarm in _ALARMS)
 
 
 def troubles_and_zones(bench: Bench) -> list[MeasuredRow]:
-    """Compare a healthy fleet with one that has a troubled node, and with one in three zones."""
+    """Compare a healthy fleet with ones that have slow, lost or paused nodes, or three zones."""
     if not shutil.which("iptables"):
         bench.not_run("the uneven fleets need iptables")
         return []
@@ -111,7 +111,7 @@ def _slow_head(fleet: _Fleet, healthy_seconds: float) -> list[MeasuredRow]:
 
 
 def _dropped_node(fleet: _Fleet, healthy_seconds: float) -> list[MeasuredRow]:
-    """Drop all packets of the fourth node in mid-download, as if its machine were gone."""
+    """Measure time and hub traffic when the fourth node loses all packets in mid-download."""
     model, others = fleet.new_model()
     lost = others.pop(3)
     drop = threading.Timer(_FAULT_SECONDS, fleet.iptables, [lost, "--append INPUT -j DROP"])
@@ -147,7 +147,7 @@ def _lack_of_cpu(fleet: _Fleet, _: float) -> list[MeasuredRow]:
 
 @contextmanager
 def _freezing_in_turn(plugins: Sequence[PluginProcess]) -> Iterator[None]:
-    """Stop one plugin after the other, as a busy machine or a CPU limit does."""
+    """Pause one plugin after another with SIGSTOP, as a busy machine or a CPU limit would."""
     ended = threading.Event()
 
     def freeze() -> None:
@@ -168,7 +168,7 @@ def _freezing_in_turn(plugins: Sequence[PluginProcess]) -> Iterator[None]:
 
 
 def _zones(fleet: _Fleet, healthy_seconds: float) -> list[MeasuredRow]:
-    """Deliver to a cold fleet, and then another model to six nodes beside three ready ones."""
+    """Measure the traffic between three zones when no node has the model, and when one zone has."""
     plugins = fleet.testbed.plugins
     for number, plugin in enumerate(plugins):
         labels = {ZONE_LABEL: f"zone-{number % _ZONES}"}
@@ -199,7 +199,7 @@ def _zones(fleet: _Fleet, healthy_seconds: float) -> list[MeasuredRow]:
 
 
 def _take_crossed_mib(fleet: _Fleet) -> float:
-    """Return what the nodes have received from other zones, with all headers, and start anew."""
+    """Return the MiB that nodes have received from other zones, and reset the iptables counters."""
     size_bytes = 0
     for plugin in fleet.testbed.plugins:
         listing = fleet.iptables(plugin, "--list INPUT --numeric --verbose --exact --zero")

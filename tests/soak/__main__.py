@@ -61,7 +61,7 @@ class Budget:
     full: bool
 
     def for_random_runs(self, share: float = 1) -> Deadline:
-        """Return a deadline that begins now."""
+        """Return a function that says whether `share` of the budget has passed since this call."""
         end = time.monotonic() + self.seconds * share
         return lambda: time.monotonic() > end
 
@@ -73,7 +73,7 @@ class Budget:
 
 
 def crash(budget: Budget, rng: random.Random) -> str:
-    """Kill at each named step, then at random."""
+    """Kill the plugin around each kind of disk or mount call, then at random; return a summary."""
     with scenario_cluster() as cluster, SoakNode(cluster) as node:
         explorer = StepExplorer(node)
         explorer.explore(budget.for_a_list(0.5), rng)
@@ -88,7 +88,7 @@ def crash(budget: Budget, rng: random.Random) -> str:
 
 
 def power(time_is_up: Deadline, rng: random.Random) -> str:
-    """Cut the power at random."""
+    """Simulate power cuts at random points until the time is up, and return a summary."""
     with scenario_cluster() as cluster, SoakNode(cluster, PowerCut(rng)) as node:
         run_scenario(node, [])
         steps = node.steps()
@@ -130,7 +130,7 @@ def run_modes(budgets: Mapping[str, Budget], seed: int) -> int:
 
 
 def _interrupt(_number: int, _frame: object) -> None:
-    """Interrupt once. A second signal, such as the one that make passes on, would end clean-up."""
+    """Raise KeyboardInterrupt at the first signal only; make's repeat of it would abort cleanup."""
     if not _INTERRUPTED.is_set():
         _INTERRUPTED.set()
         raise KeyboardInterrupt

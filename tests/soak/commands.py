@@ -153,7 +153,7 @@ class History:
         return plan
 
     def _command(self, *words: object) -> tuple[int, str] | None:
-        """Return a command's exit status and output, or None if it was killed."""
+        """Run a CLI command, maybe killing it; return its status and output, or None if killed."""
         plan = self._plan(_OWNERS_STEPS + _IMPORTS_STEPS, 0.5)
         starts = self.rng.random() < 0.3
         had_plugin = self.node.is_running()
@@ -172,7 +172,7 @@ class History:
         return os.waitstatus_to_exitcode(status), output
 
     def _call(self, method: str, request: object) -> None:
-        """Make a call that must succeed as soon as a plugin has started."""
+        """Make a CSI call that must succeed, first starting the plugin if it is not running."""
 
         def answer() -> str:
             if not self.node.is_running():
@@ -193,7 +193,7 @@ class History:
         self._call("NodeUnpublishVolume", request)
 
     def _configure(self, *, high: int, pinned: list[str]) -> None:
-        """Change the spec, and wait for the report that follows the plugin's collection."""
+        """Set the node's watermarks and pins, and wait until a running plugin has applied them."""
         spec = {
             "watermarks": {"highPercent": high, "lowPercent": high - 1},
             "pinned": pinned,

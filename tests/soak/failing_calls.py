@@ -3,7 +3,7 @@
 A case brings files into a cache one way. It runs once to count its calls, and then once for each
 call, position and failure: the attempt meets the failure, later attempts a healthy disk, and what a
 mount then gets is compared with the files. The store's tasks run on the caller's thread, so a
-position is the same call in every run. Hubs and peers are played at `Ingest.range`.
+position is the same call in every run. Instead of hubs and peers, cases call `Ingest.range`.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from tests.unit.store.ingesting import PIECE, noise, put
 FILES = {"tokenizer.json": noise(6000), "w/large": noise(3 * PIECE + 777, 1), "w/empty": b""}
 MANIFEST = manifest_of(FILES)
 _OPTIONAL = {"os.ftruncate", "os.truncate", "os.link", "os.utime", "kernel.allocate"}
-"""A download must succeed on a filesystem that does not support one of these."""
+"""System calls that a filesystem may lack without making a download fail."""
 _ATTEMPTS = 4
 
 
@@ -74,7 +74,7 @@ def in_three_attempts(cache):
 
 
 def from_peers(cache):
-    """The last pieces come first, and the first peer has wrong bytes."""
+    """Write the files as peers might send them: last piece first, and corrupt in the first pass."""
     with attempt_in(cache, MANIFEST) as ingest:
         for direction in (-1, 1):
             for entry, offset in ingest.missing().items():

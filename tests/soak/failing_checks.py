@@ -1,8 +1,9 @@
-"""Fails each system call of the checks and of garbage collection. No tree may be lost.
+"""Fails each system call of the cache's integrity checks and collection. No tree may be lost.
 
-The cache has a mounted tree with a view, a pinned tree, and an unused tree of an earlier release.
-One piece of work meets the failure. Afterwards every tree must still be published, unchanged and
-mountable, and none may have been reported as damaged. All work runs on the caller's thread.
+The cache has a tree mounted in the Hugging Face cache layout, a pinned tree, and an unused tree of
+an earlier release. One operation meets the failure. Afterwards every tree must still be published,
+unchanged and mountable, and none may have been reported as damaged. All work runs on the caller's
+thread.
 """
 
 from __future__ import annotations

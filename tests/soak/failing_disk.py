@@ -52,7 +52,7 @@ FAILURES = {
     "kernel.allocate": (*_CREATES, "EOPNOTSUPP", "EINVAL", "done"),
     "kernel.reflink": ("EIO", "ENOSPC", "EXDEV"),
 }
-"""An error's name, or what a call does instead.
+"""The ways in which each call can be made to fail: an errno name, or one of these behaviours.
 
     short      writes half of the bytes
     torn       writes half of the bytes, and fails
@@ -75,7 +75,7 @@ class Injection:
 
 
 class FailingDisk:
-    """The system calls of this thread, counted, and failed as planned."""
+    """Counts this thread's filesystem calls, and fails those that an `Injection` selects."""
 
     def __init__(self, injection: Injection) -> None:
         self.counts: Counter[str] = Counter()

@@ -62,7 +62,7 @@ class NodeState:
                 assert found in (None, content), f"verified {path} of {model.name} is corrupt"
 
     def check_mount(self, target: Path) -> None:
-        """Check what a container would see through a target."""
+        """Check that a target has exactly one read-only mount, with its model's exact files."""
         found = [mount for mount in self._kubelet_mounts() if mount.target == target]
         assert len(found) == 1, f"{len(found)} mounts at {target}"
         assert found[0].read_only, f"a writable mount at {target}"
@@ -71,7 +71,7 @@ class NodeState:
         self._check_content(self.inside(target), self.models[match[1]])
 
     def check_references(self) -> None:
-        """Check that the records of references are the live mounts."""
+        """Check that the references recorded on disk match the mount table exactly."""
         live = {str(mount.target): _mounted_hex(mount) for mount in self._kubelet_mounts()}
         assert self._recorded() == live, f"records {self._recorded()} of mounts {live}"
 
@@ -128,14 +128,14 @@ class NodeState:
         return missing
 
     def damage(self, name: str) -> None:
-        """Add a folder to a published tree, which leaves all its files intact."""
+        """Make a tree count as damaged by adding an unlisted folder; its files stay intact."""
         (self.inside(self.cache / "published" / name) / _UNLISTED).mkdir()
 
     def _damaged(self, folder: Path) -> bool:
         return (folder / _UNLISTED).exists()
 
     def inside(self, path: Path) -> Path:
-        """Return a path of the namespace as this process can open it."""
+        """Translate a path in the plugin's mount namespace to one that this process can open."""
         return self.root / path.relative_to("/")
 
     def _checkpointed_bytes(self, name: str) -> int:
@@ -192,7 +192,7 @@ def _content(path: Path) -> bytes | None:
 
 
 def _has_marker(folder: Path) -> bool:
-    """Return whether a folder has the marker of its own digest."""
+    """Return whether a folder has a completion marker for the digest that it is named after."""
     try:
         marker = json.loads((folder / "marker").read_bytes())
     except (OSError, ValueError):

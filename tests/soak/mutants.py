@@ -29,7 +29,7 @@ _POLLS: Final = 40
 
 @dataclass(frozen=True, slots=True)
 class SoakMutant:
-    """A fault, and the run that exposes it.
+    """A deliberate bug in the plugin, and the soak run that must expose it.
 
     Args:
         mode: `crash`, `power` or `race`.
@@ -49,7 +49,7 @@ def _noop(*_: Any, **__: Any) -> None:
 
 
 def _verified_before_synced(patch: Patch) -> None:
-    """Mark a complete file as verified without syncing it."""
+    """Deliberate bug: mark a complete file as verified without syncing it."""
     patch.setattr(
         IncomingFile,
         "_sync",
@@ -60,7 +60,7 @@ def _verified_before_synced(patch: Patch) -> None:
 
 
 def _marker_not_synced(patch: Patch) -> None:
-    """Write the marker without syncing it."""
+    """Deliberate bug: write a tree's completion marker without syncing it."""
     sync_file = KernelDisk.sync_file
 
     def synced(self: Any, path: Path) -> None:
@@ -71,7 +71,7 @@ def _marker_not_synced(patch: Patch) -> None:
 
 
 def _publication_not_synced(patch: Patch) -> None:
-    """Publish a tree without syncing the rename."""
+    """Deliberate bug: publish a tree without syncing the rename."""
     sync_directory = KernelDisk.sync_directory
 
     def synced(self: Any, path: Path) -> None:
@@ -82,7 +82,7 @@ def _publication_not_synced(patch: Patch) -> None:
 
 
 def _checkpoint_ahead_of_bytes(patch: Patch) -> None:
-    """Write a checkpoint without syncing the file."""
+    """Deliberate bug: write a checkpoint without syncing the file."""
 
     def saved(self: Any, checkpoint: Any) -> None:
         state.write_checkpoint(self.path, self.entry, checkpoint, self._workers.disk)
@@ -92,12 +92,12 @@ def _checkpoint_ahead_of_bytes(patch: Patch) -> None:
 
 
 def _checkpoints_ignored(patch: Patch) -> None:
-    """Ignore checkpoints and restart every file."""
+    """Deliberate bug: ignore checkpoints and restart every file."""
     patch.setattr(ingest, "read_checkpoint", _noop)
 
 
 def _reference_after_bind(patch: Patch) -> None:
-    """Mount, and record the reference afterwards."""
+    """Deliberate bug: mount, and record the reference afterwards."""
     record = references.References.record
     bind = KernelMounts.bind_read_only
     late: list[Callable[[], None]] = []
@@ -115,7 +115,7 @@ def _reference_after_bind(patch: Patch) -> None:
 
 
 def _reference_dropped_before_unmount(patch: Patch) -> None:
-    """Forget the reference, and unmount afterwards."""
+    """Deliberate bug: forget the reference, and unmount afterwards."""
     unpublish = mounting.Mounter.unpublish
 
     def unpublished(self: Any, volume_id: str, target: str, *more: Any) -> None:
@@ -126,13 +126,16 @@ def _reference_dropped_before_unmount(patch: Patch) -> None:
 
 
 def _mounts_without_checking(patch: Patch) -> None:
-    """Bind at every call, whatever is at the target already."""
+    """Deliberate bug: bind-mount at every call, even if the target is already mounted."""
     patch.setattr(mounting.Mounter, "_is_mounted", lambda *_: False)
     patch.setattr(mounting.Mounter, "_clear", _noop)
 
 
 def _removes_what_was_just_bound(patch: Patch) -> None:
-    """Wait until a tree chosen for removal is mounted, then remove it without a new check."""
+    """Deliberate bug: evict a tree that was mounted after it was chosen for eviction.
+
+    The removal waits for such a mount, to make the race likely.
+    """
     remove = trees.Trees.remove
 
     def removed(self: Any, digest: str, *, in_use: Callable[[str], bool]) -> bool:
@@ -148,12 +151,12 @@ def _removes_what_was_just_bound(patch: Patch) -> None:
 
 
 def _trash_kept(patch: Patch) -> None:
-    """Never empty the trash."""
+    """Deliberate bug: never empty the trash."""
     patch.setattr(trees.Trees, "empty_trash", _noop)
 
 
 def _records_trusted(patch: Patch) -> None:
-    """Load the references from their records, ignoring the mount table."""
+    """Deliberate bug: load the references from their records, ignoring the mount table."""
 
     def rebuilt(self: Any, _: Iterable[Any]) -> frozenset[str]:
         found = [references._read(path) for path in self._root.references.glob("*.json")]

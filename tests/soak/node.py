@@ -32,7 +32,7 @@ _EXPECTED: Final = {"OK", "ABORTED", "UNAVAILABLE", "INTERNAL"}
 
 
 class SoakNode:
-    """One node, as a context manager; needs permission to mount.
+    """A context manager for a node whose plugin is killed, checked and restarted; needs root.
 
     Args:
         power: called with the cache and the fsync journal after each kill.
@@ -129,7 +129,7 @@ class SoakNode:
         self.state.check_mount(target)
 
     def unmount(self, pod: str) -> None:
-        """Unpublish until it is done."""
+        """Retry NodeUnpublishVolume until it succeeds, restarting killed plugins."""
         target = self.target(pod)
         request = csi_pb2.NodeUnpublishVolumeRequest(volume_id=pod, target_path=str(target))
         self._until(lambda: self.call("NodeUnpublishVolume", request) == "OK", "an unmount")
@@ -164,7 +164,7 @@ class SoakNode:
         self._unwanted.add(model.digest)
 
     def finish(self) -> None:
-        """Check the status and all invariants."""
+        """Wait until the NodeModelStore's status matches the node, then check all invariants."""
         state = self.state
         reports = self._cluster.reports
         self._until(
@@ -183,13 +183,13 @@ class SoakNode:
         self._start()
 
     def steps_by_process(self) -> list[list[str]]:
-        """Return the steps of each plugin since `reset`, in order."""
+        """Return the traced disk and mount calls of each plugin process since `reset`."""
         return [
             self._trace(process).read_text().splitlines() for process in range(1, self._starts + 1)
         ]
 
     def steps(self) -> list[str]:
-        """Return the steps of all plugins since `reset`, in order."""
+        """Return the traced disk and mount calls of all plugins since `reset`, as one list."""
         return [step for process in self.steps_by_process() for step in process]
 
     def kill(self) -> None:
@@ -274,7 +274,7 @@ class SoakNode:
         return up()
 
     def is_running(self) -> bool:
-        """Return whether the plugin runs. It may have ended only by a kill."""
+        """Return whether the plugin runs; fail if anything but SIGKILL has ended it."""
         found = self._command("poll")
         self.alive = found["running"]
         assert self.alive or found["status"] == signal.SIGKILL, "the plugin exited unexpectedly"
@@ -289,7 +289,7 @@ class SoakNode:
         self._fork("begin", plan, 0, program=program, arguments=arguments, output=str(output))
 
     def end_command(self) -> tuple[int, str, list[str]]:
-        """Wait for the command; return its wait status, its output and its steps."""
+        """Wait for `begin_command`'s process; return its wait status, output and traced calls."""
         status = self._command("end")["status"]
         return status, (self.traces / "output").read_text(), self._trace(0).read_text().splitlines()
 

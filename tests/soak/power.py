@@ -160,7 +160,7 @@ def _split_links(
 
 
 def _read_durable(journal: Path, inodes: dict[int, Inode]) -> dict[Dentry, int]:
-    """Add what the journal says to the inodes; return all names that were synced."""
+    """Add the fsynced state from the journal to `inodes`; return each synced dentry's inode."""
     listings = []
     for path in journal.iterdir():
         if path.name.startswith("f") and path.name[1:].isdigit():

@@ -133,7 +133,7 @@ class RacingPod(threading.Thread):
 
 
 def race(time_is_up: Callable[[], bool], rng: random.Random, mutant: str = "") -> str:
-    """Run until the time is up; return a summary.
+    """Mount and unmount from several Pods while killing the plugin at random; return a summary.
 
     Raises:
         AssertionError: an invariant broke.

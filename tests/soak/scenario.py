@@ -40,14 +40,14 @@ REQUIRED_STEPS: Final = tuple(
     )
     for moment in ("before", "after")
 )
-"""The steps that the contract names; `StepExplorer` must find them all."""
+"""The kill points that the contract names; `StepExplorer` must reach them all."""
 
 _TRIES: Final = 8
 _MAX_KILL_DELAY_SECONDS: Final = 0.6
 
 
 def scenario_cluster() -> SoakCluster:
-    """Return a cluster in which the scenario takes every kind of step."""
+    """Return a cluster with three models, and watermarks that leave room for only two."""
     return SoakCluster(models=MODELS, high=HIGH, low=LOW)
 
 
@@ -75,7 +75,7 @@ def run_scenario(node: SoakNode, plans: Sequence[KillPlan]) -> None:
 
 
 class StepExplorer:
-    """Kills the plugin at least once at each named step, including those that only recovery has."""
+    """Kills the plugin before and after each kind of disk or mount call, during recovery too."""
 
     def __init__(self, node: SoakNode) -> None:
         self._node = node
@@ -84,7 +84,7 @@ class StepExplorer:
         self.steps: list[str] = []
 
     def __len__(self) -> int:
-        """Return how many named steps were found."""
+        """Return how many distinct kill points have been found."""
         return len(self._chains)
 
     def explore(self, time_is_up: Callable[[], bool], rng: random.Random) -> None:

@@ -1,4 +1,4 @@
-"""Names the steps of a plugin process, and kills it at one of them.
+"""Traces a plugin's disk and mount calls, and kills the process before or after a chosen one.
 
 The calls that change the disk and the mounts are wrapped in this process. Each call below a watched
 folder is two steps, before and after it. A step is named by the call and a path pattern, such as
@@ -51,9 +51,9 @@ _KINDS: Final = (
 
 @dataclass(frozen=True, slots=True)
 class KillPlan:
-    """Kill at the n-th occurrence of a step, counted from 1; "" means at no step.
+    """When to kill a process: at the n-th occurrence of a step such as `after bind target`.
 
-    With `seconds` it ends that long after its start, wherever it is.
+    Occurrences count from 1, and "" is no step. With `seconds`, it dies that long after its start.
     """
 
     step: str = ""
@@ -62,7 +62,7 @@ class KillPlan:
 
 
 class StepCounter:
-    """Counts and traces the steps of this process, and kills it as planned.
+    """Counts and traces this process's disk and mount calls, and kills it as planned.
 
     Args:
         watched: the folders whose changes are steps.
@@ -83,7 +83,7 @@ class StepCounter:
         self._serial = itertools.count(1)
 
     def install(self) -> None:
-        """Wrap the calls for the rest of this process's lifetime."""
+        """Patch the disk and mount calls for the rest of this process, and start the kill timer."""
         for name in CALLS:
             setattr(os, name, self._wrapped(name, self._real[name]))
         kernel.allocate = self._wrapped("allocate", kernel.allocate)
@@ -126,7 +126,7 @@ class StepCounter:
         return call
 
     def _kind(self, path: Path) -> str:
-        """Return the pattern of a watched path, "" for any other."""
+        """Return a watched path with placeholders, as in `published/H`; "" for any other path."""
         for folder in self._watched:
             if path.is_relative_to(folder):
                 kind = str(path.relative_to(folder))
@@ -143,7 +143,7 @@ class StepCounter:
                 os.kill(os.getpid(), signal.SIGKILL)
 
     def _snapshot(self, path: Path) -> tuple[int, Any]:
-        """Return what a sync that begins now is sure to make durable."""
+        """Return a path's inode, mode and content, which an fsync that begins now makes durable."""
         info = path.lstat()
         if stat.S_ISDIR(info.st_mode):
             with os.scandir(path) as entries:

@@ -18,7 +18,10 @@ _KUBECONFIG = "~/.cache/gpustack-delivery-cluster/clusters/delivery/kubeconfig"
 
 @pytest.mark.needs("root", "kubectl", "huggingface.co")
 def test_the_engine_answers_from_the_mounted_model():
-    """Only the cluster's name and the local port differ, to leave the reader's own alone."""
+    """The tutorial's commands succeed, and the served model answers its question.
+
+    Only the cluster's name and the local port are changed, to leave the user's own alone.
+    """
     (page,) = (ROOT / "docs").rglob("tutorial.md")
     *steps, cleanup = re.findall(r"```sh\n(.*?)```", page.read_text("utf-8"), re.DOTALL)
     config = Config.from_environment(name="tutorial")

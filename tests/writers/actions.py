@@ -29,7 +29,7 @@ _STATES: Final = ("Downloading", "Ready", "Failed")
 
 
 class RandomActions:
-    """Each action is one write or one fault; admission may deny a write."""
+    """Makes random API writes, which admission may deny, and injects API server faults."""
 
     def __init__(self, cluster: Cluster, rng: random.Random) -> None:
         self._cluster = cluster
@@ -103,7 +103,7 @@ class RandomActions:
             self._put("ModelStoreBinding", "binding", BINDING)
 
     def _report(self) -> None:
-        """Report a node's content, as its plugin does."""
+        """Write random models to a random NodeModelStore's status, as a plugin would."""
         digests = [
             item["status"]["resolved"]["manifestDigest"]
             for item in self._client.list(API, "ModelArtifact", namespace=TEAM)

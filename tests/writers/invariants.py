@@ -16,7 +16,7 @@ TEAM: Final = "team-a"
 
 
 class ClusterSnapshot:
-    """The relevant objects, read while the cluster is idle."""
+    """The objects that the worker reads and writes, listed while the cluster is idle."""
 
     def __init__(self, client: Client) -> None:
         self.nodes = _by_name(client.list("v1", "Node"))
@@ -60,7 +60,7 @@ def violations(snapshot: ClusterSnapshot, concurrency: int) -> list[str]:
 
 
 def _stores(snapshot: ClusterSnapshot, concurrency: int) -> Iterator[str]:
-    """Exactly the expected NodeModelStores exist, with the right owner and configuration."""
+    """Yield a problem for each NodeModelStore that is missing, extra, misowned or stale."""
     for name, store in snapshot.stores.items():
         owners = [owner["uid"] for owner in store["metadata"].get("ownerReferences", ())]
         if not snapshot.installed:
@@ -77,7 +77,7 @@ def _stores(snapshot: ClusterSnapshot, concurrency: int) -> Iterator[str]:
 
 
 def _pins(snapshot: ClusterSnapshot) -> Iterator[str]:
-    """Every node pins the union of its prefetches' digests."""
+    """Yield a problem for each node whose pins differ from those that its prefetches ask for."""
     for name, store in snapshot.stores.items():
         wanted = {
             snapshot.resolved(prefetch).get("manifestDigest", "")
@@ -92,7 +92,7 @@ def _pins(snapshot: ClusterSnapshot) -> Iterator[str]:
 
 
 def _budget(snapshot: ClusterSnapshot) -> Iterator[str]:
-    """A binding counts each digest of the namespace on every node that lists it."""
+    """Yield a problem for each binding whose `usedBytes` is not the sum of the nodes' copies."""
     resolved = [snapshot.resolved(prefetch) for prefetch in snapshot.prefetches.values()]
     sizes = {each.get("manifestDigest", ""): each.get("sizeBytes", 0) for each in resolved}
     node_counts = Counter(
@@ -111,7 +111,7 @@ def _budget(snapshot: ClusterSnapshot) -> Iterator[str]:
 
 
 def _pods(snapshot: ClusterSnapshot) -> Iterator[str]:
-    """Each warm-up Pod matches its prefetch, which has at most one active Pod per node."""
+    """Yield a problem for each warm-up Pod that is orphaned, duplicated or unlike its prefetch."""
     by_uid = {prefetch["metadata"]["uid"]: prefetch for prefetch in snapshot.prefetches.values()}
     live: Counter[tuple[str, str]] = Counter()
     for pod in snapshot.pods:

@@ -1,4 +1,4 @@
-"""Workers that lose updates, to show that the walk detects it."""
+"""Deliberate bugs that make the worker lose updates, to show that `make walk` detects them."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ Patch = pytest.MonkeyPatch
 
 
 def gives_up_at_a_failure(patch: Patch) -> None:
-    """Never retry a reconcile that failed or conflicted."""
+    """Deliberate bug: never retry a reconcile that failed or conflicted."""
     run = Controller._try_reconcile
 
     def once(controller: Any, key: Any) -> tuple[float | None, bool]:
@@ -28,7 +28,7 @@ def gives_up_at_a_failure(patch: Patch) -> None:
 
 
 def trusts_its_last_list(patch: Patch) -> None:
-    """Notify no listener of the changes that a relist finds."""
+    """Deliberate bug: notify no listener of the changes that a relist finds."""
     read = Informer._list
 
     def list_silently(informer: Any) -> None:
@@ -42,7 +42,7 @@ def trusts_its_last_list(patch: Patch) -> None:
 
 
 def pins_for_one_prefetch(patch: Patch) -> None:
-    """Let one prefetch's pins replace those of all others."""
+    """Deliberate bug: let one prefetch's pins replace those of all others."""
     set_pins = Pins.set_pins
 
     def replace_pins(pins: Any, prefetch: Any, digest: str, nodes: frozenset[str]) -> None:

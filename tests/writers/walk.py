@@ -36,7 +36,7 @@ class LostUpdateError(AssertionError):
 
 
 class Walk:
-    """A context manager that runs one cluster with two replicas."""
+    """A context manager that runs two worker replicas on a cluster that `step` changes randomly."""
 
     def __init__(self, seed: int) -> None:
         self._rng = random.Random(seed)  # noqa: S311 - repeatable

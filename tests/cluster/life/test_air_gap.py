@@ -25,7 +25,7 @@ _GOOD = [hashlib.sha256(_FILES["config.json"]).hexdigest()]
 
 @pytest.fixture
 def isolated(cluster: Cluster) -> Iterator[Cluster]:
-    """The cluster, with a hub at which nothing listens."""
+    """The shared cluster, with its Hugging Face endpoint set to a closed port."""
     cluster.set_setting("model-artifact-huggingface-endpoint", f"http://{cluster.config.server}:9")
     yield cluster
     cluster.serve_models()

@@ -25,7 +25,7 @@ _NUMBERS: Final = count(1)
 
 
 def _store(cluster: Cluster, valid_days: int) -> None:
-    """Store a certificate that is valid from ten days ago until `valid_days` from now."""
+    """Write the worker's TLS Secret with a certificate that expires `valid_days` from now."""
     key = ec.generate_private_key(ec.SECP256R1())
     now = datetime.fromtimestamp(SystemClock().now(), UTC)
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "forgotten")])

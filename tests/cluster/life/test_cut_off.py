@@ -44,7 +44,7 @@ def plugin(cluster: Cluster) -> dict[str, Any]:
 def test_a_plugin_behind_a_firewall_is_diagnosed_and_recovers(
     cluster: Cluster, tmp_path: Path
 ) -> None:
-    """Cached models still mount meanwhile, and the plugin needs no restart."""
+    """`doctor` names each blocked link, cached models still mount, and no restart is needed."""
     operator, namespace = Operator(cluster, tmp_path), cluster.namespace("cut-off")
     # No other test selects these files, so node-2 has to ask its peer.
     known = resolved(cluster, namespace, "known", "demo/model", ignorePatterns=["*.safetensors"])

@@ -45,10 +45,10 @@ class Operator:
         return done.stdout
 
     def complaints(self) -> list[str]:
-        """Return each finding that is not ok, as it is printed."""
+        """Run `doctor`, and return the text of each PROBLEM and WARNING that it prints."""
         text = self.shell("gpustack-delivery doctor").stdout
         assert "ok      API server" in text
-        commands = (" " * 10, " " * 8 + "kubectl ")  # the remedy's, and an alternative to them
+        commands = (" " * 10, " " * 8 + "kubectl ")  # how suggested commands begin
         prose = [line for line in text.splitlines() if not line.startswith(commands)]
         assert all(len(line) <= 100 or len(line.split()) <= 2 for line in prose), text
         return re.findall(r"(?m)^(?:PROBLEM|WARNING) .*\n(?: .*\n)*", text)
@@ -220,7 +220,7 @@ def test_doctor_reports_a_policy_that_refuses_the_workers_writes(
         kind | {"kind": "ValidatingAdmissionPolicy", "spec": policy},
         kind | {"kind": "ValidatingAdmissionPolicyBinding", "spec": binding},
     )
-    operator.complaints()  # by its end the policy is in force
+    operator.complaints()  # takes long enough for the policy to come into force
     artifact = cluster.get(f"modelartifacts.v1alpha1.{GROUP}", "model", team)
     cluster.apply(artifact | {"metadata": {"name": "frozen", "namespace": team}, "status": {}})
     operator.follow(

@@ -71,7 +71,7 @@ def sync(cluster: Cluster, objects: Sequence[Json]) -> None:
 
 
 def test_revisions_are_switched_without_a_failed_request(cluster: Cluster) -> None:
-    """The test deploys a model, switches revisions, prunes the old one, and reverts it all."""
+    """A Service keeps answering while its model is updated, the old one pruned, and restored."""
     namespace = cluster.namespace("gitops")
     first, second = manifests(namespace, "r1", ["*.json"]), manifests(namespace, "r2", ["*"])
     with pytest.raises(ProgramFailed, match=r"docs/gitops\.md"):

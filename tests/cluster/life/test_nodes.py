@@ -97,7 +97,10 @@ def test_a_mount_survives_a_plugin_rollout(cluster: Cluster, artifact: dict[str,
 
 
 def test_a_pod_that_arrives_before_the_plugin_gets_its_model(cluster: Cluster) -> None:
-    """No mount call may end with only a progress report, because kubelet would back off again."""
+    """Once the plugin runs, it mounts the model without first failing with a progress message.
+
+    kubelet is already backing off, and another failed call would lengthen the delay.
+    """
     namespace = cluster.namespace("early")
     artifact = resolved(cluster, namespace, "model", "demo/model", allowPatterns=["config.json"])
 

@@ -51,7 +51,10 @@ def test_objects_and_caches_survive_an_upgrade_and_a_rollback(
 
 
 def test_the_documented_removal_leaves_nothing_behind(cluster: Cluster) -> None:
-    """Pods that are stuck after an uninstall are freed by installing again."""
+    """The commands of docs/installing.md remove our APIs, CSIDriver and ClusterRoles.
+
+    Before that, a Pod that is stuck terminating after `helm uninstall` is freed by reinstalling.
+    """
     namespace = cluster.namespace("removal")
     artifact = resolved(cluster, namespace, "model", "demo/model")
     cluster.apply(pod("reader", artifact, "node-1", _READ))

@@ -1,4 +1,4 @@
-"""Losses that cause no error by themselves: of a Secret, a cache's files or a cache's disk."""
+"""The silent loss of the Settings' Secret, a cache's files or a cache's disk is reported."""
 
 from __future__ import annotations
 
@@ -64,8 +64,8 @@ def own(kind, name, namespace, spec):
     return {"apiVersion": api, "kind": kind, "metadata": metadata, "spec": spec}
 
 
-def test_a_policy_outlives_its_secret(cluster: Cluster) -> None:
-    """Lost Settings stay in force, even for a new worker, until they are reset or stored again."""
+def test_the_signature_policy_outlives_the_deleted_settings_secret(cluster: Cluster) -> None:
+    """Unsigned models stay refused, even by a restarted worker, until the policy is reset."""
     namespace = cluster.namespace("signed")
     policy = json.dumps({"namespaces": [namespace], "signers": []})
     cluster.set_setting(SIGNATURE_POLICY.name, policy)

@@ -1,4 +1,4 @@
-"""Claim names and the preference for warm nodes, with a real API server and scheduler."""
+"""Tests `model-artifact.NAME` claims and scheduling to nodes with the model, on a real cluster."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def deployment(pod, replicas=1):
 
 
 def add_claim(request):
-    """Add a writable claim unless a volume has its name, as KServe's webhook does."""
+    """Answer an AdmissionReview as KServe's webhook does, adding a PVC volume to the Pod once."""
     review = json.loads(request.body)
     asked = review.pop("request")
     spec, review["response"] = asked["object"]["spec"], {"uid": asked["uid"], "allowed": True}
@@ -52,7 +52,7 @@ def add_claim(request):
 
 @pytest.fixture
 def injected(cluster):
-    """A namespace whose Pods get a claim from a configuration with the name of KServe's."""
+    """A namespace in which a fake KServe webhook adds the claim `model-artifact.model` to Pods."""
     namespace, address = cluster.namespace("stack"), cluster.config.server
     authority = Authority("stack")
     tls = server_context(authority.issue("stack", [address]))
@@ -106,7 +106,7 @@ def test_a_claim_name_that_another_webhook_adds_is_replaced(cluster, injected):
 
 
 def test_pods_fill_the_warm_node_first(cluster):
-    """The ninth replica does not fit there and goes elsewhere. A hung worker blocks no Pod."""
+    """Replicas go to the node that has the model until it is full. A hung worker blocks no Pod."""
     namespace = cluster.namespace("warm")
     for node in ("node-1", "node-2"):
         patch = json.dumps({"status": {"capacity": {SLOT: "8"}, "allocatable": {SLOT: "8"}}})

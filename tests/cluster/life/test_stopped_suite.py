@@ -1,4 +1,4 @@
-"""A privileged run of the specification leaves a cluster as it was, however it ends."""
+"""A privileged conformance run restores the cluster after SIGTERM, or later with `--restore`."""
 
 import os
 import signal
@@ -51,7 +51,7 @@ def test_a_run_stopped_by_sigterm_restores_the_worker_and_the_plugin(cluster, st
 
 
 def test_a_killed_run_is_undone_by_the_next(cluster, start):
-    """The run is killed while the Settings name its hub and a finalizer holds an artifact."""
+    """`--restore` reverts the changed Settings and the finalizer that a SIGKILLed run has left."""
     with start("--part=worker", "-k", "unchanged_spec_skips_validation") as suite:
         eventually(
             lambda: SUITE_FINALIZER in cluster.kubectl("get", "modelartifacts", "-A", "-o=json"),

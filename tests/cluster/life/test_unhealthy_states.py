@@ -1,4 +1,4 @@
-"""States that would look healthy if nothing reported them, and Settings that are undone."""
+"""Easily overlooked failures are reported or healed, and mistyped Settings can be undone."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ def prefetch(cluster, namespace, name, artifact="model"):
 
 
 def until_reason(cluster, namespace, name, kind, reason):
-    """Return a prefetch once one of its conditions has a reason."""
+    """Wait until a ModelPrefetch's condition of type `kind` has `reason`, and return the object."""
 
     def poll():
         found = cluster.get(f"modelprefetches.{STORED_VERSION}.{GROUP}", name, namespace)

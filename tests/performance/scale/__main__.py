@@ -64,7 +64,7 @@ class Limit:
 
 
 def run_scenario(nodes: int, console: Console) -> ScaleResult:
-    """Run the scenario on a cluster of the given size."""
+    """Measure the worker through setup, prefetches, changes and an idle hour on `nodes` nodes."""
     costs: dict[str, Cost] = {}
     with (
         ScaledCluster(nodes) as workload,
@@ -115,7 +115,7 @@ def run_scenario(nodes: int, console: Console) -> ScaleResult:
 
 
 def size_limits(large: ScaleResult) -> list[Limit]:
-    """Return the limits for the large cluster."""
+    """Return the large cluster's Setting latency, idle writes and memory, each with its limit."""
     costs = large.costs
     return [
         Limit("seconds until a Setting is on every node", costs[SETTING].seconds, SETTING_SECONDS),
@@ -125,7 +125,7 @@ def size_limits(large: ScaleResult) -> list[Limit]:
 
 
 def growth_limits(large: ScaleResult, small: ScaleResult) -> list[Limit]:
-    """Return the limits on growth from the small cluster to the large one."""
+    """Return how CPU time grows from the small cluster to the large one, with the limits."""
     scale = large.nodes / small.nodes
 
     def growth(name: str) -> float:

@@ -69,7 +69,7 @@ def main() -> int:
 
     old_mask = signal.pthread_sigmask(
         signal.SIG_BLOCK, signal.valid_signals()
-    )  # for the main thread
+    )  # the new thread inherits this mask, so only the main thread gets signals
     threading.Thread(target=listen, name="clock", daemon=True).start()
     signal.pthread_sigmask(signal.SIG_SETMASK, old_mask)
     return program.main(["worker", *sys.argv[1:]])

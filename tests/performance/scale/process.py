@@ -33,7 +33,7 @@ _TICKS: Final = os.sysconf("SC_CLK_TCK")
 
 
 class RequestCounter:
-    """A pass-through API fault effect that counts requests by verb and resource."""
+    """A hook in the emulated API server that counts requests by verb and resource."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()

@@ -30,7 +30,7 @@ ARTIFACTS: Final = 500
 PREFETCHES: Final = 200
 SIZE_BYTES: Final = 64
 _HEARTBEAT_SECONDS: Final = 3600.0
-"""This is longer than a run, so no Lease is renewed.
+"""The nodes' heartbeat interval, which is longer than a run so that no Lease is renewed.
 
 The emulator cannot renew thousands of Leases in time, and would mark their nodes as not ready.
 """
@@ -41,7 +41,7 @@ _STATUS_WEBHOOK: Final = "nodemodelstores-status.validate.worker.gpustack.ai"
 
 
 class ScaledCluster:
-    """A context manager that runs the cluster."""
+    """A context manager for an emulated cluster of many fake nodes, with the workload's steps."""
 
     def __init__(self, nodes: int) -> None:
         self.nodes = nodes
@@ -140,7 +140,7 @@ class ScaledCluster:
         )
 
     def setting(self, value: int) -> tuple[Callable[[], object], Callable[[], bool]]:
-        """Return a function that changes a Setting, and one that checks it on all nodes."""
+        """Return a function that sets the download concurrency, and a check that nodes have it."""
         data = {"model-store-download-concurrency": base64.b64encode(b"%d" % value).decode()}
         secret = {"apiVersion": "v1", "kind": "Secret", "data": data}
         metadata = {"name": SECRET_NAME, "namespace": NAMESPACE}
