@@ -20,7 +20,7 @@ from emulator.errors import ApiError
 from gpustack_delivery.errors import Invalid
 from gpustack_delivery.kube.client import KubeClient, connect
 from gpustack_delivery.vocabulary.resources import Json, Resource
-from gpustack_delivery.vocabulary.settings import SETTINGS
+from gpustack_delivery.vocabulary.settings import DOWNLOAD_CONCURRENCY, SETTINGS
 from spec_tests.waiting import WAIT_SECONDS, eventually
 from tests.unit.wrong_specs import GOOD, ODD, SCHEMAS, FieldPath, names, walk, wrong_specs
 
@@ -85,6 +85,11 @@ class RunningCluster:
         namespace = "" if kind == "ModelStore" else NAMESPACE
         found = self.client.get(API, kind, name, namespace=namespace)
         return bool(REPORTS[kind](found.get("status", {})))
+
+    def node_spec(self) -> Json:
+        """Return the NodeModelStore's spec without kubelet's thresholds, which may arrive late."""
+        spec: Json = self.client.get(API, "NodeModelStore", NODE)["spec"]
+        return {key: value for key, value in spec.items() if key != "kubelet"}
 
     def ready(self) -> bool:
         """Return whether the node's plugin reports that it serves."""
@@ -251,6 +256,7 @@ def test_a_wrong_setting_is_refused_and_a_stored_one_changes_nothing(env: Runnin
     """The API rejects an invalid value; one written to the Secret is reported and ignored."""
     kube = connect(str(env.cluster.kubeconfig()))
     place = "gpustack-system"
+    spec = env.node_spec()
     wrongs: tuple[object, ...] = (5, True, [], {}, ODD, "x" * 70_000)
     for setting, wrong in itertools.product(SETTINGS, wrongs):
         with pytest.raises(Invalid) as caught:
@@ -261,6 +267,13 @@ def test_a_wrong_setting_is_refused_and_a_stored_one_changes_nothing(env: Runnin
     env.client.patch("v1", "Secret", "gpustack-settings", secret, namespace=place)
     for setting in SETTINGS:
         wait_long(partial(is_invalid, kube, setting.name), setting.name)
+    assert env.node_spec() == spec
+    # One valid change proves that the worker has written the spec with the invalid values stored.
+    valid = {"stringData": {DOWNLOAD_CONCURRENCY.name: "7"}}
+    env.client.patch("v1", "Secret", "gpustack-settings", valid, namespace=place)
+    wait_long(lambda: env.node_spec() != spec, "the valid change")
+    spec["download"]["concurrency"] = 7
+    assert env.node_spec() == spec
     data: Json = dict.fromkeys(setting.name for setting in SETTINGS) | before["data"]
     env.client.patch("v1", "Secret", "gpustack-settings", {"data": data}, namespace=place)
     kube.close()

@@ -66,10 +66,10 @@ def test_a_collection_removes_what_the_dry_run_listed(node: NodeHarness) -> None
     ]
     node.disk.total_bytes = usage.total_bytes
     node.disk.used_bytes = usage.used_bytes
-    node.advance_until(
-        lambda: not any(node.tree(digest).exists() for digest in removed), "the removal"
-    )
-    assert all(node.tree(digests[name]).exists() for name in ("mounted", "pinned"))
+    node.wait_for_attempts()
+    node.collect()
+    kept = [name for name, digest in digests.items() if node.tree(digest).exists()]
+    assert kept == ["mounted", "pinned", "recent"]
 
 
 def test_the_command_prints_a_line_for_each_tree(

@@ -214,6 +214,7 @@ def test_a_bad_flag_is_reported_before_any_request(
 ) -> None:
     assert run(arguments) == 2
     assert message in capsys.readouterr().err
+    assert hub.calls == []
 
 
 @pytest.mark.parametrize(

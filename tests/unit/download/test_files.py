@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import threading
+
 import pytest
 
 from gpustack_delivery.errors import FailureReason
+from spec_tests.waiting import eventually
 from tests.unit.download.harness import (
     PIECE,
     SEGMENT,
@@ -34,16 +37,22 @@ def test_file_of_any_size_arrives(serve: Serve, algorithm: str, size: int) -> No
 def test_first_segment_is_requested_alone(serve: Serve) -> None:
     content = pattern(SEGMENT * 8)
     asked: list[int] = []
+    may_answer = threading.Event()
 
     def handler(seen: ReceivedRequest, wire: ResponseWriter) -> None:
         asked.append(seen.byte_range[0])
-        if seen.byte_range[0] == 0:
-            assert len(asked) == 1
+        may_answer.wait()
         wire.respond_range(seen, content)
 
     engine, _ = serve(handler)
-    engine.fetch(entry("big", content))
-    assert asked[0] == 0
+    running = engine.start(entry("big", content))
+    try:
+        eventually(lambda: asked, "the first request")
+        engine.clock.wait_idle()
+        assert asked == [0]
+    finally:
+        may_answer.set()
+        running.finish()
     assert len(asked) >= 8
 
 

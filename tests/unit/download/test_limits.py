@@ -11,9 +11,11 @@ import pytest
 
 from emulator.clock import ManualClock
 from gpustack_delivery.download.limits import Bandwidth, TransferAborted
+from gpustack_delivery.download.scheduler import Scheduler
 from gpustack_delivery.errors import AttemptFault, FailureReason
 from spec_tests.waiting import eventually
 from tests.unit.download.harness import (
+    PIECE,
     SEGMENT,
     EngineHarness,
     Serve,
@@ -163,6 +165,9 @@ def test_unused_bandwidth_is_given_back() -> None:
 
 def test_many_downloads_with_little_memory_all_end(serve: Serve) -> None:
     engine, _ = serve(ranges_of(CONTENT))
+    engine.scheduler = Scheduler(engine.clock, memory_limit_bytes=32 * PIECE, piece_bytes=PIECE)
+    assert engine.scheduler.budget.streams > 1
+    assert engine.scheduler.budget.ahead_bytes < SEGMENT
     runs = [engine.start(*(entry(f"{n}-{part}", CONTENT) for part in range(3))) for n in range(12)]
     for running in runs:
         running.finish()

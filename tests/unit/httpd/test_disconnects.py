@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from gpustack_delivery.httpd import FileSlice, Request, Response, Server, ServerLimits
+from spec_tests.waiting import eventually
 from tests.unit.httpd.conftest import (
     GET,
     TIMEOUT_SECONDS,
@@ -97,7 +98,7 @@ def test_a_client_that_does_not_read_is_dropped(serve: Serve, tmp_path: Path, ki
     with open_socket(server) as sock:
         sock.sendall(GET)
         assert sock.recv(1000)
-        server.stop(drain_seconds=TIMEOUT_SECONDS)  # returns once the connection has ended
+        eventually(lambda: not server._connections, "the server drops the connection")
         assert len(read_all(sock)) < 64 * 1024 * 1024
     assert closed.is_set() == (kind == "iterator")
 

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import pytest
+
 from emulator.contracts import Json
+from emulator.errors import ApiError
 from tests.unit.installed.installation import API, installed
 
 
@@ -21,5 +24,8 @@ def test_only_a_change_of_spec_needs_the_worker() -> None:
         for change in changes:
             found = client.update({**found, "metadata": {**found["metadata"], **change}})
         assert found["metadata"]["labels"] == {"team": "a"}
+        spec = found["spec"] | {"ignorePatterns": ["*.md"]}
+        with pytest.raises(ApiError, match="failed calling webhook"):
+            client.update({**found, "spec": spec})
         body = {**found, "metadata": {"name": "other", "namespace": "team-a"}}
         assert "failed calling webhook" in str(installation.refused(body))

@@ -13,12 +13,14 @@ from gpustack_delivery.vocabulary.resources import NODES
 from tests.unit.emulated_kube import EmulatedKube
 
 BODY = {"metadata": {"name": "a"}}
+LABELLED = {"metadata": {"name": "a", "labels": {"team": "a"}}}
 
+CORDONED = {"spec": {"unschedulable": True}}
 WRITES: dict[str, Callable[[FencedKube], object]] = {
     "create": lambda kube: kube.create(NODES, {"metadata": {"name": "b"}}),
-    "update": lambda kube: kube.update(NODES, kube.get(NODES, "a") | {"spec": {"x": 1}}),
-    "apply": lambda kube: kube.apply(NODES, BODY, field_manager="m"),
-    "merge_patch": lambda kube: kube.merge_patch(NODES, "a", {"spec": {"x": 2}}),
+    "update": lambda kube: kube.update(NODES, kube.get(NODES, "a") | CORDONED),
+    "apply": lambda kube: kube.apply(NODES, LABELLED, field_manager="m"),
+    "merge_patch": lambda kube: kube.merge_patch(NODES, "a", CORDONED),
     "delete": lambda kube: kube.delete(NODES, "a", uid="uid-a"),
 }
 
@@ -32,6 +34,7 @@ def test_only_the_leader_writes(write: Callable[[FencedKube], object]) -> None:
         write(FencedKube(kube, lambda: False))
     assert kube.all(NODES) == before
     write(FencedKube(kube, lambda: True))
+    assert kube.all(NODES) != before
 
 
 def test_reads_are_not_fenced() -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from unittest.mock import patch
 
 import pytest
@@ -12,7 +13,7 @@ from gpustack_delivery.errors import Forbidden, Unreachable
 from gpustack_delivery.kube.informer import Informer, Key
 from gpustack_delivery.ports import ListSelection, WatchEvent
 from gpustack_delivery.vocabulary.resources import CONFIG_MAPS, Json
-from spec_tests.waiting import eventually
+from spec_tests.waiting import WAIT_SECONDS, eventually
 from tests.unit.emulated_kube import EmulatedKube, gone
 from tests.unit.fakes import ManualClock
 
@@ -173,8 +174,18 @@ def test_an_undecodable_object_is_skipped(harness: InformerHarness) -> None:
 def test_wait_synced_times_out_while_the_api_server_is_unreachable(
     harness: InformerHarness,
 ) -> None:
-    assert not harness.informer.wait_synced(0)
-    harness.start()
+    harness.kube.failing["list"] = Unreachable("down")
+    harness.informer.start()
+    pool = ThreadPoolExecutor(1)
+    synced = pool.submit(harness.informer.wait_synced, 60)
+    pool.shutdown(wait=False)  # if the test fails, the fixture ends the wait
+    eventually(lambda: harness.clock.waiting == 2, "the informer and the caller wait")
+    harness.clock.advance(60)
+    assert synced.result(WAIT_SECONDS) is False
+    eventually(lambda: harness.clock.waiting == 1, "the informer backs off again")
+    harness.kube.failing.clear()
+    harness.clock.advance(60)
+    eventually(lambda: harness.informer.synced, "the first list")
     assert harness.informer.wait_synced(60)
 
 

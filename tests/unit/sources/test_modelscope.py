@@ -222,10 +222,10 @@ def test_an_empty_commit_has_no_file_to_list_or_probe(
 
 
 @pytest.mark.parametrize(
-    ("status", "passes"), [(200, True), (302, True), (204, False), (403, False)]
+    ("status", "reason"), [(200, None), (302, None), (204, UNAVAILABLE), (403, DENIED)]
 )
 def test_a_redirect_or_the_first_byte_proves_access(
-    hub: Hub, web: responses.RequestsMock, status: int, *, passes: bool
+    hub: Hub, web: responses.RequestsMock, status: int, reason: ResolutionReason | None
 ) -> None:
     web.get(f"{MODELS}/repo/files", json=envelope({"Files": [tree("a"), blob("z"), blob("b&c")]}))
     query = {"Revision": COMMIT, "FilePath": "b&c"}
@@ -233,10 +233,10 @@ def test_a_redirect_or_the_first_byte_proves_access(
     web.head(f"{MODELS}/repo", status=status, headers=headers, match=[query_param_matcher(query)])
     if status < 300:
         web.get(f"{MODELS}/repo", status=status, match=[query_param_matcher(query)])
-    if passes:
+    if reason is None:
         hub.probe("org/model", COMMIT, TOKEN)
     else:
-        reason_of(lambda: hub.probe("org/model", COMMIT, TOKEN))
+        assert reason_of(hub.probe, "org/model", COMMIT, TOKEN) is reason
 
 
 def test_a_token_is_valid_on_200_and_invalid_on_401_or_403(

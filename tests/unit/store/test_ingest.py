@@ -472,6 +472,7 @@ def test_an_interrupted_start_does_not_wait_for_local_hashes(
     folder.state.new_try(folder.entries["w/large"]).write_bytes(LARGE)
     ingest = folder.open()
     wait = ingest._wait_for_tasks
+    saw_cancellation = threading.Event()
 
     def interrupt() -> None:
         patched.setattr(ingest, "_wait_for_tasks", wait)
@@ -482,9 +483,11 @@ def test_an_interrupted_start_does_not_wait_for_local_hashes(
 
         def hash_until_cancelled(_path, _entry, _hashing, cancelled, *_, **__):
             eventually(cancelled)
+            saw_cancellation.set()
             return INTACT
 
         patched.setattr("gpustack_delivery.store.ingest.compare", hash_until_cancelled)
         with ingest:
             pass
+    assert saw_cancellation.is_set()
     assert "w/large" not in folder.offsets()

@@ -49,9 +49,11 @@ def test_a_leftover_part_file_beside_the_verified_file_is_deleted(folder):
 
 def test_a_file_that_cannot_be_truncated_to_its_checkpoint_does_not_resume(folder, monkeypatch):
     """Some FUSE mounts of buckets cannot truncate, so the file is downloaded from its start."""
+    assert folder.offsets() == {"f": CHECKPOINT}
     with folder.part("f").open("ab") as part:
         part.write(b"never synced")
     monkeypatch.setattr(os, "truncate", Mock(side_effect=OSError(errno.EOPNOTSUPP, "")))
+    assert folder.offsets() == {"f": 0}
     assert folder.complete() == folder.files
 
 

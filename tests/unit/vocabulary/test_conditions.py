@@ -46,7 +46,9 @@ def test_restamp_renews_the_time_of_an_unchanged_status() -> None:
 
 def test_new_type_is_appended() -> None:
     """Existing conditions of other types keep their place."""
-    assert assign((LOW,), READY, now=9)[0] == LOW
+    low, ready = assign((LOW,), READY, now=9)
+    assert low == LOW
+    assert ready == Condition("Ready", "True", "Serving", "all well", 9.0, 3)
 
 
 def test_find_returns_none_for_an_absent_type_and_holds_requires_true() -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Mapping
 
 import pytest
@@ -76,7 +77,7 @@ def test_the_s3_endpoints_setting_is_normalized() -> None:
     ],
 )
 def test_an_invalid_setting_is_explained_but_not_quoted(text: str, why: str) -> None:
-    with pytest.raises(ValueError, match=why) as caught:
+    with pytest.raises(ValueError, match=re.escape(why)) as caught:
         hub_parser(HubKind.S3)(text)
     assert "secret" not in str(caught.value)
 

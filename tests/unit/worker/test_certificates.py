@@ -83,9 +83,10 @@ def test_broken_secret_says_what_to_do(data: dict[str, str] | None) -> None:
     """A Secret without a valid certificate is reported, not overwritten."""
     kube = EmulatedKube()
     metadata = {"name": "webhook", "namespace": NAMESPACE}
-    kube.put(SECRETS, {"metadata": metadata, "data": data})
+    broken = kube.put(SECRETS, {"metadata": metadata, "data": data})
     with pytest.raises(ConfigurationFault, match="delete it"):
         shared(kube).read()
+    assert kube.all(SECRETS) == [broken]
 
 
 def test_a_certificate_without_a_host_is_reissued() -> None:
@@ -363,7 +364,7 @@ def test_no_handshake_fails_during_rotation() -> None:
     source = RotatingSource(identities)
     certificate = ServingCertificate(source, ManualClock())
     over = threading.Event()
-    seen = set()
+    expected = [ssl.PEM_cert_to_DER_cert(each.pair.certificate_pem) for each in identities]
 
     def replace() -> None:
         while not over.is_set():
@@ -376,11 +377,12 @@ def test_no_handshake_fails_during_rotation() -> None:
         replacing.start()
         try:
             for _ in range(150):
-                seen.add(served_certificate(server, bundle))
+                assert served_certificate(server, bundle) in expected
+            last = served_certificate(server, bundle)
+            eventually(lambda: served_certificate(server, bundle) != last, "the other certificate")
         finally:
             over.set()
             replacing.join()
-    assert len(seen) <= 2
 
 
 def test_an_outage_keeps_the_certificate(caplog: pytest.LogCaptureFixture) -> None:

@@ -61,6 +61,7 @@ def test_a_serving_node_reports_only_ready_and_capacity_low() -> None:
 def test_transition_times_stay_while_the_status_stays() -> None:
     """A transition time changes only with its condition's status, not with its message."""
     first = content(facts(), (Condition("Foreign", "True", "x"),), now=NOW).conditions
+    assert find(first, "Foreign") is None
     again = content(facts(cap_note="capped"), first, now=NOW + 60).conditions
     assert [c.transition_time for c in again] == [c.transition_time for c in first]
     turned = content(facts(invalid="bad"), again, now=NOW + 60).conditions

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -55,7 +56,9 @@ def test_the_volume_is_read_only_and_names_the_artifact() -> None:
 
 def test_the_pod_has_two_labels_and_an_owner() -> None:
     """The prefetch's own labels are not copied."""
-    metadata = rendered()["metadata"]
+    plain = prefetch()
+    labelled = replace(plain, metadata=replace(plain.metadata, labels={"team": "a"}))
+    metadata = warm_up(labelled, "node-a", 1, rendering())["metadata"]
     assert metadata["labels"] == {
         "worker.gpustack.ai/model-prefetch": "warm",
         "worker.gpustack.ai/model-prefetch-digest": DIGEST.removeprefix("sha256:")[:32],

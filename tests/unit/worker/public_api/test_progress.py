@@ -5,19 +5,21 @@ from __future__ import annotations
 import json
 import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from typing import Any
 
 import pytest
 
+from emulator.idle import wait_until_idle
 from gpustack_delivery.errors import HostFault
 from gpustack_delivery.httpd import Request, Response, Server
 from gpustack_delivery.httpd.certificates import self_signed, server_context
 from gpustack_delivery.vocabulary.resources import NODE_MODEL_STORES, PODS, Json
 from gpustack_delivery.worker.plugin_port import MAX_BYTES, PluginPort
-from gpustack_delivery.worker.public_api.progress import LIVE_CONCURRENCY, LIVE_NODES, ProgressApi
+from gpustack_delivery.worker.public_api.progress import LIVE_NODES, ProgressApi
 from gpustack_delivery.worker.public_api.statuses import StatusError
-from spec_tests.waiting import eventually
+from spec_tests.waiting import WAIT_SECONDS, eventually
 from tests.unit.emulated_kube import EmulatedKube
 from tests.unit.fakes import ManualClock
 from tests.unit.worker.public_api.fake_forwarder import FakeForwarder, Reply
@@ -27,7 +29,7 @@ NAMESPACE = "gpustack-system"
 
 
 class FakePlugins:
-    """Plugins with canned responses, which count concurrent requests."""
+    """Plugins with canned responses, which count concurrent requests and wait for `gate`."""
 
     def __init__(self, responses: dict[str, Any]) -> None:
         self._responses = responses
@@ -35,6 +37,8 @@ class FakePlugins:
         self._concurrent = 0
         self.max_concurrent = 0
         self.queried: list[str] = []
+        self.gate = threading.Event()
+        self.gate.set()
 
     def read(self, address: str, port: int, *, timeout_seconds: float) -> bytes:
         """Return the canned download progress for a plugin's address, or raise `HostFault`."""
@@ -45,6 +49,7 @@ class FakePlugins:
             self.max_concurrent = max(self.max_concurrent, self._concurrent)
             self.queried.append(address)
         try:
+            self.gate.wait()
             if address not in self._responses:
                 raise HostFault("the plugin does not answer")
             response = self._responses[address]
@@ -106,10 +111,18 @@ def test_at_most_64_nodes_are_queried_16_at_once() -> None:
     for number in range(80):
         add_node(kube, number, 10)
     plugins = FakePlugins({f"node-{number:03d}": downloads(20) for number in range(2, 80)})
-    with progress_api(kube, plugins) as found:
-        response = found.progress("team-a", "model")
-    assert len(plugins.queried) == LIVE_NODES
-    assert 0 < plugins.max_concurrent <= LIVE_CONCURRENCY
+    plugins.gate.clear()
+    with progress_api(kube, plugins) as found, ThreadPoolExecutor(1) as pool:
+        request = pool.submit(found.progress, "team-a", "model")
+        try:
+            eventually(lambda: len(plugins.queried) >= 16, "16 open queries")
+            # Any further query would begin before all threads are idle.
+            wait_until_idle(lambda: False, timeout_seconds=WAIT_SECONDS)
+        finally:
+            plugins.gate.set()
+        response = request.result()
+    assert len(plugins.queried) == 64
+    assert plugins.max_concurrent == 16
     assert response["downloading"] == 80
     assert response["live"] == LIVE_NODES - 2
     assert response["downloadingBytes"] == 80 * 10 + (LIVE_NODES - 2) * 10
