@@ -18,6 +18,7 @@ from typing import Final
 
 from gpustack_delivery.errors import AlreadyExists, ApiFault, NotFound
 from gpustack_delivery.ports import Clock, Kube
+from gpustack_delivery.redaction import describe_defect
 from gpustack_delivery.vocabulary.resources import LEASES, Json
 from gpustack_delivery.vocabulary.wire import format_micro_time
 from gpustack_delivery.waiting import wait_until
@@ -86,9 +87,10 @@ class Elector:
 
     @property
     def broken(self) -> bool:
-        """Whether the thread that runs the callbacks has crashed."""
-        thread = self._thread
-        return thread.ident is not None and not thread.is_alive() and not self._stopping
+        """Whether the thread that renews the Lease or the one that runs the callbacks crashed."""
+        threads = (self._renewer, self._thread)
+        ended = any(thread.ident is not None and not thread.is_alive() for thread in threads)
+        return ended and not self._stopping
 
     def _remaining_seconds(self) -> float:
         """Return for how long this replica may still act as leader without renewing its Lease."""
@@ -109,6 +111,8 @@ class Elector:
             except ApiFault as fault:
                 # A failed request leaves a leader in place until its deadline.
                 _log.warning("the Lease cannot be acquired or renewed: %s %s", fault, fault.detail)
+            except Exception as error:  # noqa: BLE001 - the replica must stay in the election
+                _log.error("the election failed with an internal error: %s", describe_defect(error))
             with self._changed:
                 if held:
                     self._renewed_at = began

@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
+from unittest import mock
+
+import pytest
 
 from gpustack_delivery.errors import Unreachable
 from gpustack_delivery.kube.leader import MAX_LEASE_SECONDS, Elector
@@ -167,9 +170,36 @@ def test_lease_duration_is_capped_at_an_hour() -> None:
 def test_an_elector_that_never_led_writes_no_lease_when_it_stops() -> None:
     kube = EmulatedKube()
     clock = SteppedClock()
+    spec = {"holderIdentity": "other", "leaseDurationSeconds": 15}
+    kube.put(LEASES, {"metadata": {"name": "worker", "namespace": NAMESPACE}, "spec": spec})
     only = Candidate(kube, clock, "only")
-    only.kube.cut.set()
     only.elector.start()
     only.elector.stop()
     assert only.transitions == []
-    assert holder(kube) == "nobody"
+    assert kube.count("get leases") > 0
+    assert kube.writes == []
+    assert holder(kube) == "other"
+
+
+def test_the_election_goes_on_after_an_internal_error(caplog: pytest.LogCaptureFixture) -> None:
+    kube = EmulatedKube()
+    clock = SteppedClock()
+    only = Candidate(kube, clock, "only")
+    with mock.patch.object(kube, "get", side_effect=RuntimeError):
+        only.elector.start()
+        clock.settle(2)
+    assert "RuntimeError" in caplog.text
+    clock.advance(LONGEST_RETRY)
+    eventually(lambda: only.transitions == ["won"])
+    assert not only.elector.broken
+    only.elector.stop()
+
+
+def test_an_elector_is_broken_if_its_renewing_thread_ends(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Elector, "_renew_loop", lambda _: None)
+    elector = Candidate(EmulatedKube(), SteppedClock(), "only").elector
+    assert not elector.broken
+    elector.start()
+    eventually(lambda: elector.broken)
+    elector.stop()
+    assert not elector.broken
