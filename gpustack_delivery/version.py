@@ -7,6 +7,7 @@ it imports nothing from this package.
 from __future__ import annotations
 
 import re
+import zlib
 from importlib.metadata import version
 from pathlib import Path
 from typing import Final
@@ -46,12 +47,28 @@ def _resolve(git: Path, reference: str) -> str:
     """
     loose = _read(git / reference)
     if loose:
-        return loose
+        return _tagged_commit(git, loose) or loose
     pattern = rf"(?m)^(\w+) {re.escape(reference)}$(?:\n\^(\w+))?"
     packed = re.search(pattern, _read(git / "packed-refs"))
     if packed is None:
         return ""
     return packed[2] or packed[1]
+
+
+def _tagged_commit(git: Path, object_id: str) -> str:
+    """Return the commit of an annotated tag, or "" if no loose tag object has this ID.
+
+    Pack files are not read, and an image's build has no objects. `git pack-refs` helps with both.
+    """
+    file = git / "objects" / object_id[:2] / object_id[2:]
+    try:
+        content = zlib.decompress(file.read_bytes())
+    except (OSError, ValueError, zlib.error):
+        return ""
+    tag = re.match(rb"tag \d+\0object (\w+)", content)
+    if tag is None:
+        return ""
+    return tag[1].decode()
 
 
 def _read(file: Path) -> str:

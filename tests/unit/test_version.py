@@ -27,6 +27,7 @@ def test_the_version_suffix_agrees_with_git_in_every_kind_of_checkout(tmp_path):
     git("tag", "v1.2.3")
     assert suffixes() == {""}
     git("tag", "--force", "-m", "annotated", "v1.2.3")
+    assert suffixes() == {""}
     git("pack-refs", "--all")
     assert suffixes() == {""}
     git("commit", "-q", "--allow-empty", "-m", "second")
