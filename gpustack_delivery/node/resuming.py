@@ -97,7 +97,8 @@ class Resumer:
             artifact = self.artifacts.get(request.artifact, request.pod_namespace)
             try:
                 grant = authorize(request, self.kubelet, artifact)
-                if not grant.source.secret_name and is_dir(Path(request.target).parent):
+                volume_folder = Path(request.target).parent
+                if not grant.source.secret_name and is_dir(volume_folder, if_unknown=False):
                     self.attempts.start_or_join(grant, None)
             except Pending as pending:
                 _log.info("a Pod waits, so its download resumes: %s", pending)

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import errno
 import json
 import shutil
 import threading
+from pathlib import Path
 
 import pytest
 
@@ -148,6 +150,29 @@ def change_hub(node: NodeHarness) -> None:
     """Change the node's Hugging Face endpoint, and wait until the plugin has applied it."""
     node.configure(generation=2, hub={"huggingFaceEndpoint": "https://mirror.example"})
     eventually(lambda: node.status().get("observedGeneration") == 2, "the new spec")
+
+
+def test_an_unreadable_folder_of_one_pod_does_not_delay_the_next(
+    node: NodeHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    first = node.add_artifact()
+    second = node.add_artifact("other", repository="org/other", files={"a": b"other"})
+    node.hub.listing_fault = HubFault(ResolutionReason.SOURCE_UNAVAILABLE, "HTTP 503")
+    node.start()
+    eventually(lambda: "503" in node.publish(first, "u1")[1], "the first failure")
+    eventually(lambda: "503" in node.publish(second, "u2", name="other")[1], "the second failure")
+    node.hub.listing_fault = None
+    stat = Path.stat
+
+    def failing_stat(path: Path, **options: bool) -> object:
+        if path.is_relative_to(node.pods / "u1"):
+            raise OSError(errno.EIO, "failed")
+        return stat(path, **options)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Path, "stat", failing_stat)
+        change_hub(node)
+    eventually(lambda: node.model(second).get("state") == "Ready", "a published tree")
 
 
 def test_a_stalled_download_moves_to_the_corrected_hub(node: NodeHarness) -> None:
