@@ -78,11 +78,11 @@ class OpenApi:
         """Serve the OpenAPI document at a request's path, or 304 if the client has it.
 
         Raises:
-            StatusError: there is none at the path, or the stored version could not be read yet.
+            StatusError: there is none at the path, or the CRDs' document could not be read yet.
         """
         pages = self._documents.pages
         if not pages:
-            message = "the worker has not yet read which API version is stored; try again"
+            message = "the worker has not yet read the CRDs' OpenAPI document; try again"
             raise unavailable(message)
         page = pages.get(request.path.removeprefix(ROOT).rstrip("/"))
         if page is None or request.method != "GET":

@@ -246,6 +246,7 @@ def test_documents_are_unavailable_only_until_the_first_fetch(failure: Reply | U
     with pytest.raises(StatusError) as refused:
         get(api, "/openapi/v3")
     assert refused.value.code == 503
+    assert "the CRDs' OpenAPI document" in str(refused.value)
     forwarder.reply = stored_reply("one")
     assert api.read()
     assert get(api, "/openapi/v3")[0] == 200
