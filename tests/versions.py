@@ -110,12 +110,12 @@ def _of_micromamba() -> str:
 def _of_uv() -> str:
     if not shutil.which("uv"):
         return ""
-    wanted = f">{sys.version_info[0]}.{sys.version_info[1]}"
+    wanted = f">=3.{sys.version_info[1] + 1},<3.{_NEWEST_KNOWN[1] + 1}"
     return _output("uv", "python", "find", "--no-python-downloads", wanted)
 
 
 def _of_path() -> str:
-    names = (f"python3.{minor}" for minor in range(sys.version_info[1] + 20, 10, -1))
+    names = (f"python3.{minor}" for minor in range(_NEWEST_KNOWN[1], 10, -1))
     return next((name for name in names if shutil.which(name) and _version(name)), "")
 
 
