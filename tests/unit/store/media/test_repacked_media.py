@@ -7,11 +7,14 @@ import shutil
 import sys
 import tarfile
 from pathlib import Path
+from unittest.mock import MagicMock
 
 import pytest
 
 from gpustack_delivery.__main__ import main
+from gpustack_delivery.errors import ConfigurationFault
 from gpustack_delivery.store.layout import LAYOUT, hex_of
+from gpustack_delivery.store.media.reading import read_medium
 from tests.unit.node.harness import NodeHarness, read_files
 
 FILES = {"a": b"a", "sub/manifest.json": b"{}", "weights": bytes(range(256)) * 64}
@@ -96,6 +99,45 @@ def test_a_file_that_is_not_an_export_is_refused_with_its_name_and_the_cause(
         message = capsys.readouterr().err
         assert cause in message
         assert source in message
+
+
+@pytest.fixture
+def _without_tarfile_offset(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Hide the undocumented `TarFile.offset` from the callers of `tarfile.open`."""
+
+    def open_archive(**options: object) -> MagicMock:
+        archive = tarfile.TarFile.open(ignore_zeros=True, **options)
+        public = MagicMock(extractfile=archive.extractfile)
+        public.__enter__.return_value = public
+        public.__iter__.return_value = archive
+        del public.offset
+        return public
+
+    monkeypatch.setattr(tarfile, "open", open_archive)
+
+
+@pytest.mark.usefixtures("_without_tarfile_offset")
+@pytest.mark.parametrize("last", ["file", "sparse file", "link"])
+def test_an_archive_needs_one_whole_block_after_its_last_member(tmp_path: Path, last: str) -> None:
+    listing = tarfile.TarInfo(f"{'0' * 64}/manifest.json")
+    member = tarfile.TarInfo("last")
+    member.size = 1
+    content = bytes(tarfile.BLOCKSIZE)
+    if last == "sparse file":
+        member.pax_headers = {"GNU.sparse.map": "99999,1", "GNU.sparse.size": "100000"}
+    elif last == "link":
+        member.type = tarfile.LNKTYPE
+        content = b""
+    whole = listing.tobuf() + member.tobuf() + content + bytes(tarfile.BLOCKSIZE)
+
+    def names_in(archive: bytes) -> list[str]:
+        (tmp_path / "m.tar").write_bytes(archive)
+        with read_medium(str(tmp_path / "m.tar")) as reader:
+            return [name for name, _, _ in reader.members()]
+
+    assert names_in(whole) == [listing.name]
+    with pytest.raises(ConfigurationFault, match="its end marker is missing"):
+        names_in(whole[:-1])
 
 
 def test_trees_at_several_depths_are_all_imported(
