@@ -205,7 +205,7 @@ def _up(arguments: argparse.Namespace, stack: ExitStack) -> None:
 
 
 def _fault(arguments: argparse.Namespace, _: ExitStack) -> None:
-    """Send one command to a running cluster, or list the commands, and print the response."""
+    """Send a fault command to a running cluster, or list the commands; print the response."""
     try:
         control = json.loads(arguments.file.read_text(encoding="utf-8"))
         address = urlsplit(control["url"])

@@ -76,9 +76,9 @@ class Api:
         self._watches: set[ServerWatch] = set()
         self._root_ca = root_ca
         self.gap_listeners: list[Callable[[str], None]] = []
-        """They are told of each HTTP request that fails because of the emulator, in a sentence."""
+        """Called with a message for each HTTP request that hits an emulator limit or bug."""
         self.error_listeners: list[Callable[[Request, ApiError], None]] = []
-        """They are told of each HTTP request that the server itself answers with an error."""
+        """Called for each HTTP request that the server itself answers with an ApiError."""
         self._namespaces = NamespaceController(self._state, self._writes, self._deletion)
         self._definitions = DefinitionController(self._state, self._writes, self._deletion)
         garbage = GarbageCollector(self._state, self._writes, self._deletion)
@@ -128,7 +128,7 @@ class Api:
         self._state.heartbeat_seconds = seconds
 
     def compact(self) -> None:
-        """Drop the history: older resourceVersions get 410 Expired."""
+        """Drop the store's change history, so that older resourceVersions get 410 Expired."""
         self._state.store.compact()
 
     def drop_watches(self) -> None:
@@ -170,7 +170,7 @@ class Api:
         self._state.registry.replace(group, plural, ())
 
     def kind(self, resource: Resource) -> Kind:
-        """Return the strategy of a resource, for tables. Raises ApiError 404."""
+        """Return the `Kind` that holds a resource's printer columns. Raises ApiError 404."""
         return self._state.kind(resource)
 
     def schema(self, resource: Resource) -> Json | None:
@@ -205,11 +205,11 @@ class Api:
         return self._reads.get(target, resource_version)
 
     def list(self, target: Target, options: ListOptions = _ALL) -> ListResult:
-        """Return one page; an empty namespace means all of them."""
+        """List one page of a resource's objects; an empty namespace means all namespaces."""
         return self._reads.list(target, options)
 
     def watch(self, target: Target, options: ListOptions = _ALL) -> ServerWatch:
-        """Open a watch; a version that is too old comes as an ERROR event."""
+        """Open a watch. A resourceVersion that is too old yields an ERROR event."""
         watch = ServerWatch(self._state, target, options, self._watches.discard)
         self._watches.add(watch)
         return watch

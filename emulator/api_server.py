@@ -58,7 +58,7 @@ Connector = Callable[[Caller, Target, Route, Request], Response]
 
 
 class ApiServer:
-    """A handler for `http_server.Server`; all state is in the `Api`."""
+    """Serves an `Api` over HTTP, as a handler for `http_server.Server`."""
 
     def __init__(
         self,
@@ -257,7 +257,7 @@ class _Tables:
 
     def __call__(self, object_: Json) -> Json:
         if "uid" not in object_["metadata"]:
-            # A bookmark is no object: its table has a version and no rows.
+            # A bookmark's Table has only a resourceVersion and no rows.
             return self._tabulator.table(object_["metadata"], [], heading=False)
         table = self._tabulator.one(object_, heading=self._heading)
         self._heading = False
@@ -265,7 +265,7 @@ class _Tables:
 
 
 def _is_waiting_for_policies(response: Response) -> bool:
-    """Return whether a server on k8s.io/apiserver says that an informer has not synced."""
+    """Return whether a response is an extension server's 403 for unready admission plugins."""
     if response.status != 403 or not isinstance(response.body, bytes):
         return False
     return b"not yet ready to handle request" in response.body

@@ -29,7 +29,7 @@ APPLY = "application/apply-patch+yaml"
 
 
 class Client:
-    """Calls an `Api` as one caller. Every method raises `errors.ApiError`; thread-safe."""
+    """An in-process API client for one user. Methods raise `errors.ApiError`. Thread-safe."""
 
     def __init__(self, api: Api, caller: Caller = ADMIN) -> None:
         self.api = api

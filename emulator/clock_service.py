@@ -59,7 +59,7 @@ class _JsonConnection:
 
 
 class _SharedTimes:
-    """Two native doubles in a file that the server and one follower map.
+    """The time and a deadline, in a file that the clock server and one client process mmap.
 
     The server writes the first, the time. The follower writes the second, its earliest deadline
     (infinity for none), before a thread waits. So neither side reads a stale value.
@@ -81,7 +81,7 @@ class _SharedTimes:
 
 
 class _Follower:
-    """The server's view of one follower.
+    """The clock server's handle on one process that follows its clock.
 
     It is idle when it has used no CPU time and has no runnable thread, or when the kernel shows
     neither.
@@ -129,7 +129,7 @@ class _Follower:
 
 
 class ClockService:
-    """Serves a clock on a unix socket, from `start` to `stop`."""
+    """Shares a manual clock with other processes over a unix socket."""
 
     def __init__(self, clock: ManualClock, path: Path) -> None:
         self._clock = clock
@@ -209,7 +209,7 @@ class ClockService:
             connection.close()
 
     def _follow(self, connection: _JsonConnection) -> None:
-        """Register a follower until it disconnects."""
+        """Keep a client process on this clock; block until it is gone or the service stops."""
         now = self._clock.now()
         elapsed = self._clock.monotonic()
         with self._lock:

@@ -154,7 +154,7 @@ class Access:
 
     @classmethod
     def to(cls, target: Target, caller: Caller, verb: str, field_selector: str = "") -> Access:
-        """Return the attributes of a verb on a target."""
+        """Return the authorization attributes for a caller's verb on an object or collection."""
         resource = target.resource
         return cls(
             caller=caller,
@@ -235,7 +235,7 @@ class ListOptions:
 
 @dataclass(frozen=True, slots=True)
 class ListResult:
-    """One page of a collection. `items` are shared objects."""
+    """One page of a list response. `items` are shared with the store and must not be changed."""
 
     items: Sequence[Json]
     resource_version: str
@@ -294,7 +294,7 @@ class Patch:
 
 @dataclass(frozen=True, slots=True)
 class FieldWrite:
-    """The manager, operation and time of a write; `schema` is None for built-in kinds."""
+    """How a write is recorded in managedFields. `schema` is the CRD's, None if built in."""
 
     manager: str
     operation: str  # Update or Apply
@@ -305,4 +305,4 @@ class FieldWrite:
 
 
 Virtual: TypeAlias = Callable[[Caller, Target, Json, WriteOptions], Outcome]
-"""A create that stores nothing: reviews, or subresources such as token. Authorized already."""
+"""Handles an authorized create that stores nothing, such as a review or a TokenRequest."""

@@ -138,7 +138,7 @@ class ControlPlane:
         }
 
     def _token(self, user: str, pod: tuple[str, str] | None) -> str:
-        """Return a token that outlives any test: a client may read its file only once."""
+        """Return a user's token that outlives any test, as a kubeconfig may be read only once."""
         if not user.startswith(PREFIX):
             return self.security.user_token(user)
         namespace, _, name = user.removeprefix(PREFIX).partition(":")
@@ -164,7 +164,7 @@ class ControlPlane:
         return Client(self.api, Caller(f"system:{name}", groups, user_agent=agent))
 
     def _proxy(self, _: Caller, target: Target, route: Route, request: Request) -> Response:
-        """Pass a request on to a node's kubelet."""
+        """Answer a nodes/proxy request as the kubelet would; only configz and healthz exist."""
         name = target.name.split(":")[0]
         self.api.get(Target(target.resource, name=name))
         node = self._nodes.get(name) or self.fake_nodes.get(name)

@@ -45,7 +45,10 @@ def check_size(body: bytes) -> None:
 def decode_object(
     body: bytes, content_type: str, resource: Resource
 ) -> tuple[Json, tuple[str, ...]]:
-    """Return an object and its duplicate fields. Raises ApiError 400, 413, 415."""
+    """Decode a request body into an object and a message for each duplicate JSON field.
+
+    Raises ApiError 400, 413 or 415.
+    """
     check_size(body)
     if content_type == PROTOBUF:
         return k8s_wire.decode(body), ()
@@ -196,7 +199,7 @@ def write_options(route: Route, kind: str, field_errors: tuple[str, ...] = ()) -
 
 
 def check_patch_options(route: Route, content_type: str) -> None:
-    """Raise ApiError 422 for parameters that only an apply may have."""
+    """Raise ApiError 422 if `force` is given on a patch that is not a server-side apply."""
     if route.flag("force") is not None and content_type != APPLY:
         cause = refused_field("force", "may not be specified for non-apply patch")
         raise invalid("meta.k8s.io", "PatchOptions", "", [cause])

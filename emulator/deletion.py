@@ -140,7 +140,10 @@ class Deletion:
         return _response_body(kind, gone)
 
     def _mark(self, kind: Kind, options: DeleteOptions, object_: Json) -> None:
-        """Mark a copy as terminating. A repeated delete can only shorten the grace period."""
+        """Mark an object as terminating, in place.
+
+        A repeated delete can shorten the grace period, but not extend it.
+        """
         metadata = object_["metadata"]
         _set_finalizers(metadata, options.propagation_policy)
         grace = kind.grace_seconds(object_, options.grace_period_seconds)

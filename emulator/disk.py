@@ -2,7 +2,7 @@
 
 A node has one filesystem unless `place` adds another. Usage is the real size of the cache plus
 other data set with `fill`, so removing trees lowers it. Syncs reach the real disk, are logged in
-order, and can be made to fail. `EmulatedDisk` structurally matches the product's disk port.
+order, and can be made to fail. `EmulatedDisk` structurally matches the product's interface.
 """
 
 from __future__ import annotations
@@ -53,12 +53,12 @@ class Sync:
 
 
 def unchanged(error: OSError) -> Exception:
-    """The default `translate`: raise the OSError itself."""
+    """Return the OSError as it is. This is the default `translate` of disks and mounts."""
     return error
 
 
 class EmulatedDisk:
-    """The filesystems of one node."""
+    """The fake filesystems of one node, with adjustable size, usage and failures."""
 
     direct_writes = False
 
@@ -84,7 +84,7 @@ class EmulatedDisk:
         self._failures: list[_Failure] = []
         self._lock = threading.Lock()
 
-    # the port
+    # the product's disk interface
 
     def usage(self, path: Path) -> EmulatedUsage:
         """Return the usage of the filesystem that holds a path."""
@@ -106,7 +106,7 @@ class EmulatedDisk:
         self._sync("sync_file", path, os.O_RDONLY)
 
     def sync_directory(self, path: Path) -> None:
-        """Make a directory's entries durable on the real disk."""
+        """Make a folder's entries durable on the real disk."""
         self._sync("sync_directory", path, os.O_RDONLY | os.O_DIRECTORY)
 
     # for tests; `path` selects a filesystem, by default the cache's

@@ -17,11 +17,14 @@ INCOMPLETE = (
     "correct the existing errors to complete validation"
 )
 MISTAKE_OR_GAP = "this is either a mistake or not emulated, so try it on a real API server"
-"""Ends the refusal of an expression or a pattern that may be valid, and makes it count as a gap."""
+"""The end of an error about a CEL expression or regex that a real server might accept.
+
+It makes `ApiError.is_gap` true.
+"""
 
 
 class ApiError(Exception):
-    """A Status with status Failure.
+    """An error response of the API server, which holds its Status object.
 
     `retry_after_seconds` becomes the Retry-After header. With `plain` the server sends the text
     `404 page not found` instead of the Status.
@@ -56,7 +59,7 @@ class ApiError(Exception):
 
     @property
     def is_gap(self) -> bool:
-        """Return whether the emulator lacks a feature, where a real server might have agreed."""
+        """Return whether the error may come from a feature that the emulator lacks."""
         return self.code == 501 or "not emulated" in self.message
 
 
@@ -115,7 +118,7 @@ def duplicate(field: str, value: Any) -> Cause:
 
 
 def failure(code: int, reason: str, message: str, details: Json | None = None) -> ApiError:
-    """Return an error from its parts; an empty reason and no details are left out."""
+    """Build an ApiError. Its Status omits an empty reason and details that are None."""
     status: Json = {
         "kind": "Status",
         "apiVersion": "v1",
@@ -132,7 +135,7 @@ def failure(code: int, reason: str, message: str, details: Json | None = None) -
 
 
 def details_of(group: str, kind: str, name: str = "") -> Json:
-    """Return Status details that name something; empty parts are left out."""
+    """Return the `details` of a Status about an object, leaving out empty parts."""
     parts = {"name": name, "group": group, "kind": kind}
     return {key: value for key, value in parts.items() if value}
 

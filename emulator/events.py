@@ -27,7 +27,7 @@ Key = tuple[str, ...]
 
 @dataclass(slots=True)
 class _Similar:
-    """The recent messages of events that are otherwise equal."""
+    """The recent messages of Events with the same object, type and reason."""
 
     messages: list[str] = field(default_factory=list)
     latest: float = float("-inf")
@@ -35,7 +35,7 @@ class _Similar:
 
 @dataclass(slots=True)
 class _TokenBucket:
-    """The token bucket of one source and object."""
+    """The token bucket that rate-limits one component's Events about one object."""
 
     left: float
     since: float

@@ -34,7 +34,7 @@ _MISTAKES: Final = re.compile(
     r"missing \)|unbalanced parenthesis|unterminated character set|bad escape \(end of pattern\)"
     r"|min repeat greater|bad character range \w-\w|nothing to repeat at position 0"
 )
-"""Python's errors for patterns that Go refuses too, unless `\\Q` makes the place plain text."""
+"""Matches Python's errors for patterns that Go rejects too, unless they quote with `\\Q`."""
 _NAMED: Final = re.compile(r"(?<=.)\[:(\^?[a-z]+):\]")
 _CLASSES: Final = {
     "alnum": "0-9A-Za-z",
@@ -56,7 +56,7 @@ _CLASSES: Final = {
 
 @functools.lru_cache(maxsize=512)
 def compile_go(pattern: str) -> re.Pattern[str]:
-    """Return the Python form of a pattern. Raises re.error, which says if Go might accept it."""
+    """Compile a Go regular expression. Raises re.error, which says if Go might accept it."""
     try:
         return re.compile(_translated(pattern), re.ASCII)
     except re.error as error:

@@ -42,7 +42,7 @@ class Headers:
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """One whole request.
+    """An HTTP request whose body has been read.
 
     `target` is as the client sent it; `path` and `query` are its parts, still percent-encoded.
     `client_certificate` is the verified one as `ssl.getpeercert` shows it, None without one.

@@ -38,7 +38,7 @@ _log = logging.getLogger(__name__)
 
 
 class Server:
-    """Listens from `start` to `stop`; after that it may be started again, on the same port."""
+    """A threaded HTTP/1.1 server. After `stop` it can be started again on the same port."""
 
     def __init__(
         self,

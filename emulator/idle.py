@@ -66,7 +66,7 @@ def yield_cpu() -> None:
 def _is_idle(
     busy: Callable[[], bool], asleep: Callable[[], Collection[int]], cpu_time: float
 ) -> bool:
-    """Return whether nothing is busy or runnable and the CPU time has not grown."""
+    """Return whether `busy` is false and no other thread is runnable or ran since `cpu_time`."""
     return (
         _others_cpu_seconds() - cpu_time < _NOISE_SECONDS
         and not busy()

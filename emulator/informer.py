@@ -40,7 +40,7 @@ class Informer:
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
 
     def start(self, before: Callable[[Mapping[str, Json]], None] | None = None) -> None:
-        """Start; `before` gets the first list, by uid, ahead of any event."""
+        """Start the informer's thread; `before` gets the first list, by uid, before any event."""
         self._before = before
         self._thread.start()
 
@@ -61,7 +61,7 @@ class Informer:
                 self._notify(kind, obj)
 
     def _open(self) -> Watch | None:
-        """List, report the differences and open a watch; return None when stopped."""
+        """Relist, emit events for what changed, and open a watch; return None when stopped."""
         api_version, kind = self._kind
         target = Target(self._client.api.resource_of(api_version, kind), self._namespace)
         page = self._client.api.list(target, ListOptions(field_selector=self._fields))
@@ -77,7 +77,7 @@ class Informer:
             return self._watch
 
     def _compare(self, found: Mapping[str, Json]) -> None:
-        """Report the differences between the cache and a full list."""
+        """Emit an event for each difference between the known objects and a fresh list."""
         if self._before is not None:
             self._before(found)
             self._before = None
@@ -100,10 +100,10 @@ class Informer:
 
 
 class InformerController(ABC):
-    """Reconciles on its own thread after informer events and at requested times."""
+    """The base of a controller whose thread reconciles after informer events and on a timer."""
 
     def __init__(self, clock: Clock, name: str, *informers: Informer) -> None:
-        """Event handlers call `_wake` while holding `_condition`."""
+        """The informers' event handlers must call `_wake` while holding `_condition`."""
         self._clock = clock
         self._condition = threading.Condition()
         self._dirty = self._stopped = False

@@ -6,7 +6,7 @@ resolves it through the table. Like the kernel's, its mounts stack and outlive t
 The kernel's table needs root. The calling thread enters a new mount namespace, which its later
 threads inherit and which ends with the process.
 
-Both structurally match the product's mount port.
+Both structurally match the product's interface for mounts.
 """
 
 from __future__ import annotations
@@ -152,9 +152,9 @@ def topmost(table: tuple[Mount, ...], target: Path) -> Mount | None:
 
 
 def enter_private_namespace() -> None:
-    """Give the calling thread, and threads it starts from now on, mounts of their own.
+    """Move the calling thread, and the threads it starts later, to a private mount namespace.
 
-    Does nothing if it has them already: `enter_new_namespace` has made its namespace, or the
+    Does nothing if it has one already: `enter_new_namespace` has made its namespace, or the
     process's parent lives in another one.
 
     Raises:

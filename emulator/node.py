@@ -112,7 +112,7 @@ class Node:
 
     @property
     def csi_socket(self) -> Path:
-        """Return where the chart's driver listens."""
+        """Return the path of the socket on which the node plugin serves CSI."""
         return self.kubelet_dir / "plugins" / DRIVER / "csi.sock"
 
     @property

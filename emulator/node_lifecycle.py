@@ -28,7 +28,7 @@ _MANAGED_TAINTS = {_NOT_READY, _UNREACHABLE}
 
 
 class NodeLifecycle(InformerController):
-    """The controller, on one thread of its own."""
+    """Taints nodes that stop reporting, evicts their Pods, and deletes Pods of missing nodes."""
 
     def __init__(self, client: Client, clock: Clock) -> None:
         leases = ("coordination.k8s.io/v1", "Lease")
@@ -174,7 +174,7 @@ class NodeLifecycle(InformerController):
             self._edit(node, set_taints, status=False)
 
     def _evict(self, pod: Json, node: Json) -> float | None:
-        """Mark a Pod for deletion when a NoExecute taint demands it; return when that will be."""
+        """Evict a Pod that no longer tolerates a NoExecute taint, or return when that is due."""
         taints = [t for t in node["spec"].get("taints") or () if t["effect"] == "NoExecute"]
         if not taints or "deletionTimestamp" in pod["metadata"]:
             return None

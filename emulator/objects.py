@@ -73,7 +73,7 @@ Listener = Callable[[Change | None], None]
 Interest = tuple[str, str]  # a field that listeners select by, and its value
 EVERYTHING: Interest = ("", "")
 SELECTED_BY = ("metadata.name", "spec.nodeName")
-"""Fields that many watches select by: a kubelet watches the Pods of one node of thousands."""
+"""The fields that watches are indexed by, so that a write need not visit every watch."""
 
 
 def _interests(change: Change) -> Iterator[Interest]:
@@ -107,7 +107,7 @@ class ObjectCollection:
         self._listeners: dict[Interest, list[Listener]] = {}
 
     def listen(self, interest: Interest, listener: Listener) -> None:
-        """Subscribe to the changes whose old or new state matches `interest`."""
+        """Subscribe to changes whose old or new object has the field value in `interest`."""
         self._listeners.setdefault(interest, []).append(listener)
 
     def unlisten(self, interest: Interest, listener: Listener) -> None:
@@ -150,13 +150,13 @@ class ObjectCollection:
         return range(low, high)
 
     def since(self, version: int) -> Iterator[Change]:
-        """Yield the kept changes after a version, in order."""
+        """Yield the changes in the history that are after a resourceVersion, in order."""
         start = bisect_right(self.changes, version, key=lambda change: change.version)
         for index in range(start, len(self.changes)):
             yield self.changes[index]
 
     def at(self, version: int) -> dict[str, Json]:
-        """Return the objects as they were at a version, by undoing the changes since."""
+        """Return the objects as they were at a resourceVersion, by undoing later changes."""
         objects = dict(self.objects)
         for change in reversed(tuple(self.since(version))):
             if change.previous is None:
@@ -167,7 +167,7 @@ class ObjectCollection:
 
 
 class ObjectStore:
-    """Holds all collections and their shared resourceVersion.
+    """Stores all API objects in memory, by resource, under one resourceVersion counter.
 
     It is thread-safe, and its listeners must not block.
     """
@@ -186,7 +186,7 @@ class ObjectStore:
                 self._collections[key] = ObjectCollection(key, self.version)
 
     def drop(self, key: CollectionKey) -> None:
-        """Remove a collection; its listeners get None."""
+        """Remove a resource's collection of objects, which ends its watches."""
         with self.lock:
             collection = self._collections.pop(key, None)
             if collection is not None:
@@ -265,14 +265,17 @@ class ObjectStore:
                 }
 
     def compact(self) -> None:
-        """Drop the history: older resourceVersions get 410 Expired."""
+        """Drop the change history, so that older resourceVersions get 410 Expired."""
         with self.lock:
             for collection in self._collections.values():
                 collection.changes.clear()
                 collection.oldest = self.version
 
     def mark_restarted(self) -> None:
-        """Mark all collections as unwritten, as after a server restart."""
+        """Forget which resources have been written since the server's start.
+
+        Up to Kubernetes 1.32, their watches then get no bookmarks until the next write.
+        """
         with self.lock:
             for collection in self._collections.values():
                 collection.written = False

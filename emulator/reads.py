@@ -49,7 +49,10 @@ class Reads:
         self._state = state
 
     def get(self, target: Target, resource_version: str) -> Json:
-        """Return a stored object in the version asked for. Raises ApiError 404, 504."""
+        """Return a stored object once the store has reached `resource_version`.
+
+        Raises ApiError 404 or 504.
+        """
         kind = self._state.kind(target.resource)
         version = parsed_version(resource_version, "resourceVersion")
         if version:
@@ -57,7 +60,7 @@ class Reads:
         return kind.convert(self._state.stored(target))
 
     def list(self, target: Target, options: ListOptions) -> ListResult:
-        """Return one page. Raises ApiError 400, 410, 422, 504."""
+        """List one page of the objects that match. Raises ApiError 400, 410, 422, 504."""
         state = self._state
         kind = self._state.kind(target.resource)
         check_list_options(options, watch=False)

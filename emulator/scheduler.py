@@ -100,7 +100,7 @@ class Scheduler(InformerController):
 
 
 def _is_pending(pod: Json) -> bool:
-    """Return whether a Pod uses this scheduler and has no node yet."""
+    """Return whether a Pod awaits this scheduler: unbound, ungated, unfinished and undeleted."""
     spec = pod["spec"]
     return (
         not spec.get("nodeName")

@@ -19,7 +19,7 @@ _OPERATORS = "in, notin, =, ==, !=, gt, lt"
 
 @dataclass(frozen=True, slots=True)
 class Selection:
-    """A compiled pair of selectors over the objects of one kind."""
+    """A compiled label selector and field selector for the objects of one kind."""
 
     labels: tuple[Test, ...]
     fields: tuple[tuple[str, str, bool], ...]  # name, value, whether it must be equal
@@ -41,7 +41,10 @@ class Selection:
 
     @property
     def interest(self) -> Interest:
-        """Return the indexed field value that the selector requires, if any."""
+        """Return the (field, value) under which the store indexes a watch with this selector.
+
+        That is a required metadata.name or spec.nodeName, and otherwise `EVERYTHING`.
+        """
         for name, value, equal in self.fields:
             if equal and name in SELECTED_BY:
                 return name, value
@@ -59,7 +62,7 @@ def selectable_fields(kind: Kind, object_: Json) -> Mapping[str, str]:
 
 
 def selection(kind: Kind, label_selector: str, field_selector: str) -> Selection:
-    """Compile both selectors for a kind. Raises ApiError 400."""
+    """Compile a label selector and a field selector for a kind. Raises ApiError 400."""
     return Selection(
         tuple(_Labels(label_selector).requirements()),
         tuple(_field_terms(kind, field_selector)),

@@ -34,7 +34,7 @@ class ServiceError(Exception):
 
 
 class Routes(MutableMapping[tuple[str, str], tuple[str, int]]):
-    """Replaces the endpoints of Services: (namespace, name) to (host, port)."""
+    """Maps a Service's (namespace, name) to a (host, port) that overrides its endpoints."""
 
     def __init__(self) -> None:
         """Start empty; `listeners` are called after each change, on the thread that made it."""
@@ -121,7 +121,7 @@ def connect(
 
 
 FAILURES = (OSError, http.client.HTTPException)
-"""The exceptions of a failed call."""
+"""The exceptions of a failed HTTPS call to a webhook or an extension server."""
 
 
 def reason(error: Exception, address: Address) -> str:

@@ -15,7 +15,7 @@ _NO_CHECK_TIME: Final = 0x200000
 
 
 class SkippingClock(SystemClock):
-    """Real time plus an offset that only grows. Thread-safe."""
+    """A clock that runs in real time, and that `skip` can move ahead. Thread-safe."""
 
     def __init__(self) -> None:
         self._offset = 0.0

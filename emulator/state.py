@@ -33,7 +33,7 @@ _ALPHABET = "bcdfghjklmnpqrstvwxz2456789"
 
 
 class State:
-    """One API server's state."""
+    """What the parts of one API server share: clock, store, kinds, authorizer and admission."""
 
     def __init__(self, clock: Clock, seed: int | None = None) -> None:
         """`seed` makes uids and generated names reproducible."""
@@ -82,7 +82,10 @@ class State:
         return "".join(self._random_for(f"suffix {of}").choices(_ALPHABET, k=5))
 
     def _random_for(self, what: str) -> random.Random:
-        """Return a generator; with a seed, one per subject, so thread order does not matter."""
+        """Return a random generator for one draw.
+
+        With a seed, each `what` has its own sequence, so the order of threads does not matter.
+        """
         if self._seed is None:
             return self._random
         with self.store.lock:
@@ -101,7 +104,7 @@ class State:
         return self.registry.kind(resource)
 
     def await_version(self, version: int) -> None:
-        """Wait until a version exists. Raises ApiError 504 when it does not come in time."""
+        """Wait until the store reaches a resourceVersion. Raises ApiError 504 on timeout."""
         with self.store.lock:
             if not wait_until(
                 self.clock,

@@ -196,7 +196,7 @@ class PodSubresources:
     def _admit(
         self, caller: Caller, target: Target, body: Json, options: WriteOptions, *, tracked: bool
     ) -> None:
-        """Run admission on the posted object, as a create."""
+        """Run admission on a Binding or Eviction as a create; `tracked` adds managedFields."""
         self._state.stored(target)
         write = Write(caller, target, self._state.kind(target.resource), options, [])
         metadata = {**body.get("metadata", {}), "name": target.name, "namespace": target.namespace}

@@ -100,7 +100,7 @@ def _page_metadata(result: ListResult) -> Json:
 
 
 class TableBuilder:
-    """Makes tables of one kind's objects for one request."""
+    """Builds the Table responses that `kubectl get` prints, for one kind and request."""
 
     def __init__(self, kind: Kind, now: float, include: str) -> None:
         """Take the seconds since the epoch and the includeObject parameter. Raises ApiError 400."""

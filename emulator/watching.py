@@ -54,7 +54,10 @@ class ServerWatch:
             self._open(version)
 
     def _open(self, version: int) -> None:
-        """Enqueue past events and subscribe. The caller holds the store's lock."""
+        """Queue the initial or missed events and subscribe; the caller holds the store's lock.
+
+        If the resourceVersion is too old, this queues a 410 error and ends the watch instead.
+        """
         store = self._state.store
         collection = store.collection(collection_of(self._target.resource))
         if collection is None:
@@ -86,7 +89,7 @@ class ServerWatch:
                 self._queue.append(Event("ADDED", object_))
 
     def _on_change(self, change: Change | None) -> None:
-        """Handle a change under the store's lock. None means the collection is gone."""
+        """Queue a change's event, under the store's lock. None ends the watch of a removed CRD."""
         with self._wake:
             if change is None:
                 self._finished = True
@@ -169,7 +172,7 @@ class ServerWatch:
         return min(now + pause, self._deadline)
 
     def _due_bookmark(self) -> Event | None:
-        """Return a bookmark at the current version, unless a change came in the meantime."""
+        """Return a bookmark, or None if events are queued or the watch should not get one."""
         with self._state.store.lock, self._wake:
             if self._queue or self._finished or not self._sends_bookmarks():
                 return None
@@ -193,7 +196,7 @@ class ServerWatch:
 
 
 def _selected(chosen: Selection, kind: Kind, change: Change) -> tuple[bool, bool]:
-    """Return whether the state after a change, and the state before it, are selected."""
+    """Return whether the selectors match an object after a change, and before it."""
     api_version = kind.resource.api_version
     fields = change.fields.get(api_version)
     if fields is None:

@@ -37,7 +37,7 @@ class Write:
 
 
 class WriteSteps:
-    """The steps between decoding and storage."""
+    """The steps of a write between decoding and storage: patch, admission and validation."""
 
     def __init__(self, state: State) -> None:
         self._state = state
@@ -126,7 +126,10 @@ class WriteSteps:
         )
 
     def report_field_errors(self, write: Write, field_errors: list[str]) -> None:
-        """Warn of strict decoding errors, or raise ApiError 400, by fieldValidation."""
+        """Ignore, warn of or reject unknown and duplicate fields, as fieldValidation says.
+
+        A rejection raises ApiError 400.
+        """
         if not field_errors or write.options.field_validation == "Ignore":
             return
         if write.options.field_validation == "Strict":

@@ -211,7 +211,7 @@ class Writes:
     def _updated(
         self, write: Write, stored: Json, object_: Json, *, replaces: bool = False
     ) -> Json | None:
-        """Validate and store a decoded copy; return None when another write came first."""
+        """Default, admit, validate and store an update; return None if another write won."""
         kind = write.kind
         target = write.target
         old = kind.convert(stored)

@@ -52,7 +52,7 @@ class VerifiedToken:
 
 
 class ServiceAccounts:
-    """Issues and verifies tokens."""
+    """Issues and verifies service account tokens."""
 
     def __init__(self, signer: Signer, state: State, features: Features) -> None:
         self._signer = signer

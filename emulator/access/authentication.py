@@ -131,7 +131,10 @@ class RequestAuthenticator:
     def _impersonation_denied(
         self, caller: Caller, access: Access, reason: str, request: Request
     ) -> ApiError:
-        """Return the 403. Since 1.36 it names the per-verb permission, which is checked last."""
+        """Return the 403 for a denied impersonation.
+
+        Since Kubernetes 1.36 it names the per-verb permission, which is checked last.
+        """
         if not self._features.constrained_impersonation:
             return access_denied(access, reason)
         route = parse(request.method, request.path, request.query)

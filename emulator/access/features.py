@@ -13,7 +13,7 @@ _VERSION: Final = re.compile(r"v?1\.([0-9]{1,3})(?:\.[0-9]{1,3})?")
 
 @dataclass(frozen=True, slots=True)
 class Features:
-    """The features of one minor version."""
+    """The version-dependent behaviour of one minor version of Kubernetes."""
 
     minor: int
 
@@ -50,7 +50,7 @@ class Features:
 
     @property
     def bookmarks_before_first_write(self) -> bool:
-        """Return whether a resource without writes since the server's start gets bookmarks."""
+        """Return whether watches get bookmarks for a resource not written since server start."""
         return self.minor >= 33
 
     @property

@@ -19,7 +19,7 @@ MASTERS = "system:masters"
 
 @dataclass(frozen=True, slots=True)
 class Granted:
-    """A rule that applies to a caller and its binding; `error` is set if the role is missing."""
+    """An RBAC rule that a binding grants to a caller; `error` is set if the role is missing."""
 
     rule: Json
     binding_text: str

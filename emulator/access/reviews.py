@@ -28,7 +28,7 @@ AUTHORIZATION = "authorization.k8s.io"
 
 
 class Reviews:
-    """The virtual resources of authentication.k8s.io and authorization.k8s.io."""
+    """Handles the token and access reviews of authentication.k8s.io and authorization.k8s.io."""
 
     def __init__(
         self, credentials: Credentials, authorizer: Authorizer, rbac: Rbac, tracker: FieldTracker

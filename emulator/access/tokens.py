@@ -20,7 +20,11 @@ _MAX_CACHED = 4096
 
 
 class TokenError(Exception):
-    """A token is rejected. `reason`, as in a TokenReview, is empty for a foreign token."""
+    """A token was rejected.
+
+    `reason` is the detail that a TokenReview shows. It is empty if the token is not a JWT of this
+    issuer.
+    """
 
     def __init__(self, reason: str = "") -> None:
         super().__init__(reason)
@@ -132,5 +136,5 @@ def _decode(text: str) -> bytes:
 
 @cache
 def _signing_key() -> rsa.RSAPrivateKey:
-    """Return one key for the whole process: generating it takes 100 ms."""
+    """Return the RSA key that all clusters of the process share, as generating takes 100 ms."""
     return rsa.generate_private_key(public_exponent=65537, key_size=2048)

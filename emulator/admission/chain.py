@@ -9,7 +9,7 @@ from emulator.contracts import Admission, Attributes, Json
 
 
 class AdmissionChain:
-    """Each plugin sees the mutations of the earlier ones; the first rejection wins."""
+    """Runs admission plugins in order. Each sees earlier mutations; the first rejection wins."""
 
     def __init__(self, *steps: Admission) -> None:
         self._steps = steps

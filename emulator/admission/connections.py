@@ -13,7 +13,10 @@ from emulator.contracts import Clock
 
 Result = TypeVar("Result")
 LIFETIME_SECONDS: Final = 5
-"""A real API server keeps a connection far longer, which would hide a bad new certificate."""
+"""How long a connection to a webhook is reused.
+
+A real API server keeps it far longer, which would hide a bad new certificate.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,7 +33,7 @@ class _Kept:
 
 
 class KeptConnection:
-    """Holds the most recently used connection. Concurrent calls open their own."""
+    """Keeps the last connection to a webhook open for reuse. Concurrent calls open their own."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock

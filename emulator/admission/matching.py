@@ -55,7 +55,10 @@ def matching(configurations: Iterable[Json], attributes: Attributes, state: Stat
 
 
 def _wanted_version(webhook: Json, attributes: Attributes, state: State) -> Resource | None:
-    """Return the version of the resource that the rules match, exact or equivalent."""
+    """Return the API version that a webhook's rules match, or None if they match none.
+
+    This is the request's own version or, with matchPolicy Equivalent, another served one.
+    """
     own = attributes.target.resource
     rules = webhook.get("rules") or ()
     if any(_rule_matches(rule, attributes, own) for rule in rules):
@@ -135,7 +138,7 @@ def _compiled(text: str) -> Expression:
 
 
 def compile_error(expression: str) -> str:
-    """Return why an expression cannot be compiled, or ""."""
+    """Return why the CEL expression of a matchCondition does not compile, or ""."""
     try:
         _compiled(expression)
     except CompileError as caught:
@@ -144,7 +147,7 @@ def compile_error(expression: str) -> str:
 
 
 def conditions_match(match: Match, attributes: Attributes) -> bool:
-    """Return whether all conditions are true.
+    """Return whether all matchConditions of a webhook or policy hold for a request.
 
     One false condition decides. Otherwise an evaluation error raises ApiError 403, or skips the
     webhook if its failurePolicy is Ignore.

@@ -32,7 +32,7 @@ def _compiled(text: str) -> Expression:
 
 
 class Policies:
-    """The `contracts.Admission` that evaluates policies."""
+    """The admission plugin that evaluates ValidatingAdmissionPolicies."""
 
     def __init__(self, state: State) -> None:
         self._state = state

@@ -29,7 +29,10 @@ _KUBELET_PREFIXES = ("kubelet.kubernetes.io/", "node.kubernetes.io/")
 
 
 class NodeRestriction:
-    """Rejects in the mutating phase, as the real plugin does."""
+    """The admission plugin that limits a kubelet's writes to the objects of its own node.
+
+    It rejects in the mutating phase, as the real plugin does.
+    """
 
     def __init__(self, store: ObjectStore) -> None:
         self._store = store

@@ -30,7 +30,7 @@ class WebhookResponse:
 
 
 def request(attributes: Attributes, shown_as: Resource, uid: str) -> Json:
-    """Return the review of a write, in the version of the resource that the webhook wants."""
+    """Return the AdmissionReview of a write, with its objects in the version of `shown_as`."""
     own = attributes.target.resource
     content = attributes.object
     if content is None:

@@ -26,10 +26,10 @@ _VALIDATING = (GROUP, "validatingwebhookconfigurations")
 
 
 class Webhooks:
-    """The `contracts.Admission` that calls webhooks."""
+    """The admission plugin that calls mutating and validating webhooks."""
 
     def __init__(self, state: State) -> None:
-        """`routes` stand in for Services: (namespace, name) to (host, port)."""
+        """Start with empty `routes`, which map a Service's (namespace, name) to (host, port)."""
         self.routes = Routes()
         self._state = state
         self._client = WebhookClient(state.store, self.routes, state.clock)
@@ -98,7 +98,10 @@ class Webhooks:
     def _invoke(
         self, match: Match, attributes: Attributes, warn: Callable[[str], None], *, mutating: bool
     ) -> WebhookResponse | None:
-        """Return a webhook's response, None if it is skipped or its failure is ignored."""
+        """Call a webhook and return its response. Raises ApiError if it denies or fails.
+
+        Returns None if its matchConditions skip it or its failurePolicy ignores the failure.
+        """
         name = str(match.webhook["name"])
         try:
             if not conditions_match(match, attributes):

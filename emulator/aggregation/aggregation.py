@@ -27,10 +27,10 @@ _FORWARDED = frozenset(
 
 
 class Aggregation:
-    """APIServices of one API server, from `start` to `stop`. Thread-safe."""
+    """The aggregation layer, which checks APIServices and proxies to them. Thread-safe."""
 
     def __init__(self, client: Client, clock: Clock, proxy: FrontProxy, routes: Routes) -> None:
-        """`client` acts as the API server itself; `routes` stand in for Services."""
+        """`client` acts as the API server itself; `routes` give the addresses of Services."""
         self._client = client
         self._proxy = proxy
         self._store = client.api.store

@@ -1,7 +1,7 @@
 """The controller of the Available condition of APIServices.
 
-It checks an APIService when it, its Service or the Endpoints change, every third heartbeat, and
-with backoff after a failure. It also caches each server's resources for discovery.
+It checks an APIService when it, its Service or the Endpoints change, every 30 seconds by default,
+and with backoff after a failure. It also caches each server's resources for discovery.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ _WATCHED = frozenset((API_SERVICES, DEFINITIONS, ("", "services"), ("", "endpoin
 
 
 class AvailabilityController:
-    """One thread that checks APIServices, from `start` to `stop`."""
+    """Keeps the Available condition of APIServices up to date, on a thread of its own."""
 
     def __init__(
         self,
@@ -140,7 +140,10 @@ class AvailabilityController:
         return None
 
     def _check(self, name: str) -> bool:
-        """Update an APIService's condition; return False if the check should be retried."""
+        """Update a remote APIService's Available condition, or create or delete a local one.
+
+        Returns False if the check should be retried with backoff.
+        """
         found = self._store.get(API_SERVICES, "", name)
         if found is None or not self._is_remote(name):
             self._local.reconcile(name)
@@ -152,7 +155,7 @@ class AvailabilityController:
         return reason == "Passed" or reason in _WAITING
 
     def _state(self, spec: Json, name: str) -> tuple[str, str]:
-        """Return the reason and message of the condition."""
+        """Probe an APIService's server; return the Available condition's reason and message."""
         error = self._network_error(spec)
         if error is not None:
             return error
@@ -210,7 +213,7 @@ class AvailabilityController:
 
 
 _WAITING = frozenset(("ServiceNotFound", "ServicePortError", "EndpointsNotFound"))
-"""Reasons that only a change of the objects can end, so there is no retry before the resync."""
+"""Reasons for unavailability that get no early retry: only a changed object can end them."""
 
 
 def _service_of(api_service: Json) -> tuple[str, str] | None:

@@ -27,10 +27,10 @@ _WORD = re.compile(r"[^-]+")
 
 
 class FrontProxy:
-    """The request-header CA, the certificate it issued to the API server, and the headers."""
+    """The client certificate and X-Remote-* headers that are sent to extension API servers."""
 
     def __init__(self, features: Features, client_ca_pem: str) -> None:
-        """`client_ca_pem` signs the clients' own certificates; it is published as well."""
+        """`client_ca_pem` is the CA of ordinary client certificates, for the ConfigMap."""
         authority = Authority("front-proxy-ca")
         self.authority_pem = authority.certificate_pem
         self.pair = authority.issue(CLIENT_NAME, client=True)

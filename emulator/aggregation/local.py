@@ -14,7 +14,7 @@ _MANAGED = "kube-aggregator.kubernetes.io/automanaged"
 
 
 class LocalServices:
-    """Creates and deletes local APIServices."""
+    """Creates and deletes the APIServices of built-in groups and CRDs."""
 
     def __init__(self, client: Client) -> None:
         self._client = client
@@ -35,7 +35,7 @@ class LocalServices:
         return [f"{one['name']}.{spec['group']}" for one in spec["versions"]]
 
     def reconcile(self, name: str) -> None:
-        """Create or delete the APIService of a definition's version. Raises ApiError."""
+        """Create or delete a local APIService, by whether a CRD serves it. Raises ApiError."""
         version, _, group = name.partition(".")
         found = self._store.get(("apiregistration.k8s.io", "apiservices"), "", name)
         wanted = self._declared(group, version)

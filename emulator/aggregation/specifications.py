@@ -46,7 +46,7 @@ class OpenApiAggregator:
         return found
 
     def wait(self) -> None:
-        """Block while an index is being fetched, as a real aggregator's lock does."""
+        """Block while the OpenAPI v3 index is being fetched, as a real aggregator does."""
         with self._fetching:
             pass
 
@@ -80,7 +80,7 @@ class OpenApiAggregator:
                 yield service["spec"], document
 
     def _fetch(self, spec: Json, path: str) -> Json | None:
-        """Fetch a document; return None on failure."""
+        """Fetch an extension server's OpenAPI document; return {} for 404, None on failure."""
         try:
             status, body = self._backends.get(spec, path, caller=AGGREGATOR)
             if status == 404:
@@ -113,7 +113,7 @@ def merge(document: Json, others: Iterable[Mapping[str, Any]]) -> None:
 
 
 def _used(root: Any, definitions: Mapping[str, Any]) -> Json:
-    """Return the definitions that something refers to, directly or through others."""
+    """Return the OpenAPI definitions that `root` refers to, directly or indirectly."""
     found: Json = {}
     due = list(_references(root))
     while due:

@@ -18,14 +18,14 @@ class EvaluationError(Exception):
 
 
 def as_bool(value: Any) -> bool:
-    """Return a boolean; any other type is an error."""
+    """Return `value` if it is a boolean. Raises EvaluationError otherwise."""
     if not isinstance(value, bool):
         raise EvaluationError("no such overload")
     return value
 
 
 def field_of(value: Any, name: str) -> Any:
-    """Return a field that must be there."""
+    """Return a field of a map. Raises EvaluationError if it is missing."""
     if isinstance(value, dict) and name in value:
         return value[name]
     raise EvaluationError(f"no such key: {name}")

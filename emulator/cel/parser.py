@@ -45,7 +45,7 @@ _OTHER_SYNTAX = re.compile(
     """,
     re.VERBOSE,
 )
-"""Finds at least all of CEL's grammar that the parser lacks."""
+"""Matches CEL syntax that this parser does not support. It may also match other text."""
 _OTHER_NAMES = re.compile(
     "authorizer|params|base64|cel|format|google|ip|jsonpatch|kubernetes|lists|math|net|optional|sets"
     "|strings|bool|bytes|double|dyn|int|list|map|null_type|optional_type|string|type|uint"
@@ -80,7 +80,7 @@ class CompiledNode:
 
 @dataclass(frozen=True, slots=True)
 class Expression:
-    """A compiled expression and the names it uses."""
+    """A compiled CEL expression and the names of the variables that it reads."""
 
     eval: Eval
     names: frozenset[str]

@@ -95,7 +95,7 @@ class Renderer:
             yield from self._walk(name, node.otherwise, scope.inner(scope.dot))
 
     def _range(self, name: str, node: Block, value: Value, scope: _Scope) -> Iterator[str]:
-        """Walk a list in order, or a map by its sorted keys."""
+        """Render a `range` block for each item of a list or map, or its `else` if it is empty."""
         if not value:
             yield from self._walk(name, node.otherwise, scope.inner(scope.dot))
             return

@@ -53,7 +53,7 @@ class Text:
 
 @dataclass(frozen=True, slots=True)
 class Output:
-    """Prints an expression, or assigns it to a variable."""
+    """A template action that prints an expression or assigns it to a variable."""
 
     expression: Expression
     line: int
@@ -120,7 +120,7 @@ def parse(name: str, source: str) -> tuple[list[Node], dict[str, list[Node]]]:
 
 
 class _TemplateParser:
-    """One pass over the pieces of a template, with the open blocks on a stack."""
+    """Parses one template in a single pass, keeping the open blocks on a stack."""
 
     def __init__(self, name: str, source: str) -> None:
         self._name = name

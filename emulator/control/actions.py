@@ -1,4 +1,4 @@
-"""Implementations of commands. The first line of each docstring is its help text."""
+"""Implements fault commands. The first line of a command's docstring is its help text."""
 
 from __future__ import annotations
 

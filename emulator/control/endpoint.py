@@ -21,7 +21,7 @@ _TEXT = ("Content-Type", "text/plain; charset=utf-8")
 
 
 class Endpoint:
-    """The endpoint of one cluster, from `start` to `stop`."""
+    """An HTTP server that runs fault commands on one cluster."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.token = secrets.token_urlsafe(32)

@@ -39,12 +39,12 @@ class GarbageCollector:
         self._state = state
         self._writes = writes
         self._deletion = deletion
-        self._keys: dict[str, ObjectKey] = {}  # uid -> where it is
+        self._keys: dict[str, ObjectKey] = {}  # by uid
         self._dependents: dict[str, set[str]] = {}  # owner's uid -> uids
         self.work = WorkQueue("garbage")  # uids
 
     def on_change(self, change: Change) -> None:
-        """Update the graph and enqueue the affected objects."""
+        """Update the owner graph and enqueue the objects that a change affects."""
         metadata = change.object["metadata"]
         uid: str = metadata["uid"]
         if change.previous:

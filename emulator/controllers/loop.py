@@ -49,7 +49,7 @@ class Loop:
         self._thread.start()
 
     def close(self) -> None:
-        """Stop after the current round."""
+        """Stop the controllers' thread after its current batch of changes, and wait for it."""
         with self._wake:
             self._closed = True
             self._wake.notify_all()
@@ -116,7 +116,7 @@ _MAX_CONFLICTS = 5  # immediate retries before a key backs off
 
 
 class WorkQueue:
-    """An ordered set of keys; used only on the controllers' thread."""
+    """A controller's queue of keys to reconcile, without duplicates. Not thread-safe."""
 
     def __init__(self, name: str) -> None:
         self._name = name

@@ -60,7 +60,7 @@ class Discovery:
         self._changed = 0
 
     def handle(self, request: Request) -> Response | None:
-        """Return the response, None for an unknown path."""
+        """Answer a GET or HEAD of a known non-resource path; return None for other requests."""
         if request.method not in {"GET", "HEAD"}:
             return None
         head, *rest = request.path.strip("/").split("/")
@@ -169,7 +169,7 @@ class Discovery:
         return _cacheable(document.content, "application/json", request, document.hash)
 
     def _with_last_modified(self, content: bytes, request: Request) -> Response:
-        """Return content with Last-Modified, or 304."""
+        """Return the OpenAPI v3 index with Last-Modified, or 304 if the client has it."""
         with self._lock:
             if content != self._index:
                 # Last-Modified has whole seconds, so each change must advance it by at least one.

@@ -80,7 +80,7 @@ class Group:
 
 
 def merged(resources: Iterable[Resource], remotes: Iterable[RemoteVersion] = ()) -> list[Group]:
-    """Return the local and remote named groups, in the server's order."""
+    """Return all local and aggregated API groups except the core one, in discovery order."""
     versions: dict[tuple[str, str], Version] = {}
     by_version: dict[tuple[str, str], list[Resource]] = {}
     for resource in resources:

@@ -33,10 +33,10 @@ _REASONS = {
 
 
 class Effect(Protocol):
-    """A fault of one request."""
+    """An injected fault that changes how one API request is answered."""
 
     def apply(self, route: Route, handle: Handler, gate: Gate) -> Response:
-        """Return the response; `handle` handles the request normally."""
+        """Return the faulty response. Calling `handle` serves the request normally."""
 
 
 @dataclass(frozen=True, slots=True)

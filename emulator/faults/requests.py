@@ -58,7 +58,7 @@ class RequestRule(CountedRule):
 
 
 class RequestFaults(FaultRules[RequestRule]):
-    """The rules of one API server, and its open watches. Thread-safe."""
+    """Injects faults into an API server's HTTP requests and open watches. Thread-safe."""
 
     def __init__(self, clock: Clock, user_of: Callable[[Request], str]) -> None:
         """`user_of` returns the name of a request's user, "" if authentication fails."""
@@ -67,7 +67,10 @@ class RequestFaults(FaultRules[RequestRule]):
         self._watches: weakref.WeakSet[_TrackedWatch] = weakref.WeakSet()
 
     def add(self, effect: Effect, **selection: Any) -> RequestRule:
-        """Add and return a rule; `selection` sets the fields of `RequestRule`."""
+        """Inject a fault into matching requests, and return the rule that counts its hits.
+
+        `selection` sets the fields of `RequestRule`.
+        """
         return self.append(RequestRule(effect, **selection))
 
     def clear(self) -> None:

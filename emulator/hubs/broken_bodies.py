@@ -99,7 +99,7 @@ class Stall(FaultAtOffset):
 
 
 class _Stalled:
-    """A body that blocks at the gate; `close` from another thread unblocks it."""
+    """A response body that pauses at a `Stall`'s offset; `close` from another thread ends it."""
 
     def __init__(self, stall: Stall, reply: HubReply, gate: Gate) -> None:
         self._gate = gate

@@ -25,7 +25,7 @@ _RANGE_FROM_BYTES = 50_000_000_000  # as on real CDNs, a larger file is only ser
 
 
 class ContentHost:
-    """Serves contents by signed URL."""
+    """A fake CDN that serves a hub's large files by signed URL."""
 
     def __init__(self, clock: Clock, range_status: int = 206) -> None:
         self._range_status = range_status

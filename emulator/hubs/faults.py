@@ -22,7 +22,7 @@ from emulator.hubs.replies import HubReply, Subject
 
 
 class Fault(Protocol):
-    """A fault of one response."""
+    """An injected fault that changes one response of a hub."""
 
     def applies_to(self, request: Request, reply: HubReply) -> bool:
         """Return whether the fault can apply to this response."""
@@ -50,7 +50,7 @@ class FaultRule(CountedRule):
 
 
 class Faults(FaultRules[FaultRule]):
-    """The rules of one hub. Thread-safe."""
+    """The fault injection rules of one hub. Thread-safe."""
 
     def add(
         self,
@@ -62,10 +62,10 @@ class Faults(FaultRules[FaultRule]):
         times: int | None = None,
         skip: int = 0,
     ) -> FaultRule:
-        """Add a rule and return it.
+        """Inject a fault into matching responses, and return the rule that counts its hits.
 
         Args:
-            at: a place that `replies.Subject` names, or `any`.
+            at: an endpoint that `replies.Subject` lists, or `any`.
             path: a pattern for the file's path within its repository.
             times: how many requests it applies to; None for all.
             skip: how many matching requests it lets pass first.
@@ -73,7 +73,7 @@ class Faults(FaultRules[FaultRule]):
         return self.append(FaultRule(fault, at, path, method, times=times, skip=skip))
 
     def respond(self, request: Request, subject: Subject, reply: HubReply) -> Response:
-        """Return the response, applying the first matching rule."""
+        """Turn a reply into the HTTP response, with the fault of the first matching rule."""
         rule, gate = self.pick(lambda rule: rule.matches(request, subject, reply))
         if rule is None:
             return reply.response()

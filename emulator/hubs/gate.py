@@ -51,7 +51,11 @@ class Gate:
 
 @dataclass(eq=False, kw_only=True)
 class CountedRule:
-    """A rule applies `times` times (None: always) after `skip` matches; `hits` counts them."""
+    """The counters of a fault injection rule.
+
+    The rule ignores the first `skip` matching requests and then applies `times` times (None:
+    always). `hits` counts how often it has applied.
+    """
 
     times: int | None = None
     skip: int = 0
@@ -62,7 +66,7 @@ Rule = TypeVar("Rule", bound=CountedRule)
 
 
 class FaultRules(Generic[Rule]):
-    """An ordered list of rules; the first match wins. Thread-safe."""
+    """An ordered list of fault injection rules, in which the first match wins. Thread-safe."""
 
     def __init__(self, clock: Clock) -> None:
         self.gate = Gate(clock)
@@ -96,7 +100,7 @@ class FaultRules(Generic[Rule]):
         self.release()
 
     def release(self) -> None:
-        """Release all blocked requests. Later requests wait at a new gate."""
+        """Resume the requests that faults are blocking. Later requests can be blocked again."""
         with self._lock:
             self.gate.open()
             if self._blocking:
@@ -108,7 +112,10 @@ class FaultRules(Generic[Rule]):
         self.release()
 
     def pick(self, matches: Callable[[Rule], bool]) -> tuple[Rule | None, Gate]:
-        """Return the first matching rule and the request's gate, and count the hit."""
+        """Return the first rule that applies, or None, and the `Gate` that a delay waits at.
+
+        This updates the rules' `skip`, `times` and `hits`.
+        """
         with self._lock:
             for rule in self._rules:
                 if rule.times == 0 or not matches(rule):

@@ -22,7 +22,7 @@ def object_id(kind: str, body: bytes) -> str:
 
 
 def tree_ids(blobs: Mapping[str, str]) -> dict[str, str]:
-    """Return the tree id of every directory that a set of files needs; the root's key is "".
+    """Return the git tree id of every folder that contains the files; the root's key is "".
 
     Args:
         blobs: blob ids by path. Paths need not be ones that git would accept: a hub under test

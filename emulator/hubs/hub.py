@@ -27,7 +27,7 @@ NAME = "hub.test"
 
 
 class Hub(ABC):
-    """A hub and its content host, with injected `faults` and a log of `requests`.
+    """The base of a fake model hub and its CDN, with injected `faults` and logged `requests`.
 
     `clock` times signed URLs, faults and the log. With an `authority` both hosts serve HTTPS.
     """
@@ -93,7 +93,7 @@ class Hub(ABC):
             private: only `readers` know that it exists.
             gated: everybody sees it, only `readers` may have its files.
             readers: users, as `add_token` names them.
-            lfs: which files are kept outside git.
+            lfs: which files are stored in LFS.
 
         Raises:
             HubError: the folder cannot be served, or the name is taken.

@@ -39,7 +39,7 @@ class HuggingFaceQuirks:
 
     Args:
         resolve_cache: a git blob is behind a relative redirect to /api/resolve-cache/.
-        compresses: a client that accepts gzip gets a git blob so, and whole whatever its Range.
+        compresses: a client that accepts gzip gets the whole git blob gzipped, despite a Range.
     """
 
     resolve_cache: bool = False
@@ -58,7 +58,7 @@ class _Caller:
 
 
 class HuggingFaceHub(Hub):
-    """A Hugging Face hub; clients take `url` as their endpoint."""
+    """A fake Hugging Face hub; clients take `url` as their endpoint."""
 
     page_entries = 1000  # per page of a tree
     signs_ranges = True  # a URL that was signed for a request with a Range serves only that range

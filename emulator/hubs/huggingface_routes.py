@@ -53,7 +53,7 @@ def split(path: str) -> list[str]:
 
 
 def parse(segments: list[str]) -> HubPath:
-    """Parse a path. Raises Problem 404 for an unknown one."""
+    """Parse a URL path into repository, endpoint, revision and file. Raises Problem 404."""
     if segments[:3] == ["api", "resolve-cache", "models"] and len(segments) > 6:
         name = "/".join(segments[3:5])
         commit = segments[5]
@@ -78,5 +78,5 @@ def parse(segments: list[str]) -> HubPath:
 
 
 def _revision(segments: list[str]) -> tuple[str, str]:
-    size = 3 if segments[:1] == ["refs"] else 1  # the one revision that is written with slashes
+    size = 3 if segments[:1] == ["refs"] else 1  # only a full ref, like refs/pr/1, has slashes
     return "/".join(segments[:size]), "/".join(segments[size:])

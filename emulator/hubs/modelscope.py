@@ -72,7 +72,7 @@ class _Problem(Exception):
 
 
 class ModelScopeHub(Hub):
-    """A ModelScope hub.
+    """A fake ModelScope hub.
 
     Fault rules select `info` (commits), `tree` (listing), `resolve` (file), `whoami` or `git`.
     """

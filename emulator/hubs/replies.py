@@ -20,7 +20,7 @@ _RANGE = re.compile(r"bytes=[ \t]*([0-9]{0,18})-([0-9]{0,18})[ \t]*")
 
 @dataclass(slots=True)
 class HubReply:
-    """A response: the body is `length` bytes of `content` from `start` on."""
+    """A hub's response before faults apply. Its body is `length` bytes of `content` at `start`."""
 
     status: int
     headers: list[tuple[str, str]]

@@ -38,7 +38,7 @@ class LfsRule:
     size_bytes: int = 10 * 1024 * 1024
 
     def covers(self, path: str, size_bytes: int) -> bool:
-        """Return whether a file is kept outside git."""
+        """Return whether a file is stored in LFS, because of its size or its name."""
         if size_bytes > self.size_bytes:
             return True
         name = path.rpartition("/")[2]
@@ -84,7 +84,7 @@ class CommittedFile:
 
 @dataclass(frozen=True)
 class Commit:
-    """A commit: its files by path, and the tree ids of its directories, "" being the root."""
+    """A commit: its files by path, and the git tree ids of its folders, "" being the root."""
 
     id: str
     title: str
@@ -163,7 +163,7 @@ class Repository:
         """Make or move a ref: `refs/heads/main`, `refs/tags/v1`, `refs/pr/1`.
 
         Raises:
-            HubError: there is no such commit, or the ref is not written out.
+            HubError: there is no such commit, or the ref does not start with `refs/`.
         """
         self._point(ref, Ref(commit))
 

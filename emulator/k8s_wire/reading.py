@@ -117,4 +117,4 @@ _OWN_JSON: Final[Mapping[str, Callable[[Json], Any]]] = {
     "resource.Quantity": lambda m: m.get("string", "0"),
     "runtime.RawExtension": _document,
 }
-"""The messages whose JSON is not an object of their fields, and how it is made from that object."""
+"""Converters to JSON for protobuf messages with a special JSON form, such as Time."""

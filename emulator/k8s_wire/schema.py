@@ -17,7 +17,7 @@ from google.protobuf.descriptor_pool import DescriptorPool
 from google.protobuf.message_factory import GetMessageClass
 
 MAGIC: Final = b"k8s\x00"
-"""The first bytes of every body. An `ENVELOPE` follows them."""
+"""The first bytes of every Kubernetes protobuf body. An `ENVELOPE` message follows them."""
 ENVELOPE: Final = "runtime.Unknown"
 
 _SCALARS: Final = {

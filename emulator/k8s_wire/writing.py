@@ -16,11 +16,11 @@ _FIELDS_OF: Final[Mapping[str, Callable[[Any], Json]]] = {
     "meta.v1.FieldsV1": lambda value: {"Raw": json.dumps(value).encode()},
     "meta.v1.Time": lambda value: {"seconds": int(datetime.fromisoformat(value).timestamp())},
 }
-"""The messages of metadata whose JSON is not an object of their fields."""
+"""Converters from JSON to protobuf fields, for metadata types with a special JSON form."""
 
 
 def encode(object_: Json) -> bytes:
-    """Return a PartialObjectMetadata, a list of them, or a Status as a body."""
+    """Encode a PartialObjectMetadata, a list of them, or a Status as a protobuf body."""
     api_version = object_["apiVersion"]
     kind = object_["kind"]
     message = schema.message_of(api_version, kind)
@@ -31,7 +31,7 @@ def encode(object_: Json) -> bytes:
 
 
 def encode_event(type_: str, object_: Json) -> bytes:
-    """Return one event of a watch: its length, and the event."""
+    """Encode a watch event as protobuf, prefixed with its length."""
     content = _serialized("meta.v1.WatchEvent", {"type": type_, "object": {"Raw": encode(object_)}})
     return len(content).to_bytes(4, "big") + content
 

@@ -11,10 +11,10 @@ from emulator.kinds.kind import PrinterColumn
 
 
 class ApiServices(Builtin):
-    """A local APIService is available from its creation."""
+    """The APIService kind. One without a backing Service is Available from its creation."""
 
     def prepare_for_create(self, object_: Json) -> None:
-        """Reset the status. A local APIService needs no availability check."""
+        """Reset the status, and mark an APIService without a backing Service as Available."""
         super().prepare_for_create(object_)
         if object_.get("spec", {}).get("service"):
             return

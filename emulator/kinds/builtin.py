@@ -1,4 +1,4 @@
-"""The base class of built-in kinds, driven by the type table and a `Profile`."""
+"""The base class of built-in kinds, driven by `types.json` and a `Profile`."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from emulator.kinds.kind import Kind, PrinterColumn
 
 @dataclass(frozen=True, slots=True)
 class Profile:
-    """The options of one built-in kind."""
+    """How a built-in kind handles generations, updates, deletes, names, selectors and status."""
 
     generation: bool = False
     unconditional_update: bool = True
@@ -26,7 +26,7 @@ class Profile:
 
 
 class Builtin(Kind):
-    """A built-in kind that its profile describes."""
+    """Decodes, defaults and validates a built-in kind, by `types.json` and its `Profile`."""
 
     def __init__(
         self, resource: Resource, columns: Sequence[PrinterColumn], profile: Profile
@@ -47,7 +47,10 @@ class Builtin(Kind):
         return self.profile.name_validator
 
     def decode(self, body: Json) -> tuple[Json, list[str]]:
-        """Return a cleaned copy of a body. Raises ApiError 400 with the message of Go's decoder."""
+        """Return a request body without unknown fields, and a message for each such field.
+
+        Raises ApiError 400, worded like Go's decoder, for a wrong kind or an undecodable value.
+        """
         kind = self.resource.kind
         version = self.resource.version
         given = (body.get("apiVersion") or self.resource.api_version, body.get("kind") or kind)
@@ -107,7 +110,7 @@ _TEMPLATES = "deprecated.daemonset.template.generation"
 
 
 class DaemonSets(Builtin):
-    """DaemonSets count template changes in a deprecated annotation."""
+    """The DaemonSet kind, which counts changes of the Pod template in an annotation."""
 
     def set_defaults(self, object_: Json) -> None:
         super().set_defaults(object_)

@@ -61,7 +61,7 @@ _ALL_VERBS = "create delete deletecollection get list patch update watch"
 
 @dataclass(frozen=True, slots=True)
 class R:
-    """One resource and its non-default options."""
+    """One row in the table of built-in resources."""
 
     plural: str
     kind: str
@@ -203,7 +203,7 @@ GROUPS: dict[str, tuple[R, ...]] = {
 }  # fmt: skip
 
 SHARED = {("events.k8s.io", "events"): ("", "events")}
-"""Collections that two groups serve from one store: where the second finds its objects."""
+"""Maps a (group, plural) to the one whose stored objects it shares."""
 
 
 def builtin_kinds() -> list[Kind]:

@@ -18,7 +18,7 @@ _SERVICE_NETWORK = ipaddress.ip_network("10.96.0.0/12")
 
 
 class Namespaces(Builtin):
-    """A namespace stays until its controller removes the finalizer in its spec."""
+    """The Namespace kind. A deleted one stays until its controller clears spec.finalizers."""
 
     marks_grace = False
 
@@ -45,7 +45,10 @@ class Namespaces(Builtin):
         object_["spec"] = old["spec"]
 
     def prepare_for_delete(self, object_: Json, now: str) -> bool:
-        """Mark the namespace as Terminating until it has been emptied. Raises ApiError."""
+        """Set the phase to Terminating; return whether spec.finalizers delay the removal.
+
+        Raises ApiError 403 for default, kube-system and kube-public.
+        """
         name = object_["metadata"]["name"]
         if name in _UNDELETABLE:
             raise forbidden(self.resource, name, "this namespace may not be deleted")
@@ -58,17 +61,17 @@ class Namespaces(Builtin):
 
 
 class ResourceQuotas(Builtin):
-    """Usage is not tracked, so only ResourceQuotas without limits are supported."""
+    """The ResourceQuota kind. Usage is not tracked, so quotas with limits are refused."""
 
     def validate_fields(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
-        """Refuse limits. Raises ApiError 501."""
+        """Raise ApiError 501 if the quota sets spec.hard, which is not emulated."""
         if object_.get("spec", {}).get("hard"):
             raise not_emulated("the limits of a ResourceQuota")
         yield from super().validate_fields(object_, old, subresource)
 
 
 class Nodes(Builtin):
-    """A Node may be created with a status, as kubelet does."""
+    """The Node kind. Unlike other kinds, it keeps the status that it is created with."""
 
     def prepare_for_create(self, object_: Json) -> None:
         """Leave the status as given."""
@@ -97,7 +100,7 @@ class ConfigMaps(Builtin):
 
 
 class Secrets(Builtin):
-    """A Secret's stringData is write-only."""
+    """The Secret kind, which merges stringData into data on every write."""
 
     def set_defaults(self, object_: Json) -> None:
         super().set_defaults(object_)
@@ -118,7 +121,7 @@ class Secrets(Builtin):
 
 
 class Services(Builtin):
-    """Each Service gets a cluster IP that is derived from its name."""
+    """The Service kind. The default cluster IP is a hash of the namespace and name."""
 
     def prepare_for_create(self, object_: Json) -> None:
         super().prepare_for_create(object_)
@@ -137,7 +140,7 @@ class Services(Builtin):
         spec.setdefault("ipFamilyPolicy", "SingleStack")
 
     def prepare_for_update(self, object_: Json, old: Json, subresource: str) -> None:
-        """Keep the address when the update does not name one."""
+        """Keep the cluster IPs and IP families that the update leaves out."""
         super().prepare_for_update(object_, old, subresource)
         for part in ("clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy"):
             if part in old["spec"]:

@@ -36,7 +36,7 @@ _BLOCKING = frozenset(
 
 
 class Custom(Kind):
-    """The kind of one version of a CRD."""
+    """Decodes, defaults and validates the custom resources of one version of a CRD."""
 
     counts_generation = True
 
@@ -82,7 +82,10 @@ class Custom(Kind):
         return self._schema
 
     def decode(self, body: Json) -> tuple[Json, list[str]]:
-        """Return a copy pruned to the schema. Raises ApiError 400, 422."""
+        """Prune a request body to the schema; return it and a message for each unknown field.
+
+        Raises ApiError 400 or 422.
+        """
         resource = self.resource
         self._check_type(body)
         head: Json = {"apiVersion": body["apiVersion"], "kind": body["kind"]}
@@ -151,7 +154,10 @@ class Custom(Kind):
         return after != before
 
     def validate(self, object_: Json, old: Json | None, subresource: str) -> list[Cause]:
-        """Validate; like the real server, report errors of a metadata update twice."""
+        """Return an object's errors in metadata, against the schema and against the CEL rules.
+
+        Like the real server, this reports the errors of a metadata update twice.
+        """
         found = super().validate(object_, old, subresource)
         if old is not None:
             found += metadata.update(object_["metadata"], old["metadata"])

@@ -200,7 +200,7 @@ COMPUTED: Mapping[str, Callable[[Json], None]] = {
 
 
 def apply(class_name: str, value: Json) -> None:
-    """Fill in the defaults of a class and of everything in it, in place."""
+    """Fill in the defaults of a value of an API type such as V1Pod, recursively and in place."""
     for field, default in CONSTANTS.get(class_name, {}).items():
         if value.get(field, "") in ("", {}):  # Go sends some fields even when they are empty.
             value[field] = copied(default)
@@ -218,7 +218,7 @@ def apply(class_name: str, value: Json) -> None:
 
 @cache
 def _relevant(class_name: str) -> tuple[tuple[str, str], ...]:
-    """Return the fields of a class under which some default can apply."""
+    """Return the name and type of each field of an API type that can contain a default."""
     found = []
     for field, type_ in typed.fields(class_name).items():
         element = type_.removeprefix("list:")

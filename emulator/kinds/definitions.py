@@ -106,7 +106,7 @@ def _errors(object_: Json) -> Iterator[Cause]:
 
 
 def _version_in_go(version: Json) -> Json:
-    """Return a version as the server prints it when the schema is shared by all versions."""
+    """Return a CRD version as the real server prints its Go struct in a validation error."""
     return {
         "Name": version.get("name", ""),
         "Served": version.get("served", False),

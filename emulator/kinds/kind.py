@@ -45,7 +45,10 @@ class PrinterColumn:
 
 
 class Kind(abc.ABC):
-    """The stateless strategy of one resource, shared by all requests."""
+    """How the API server decodes, defaults, validates and deletes one resource's objects.
+
+    Kubernetes calls this a strategy. It is stateless and shared by all requests.
+    """
 
     unconditional_update = False  # may a PUT come without resourceVersion?
     returns_deleted = False  # does a delete return the object instead of a Status?
@@ -71,7 +74,10 @@ class Kind(abc.ABC):
 
     @abc.abstractmethod
     def decode(self, body: Json) -> tuple[Json, list[str]]:
-        """Return a cleaned copy and the strict decoding errors. Raises ApiError."""
+        """Return a request body without unknown fields, and a message for each such field.
+
+        Raises ApiError if the body cannot be decoded.
+        """
 
     @abc.abstractmethod
     def set_defaults(self, object_: Json) -> None:
@@ -95,7 +101,7 @@ class Kind(abc.ABC):
             _keep(object_, old, "status")
 
     def prepare_for_status_update(self, object_: Json, old: Json) -> None:
-        """Discard the changes of a status update outside status, labels and annotations."""
+        """Undo a status update's changes to ownerReferences and outside status and metadata."""
         for part in dict.fromkeys((*object_, *old)):
             if part not in ("status", "metadata", "apiVersion", "kind"):
                 _keep(object_, old, part)

@@ -137,7 +137,7 @@ def _owners(references: list[Json]) -> Iterator[Cause]:
 
 
 def update(metadata: Json, old: Json) -> Iterator[Cause]:
-    """Validate the changes of an update."""
+    """Yield errors for changed immutable metadata, and for finalizers added during deletion."""
     if old.get("deletionTimestamp"):
         known = old.get("finalizers", [])
         added = [one for one in metadata.get("finalizers", []) if one not in known]

@@ -64,7 +64,7 @@ class Pods(Builtin):
         object_["status"] = {"phase": "Pending", "qosClass": _qos_class(object_["spec"])}
 
     def prepare_for_update(self, object_: Json, old: Json, subresource: str) -> None:
-        """Allow only a binding to set the Pod's node and its PodScheduled condition."""
+        """Reset the fields that an update may not change, unless the update is a binding."""
         if subresource != "binding":
             super().prepare_for_update(object_, old, subresource)
 
@@ -73,14 +73,14 @@ class Pods(Builtin):
         return {**object_["spec"], "nodeName": ""} != {**old["spec"], "nodeName": ""}
 
     def prepare_for_status_update(self, object_: Json, old: Json) -> None:
-        """Keep the stored spec and QoS class."""
+        """Keep the stored spec, and the QoS class if the status update leaves it out."""
         super().prepare_for_status_update(object_, old)
         qos_class = old.get("status", {}).get("qosClass")
         if qos_class:
             object_.setdefault("status", {}).setdefault("qosClass", qos_class)
 
     def grace_seconds(self, object_: Json, requested: int | None) -> int:
-        """Return the grace period, none for a Pod that does not run on a node."""
+        """Return the deletion grace period, which is 0 for an unscheduled or finished Pod."""
         phase = object_.get("status", {}).get("phase")
         if not object_["spec"].get("nodeName") or phase in ("Succeeded", "Failed"):
             return 0
@@ -270,7 +270,7 @@ def _volume_errors(volume: Json, where: str) -> Iterator[Cause]:
 
 
 def bound(pod: Json, node: str, annotations: Json, now: str) -> Json:
-    """Return a Pod as it is once it is bound to a node. Raises ApiError 409 when it already is."""
+    """Return a copy of a Pod bound to a node. Raises ApiError 409 if bound or terminating."""
     name = pod["metadata"]["name"]
     taken = pod["spec"].get("nodeName")
     if taken or pod["metadata"].get("deletionTimestamp"):

@@ -43,7 +43,7 @@ class KindRegistry:
         return self.find(*_key(resource))
 
     def find(self, group: str, version: str, plural: str) -> Kind:
-        """Return the strategy of a resource by name. Raises ApiError 404, or 501 (`unserved`)."""
+        """Return a resource's `Kind`. Raises ApiError 404, or 501 if it is not emulated."""
         found = self._kinds.get((group, version, plural))
         if found is None:
             if (group, version, plural) in RESOURCES:
@@ -62,7 +62,7 @@ class KindRegistry:
         return None
 
     def missing(self, group: str, version: str) -> Exception:
-        """Return the 404: plain text unless the group is built in."""
+        """Return the 404 for an unknown resource: plain text outside built-in group versions."""
         return not_served(plain=(group, version) not in self._builtin_versions)
 
 

@@ -47,7 +47,7 @@ class _Level:
 
 
 class CelRules:
-    """The compiled rules of a schema. It is falsy if there are none. Raises CompileError."""
+    """A schema's compiled CEL rules. It is falsy if there are none. Raises CompileError."""
 
     def __init__(self, schema: Json) -> None:
         self._root = _level(as_rules_see(schema))
@@ -62,7 +62,11 @@ class CelRules:
 
 
 def as_rules_see(schema: Json, *, root: bool = True) -> Json:
-    """Return a schema with the fields that rules may read of any object, embedded ones included."""
+    """Return a schema with the fields added that CEL rules may read without a declaration.
+
+    These are apiVersion, kind, metadata.name and metadata.generateName, at the root and in embedded
+    resources.
+    """
     own = {
         name: as_rules_see(one, root=False) for name, one in schema.get("properties", {}).items()
     }

@@ -42,7 +42,7 @@ class CsiDrivers(Builtin):
             )
 
     def warnings(self, object_: Json) -> list[str]:
-        """Warn of tokens that could end up in a log."""
+        """Return a warning if tokenRequests is set and serviceAccountTokenInSecrets is unset."""
         spec = object_["spec"]
         if not spec.get("tokenRequests") or "serviceAccountTokenInSecrets" in spec:
             return []

@@ -55,26 +55,26 @@ def _table() -> Mapping[str, Any]:
 
 @cache
 def fields(class_name: str) -> Mapping[str, str]:
-    """Return the fields of a class and their types, without the `!` that marks required fields."""
+    """Return the type of each field of an API type such as V1Pod, from `types.json`."""
     return {name: type_.rstrip("!") for name, type_ in _table()["types"][class_name].items()}
 
 
 @cache
 def required(class_name: str) -> frozenset[str]:
-    """Return the required fields of a class."""
+    """Return the required fields of an API type such as V1Pod."""
     return frozenset(
         name for name, type_ in _table()["types"][class_name].items() if type_.endswith("!")
     )
 
 
 def class_of(api_version: str, kind: str) -> str | None:
-    """Return the class of a built-in kind, None when the table has none."""
+    """Return a built-in kind's type name in `types.json`, such as V1Pod, or None."""
     found: str | None = _table()["kinds"].get(f"{api_version}/{kind}")
     return found
 
 
 def decode(class_name: str, value: Json) -> tuple[Json, list[str]]:
-    """Return a cleaned copy of a body and the strict decoding errors.
+    """Return a normalized body without unknown fields, and a message for each such field.
 
     Raises:
         UndecodableError: a value has a type that its field cannot take.
@@ -108,7 +108,7 @@ def _is_omitted(class_name: str, type_: str, value: Any) -> bool:
 
 
 def _value(type_: str, value: Any, at: tuple[str, str], field_errors: list[str]) -> Any:
-    """Return a checked value; `at` is the class that holds the field, and its path."""
+    """Type-check and normalize a field's value; `at` is the enclosing API type and the path."""
     family, _, element = type_.partition(":")
     if value is None:
         value = _ZEROS.get(family, {})

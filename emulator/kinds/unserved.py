@@ -17,7 +17,7 @@ SUBRESOURCES = frozenset(
         "resize",
     )
 ) | {("services", "proxy"), ("nodes", "proxy")}
-"""Plural and subresource, unless a connector serves it."""
+"""The (plural, subresource) pairs that return 501 unless `ApiServer` has a handler for them."""
 
 KINDS = {
     ("v1", "Binding"): "bindings",
@@ -37,17 +37,17 @@ KINDS = {
     ("networking.k8s.io/v1", "Ingress"): "ingresses",
     ("storage.k8s.io/v1", "CSIStorageCapacity"): "csistoragecapacities",
 }
-"""The plural of each apiVersion and kind."""
+"""The plural of each (apiVersion, kind) that is not emulated."""
 
 RESOURCES = frozenset(
     (api_version.rpartition("/")[0], api_version.rpartition("/")[2], plural)
     for (api_version, _), plural in KINDS.items()
 )
-"""Group, version and plural."""
+"""The (group, version, plural) of each resource that is not emulated."""
 
 
 def missed_in(log: str) -> list[str]:
-    """Return the kinds of `KINDS` that a Go program says it has not found in discovery.
+    """Return the unemulated kinds that a Go program's log reports as missing from discovery.
 
     The server cannot see this, because the program then sends no request for the kind.
     """

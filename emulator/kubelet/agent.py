@@ -44,7 +44,7 @@ class Machine:
 
 
 class Kubelet:
-    """One run of a node's kubelet."""
+    """An emulated kubelet, which cannot be started again after `stop`."""
 
     def __init__(
         self, client: Client, clock: Clock, description: NodeDescription, machine: Machine

@@ -11,7 +11,7 @@ LONGEST_SECONDS = 122.0
 
 @dataclass(slots=True)
 class Backoff:
-    """The backoff of one operation; a different operation resets it.
+    """The retry delay of a failing operation; a different operation resets it.
 
     It doubles from 0.5 s to 122 s. The retry happens at the next tick of kubelet's loop after that.
     """
@@ -23,7 +23,7 @@ class Backoff:
     _not_before: float = -math.inf
 
     def failed(self, operation: str, now: float) -> None:
-        """Note that an operation failed now."""
+        """Record that an operation has failed, and schedule its retry."""
         if operation == self._operation and self._wait_seconds:
             self._wait_seconds = min(2 * self._wait_seconds, LONGEST_SECONDS)
         else:

@@ -38,7 +38,7 @@ class CallError(Exception):
 
     @property
     def final(self) -> bool:
-        """Return whether the operation is certainly no longer in progress."""
+        """Return whether the gRPC code shows that the plugin is no longer working on the call."""
         return self.code not in _UNCERTAIN_CODES
 
 
@@ -47,7 +47,7 @@ class CallCancelled(Exception):
 
 
 class Deadlines:
-    """Call deadlines that a test has shortened. Thread-safe."""
+    """The timeouts of kubelet's gRPC calls that a test has shortened. Thread-safe."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -59,7 +59,7 @@ class Deadlines:
             self._shortened[method] = (seconds, times)
 
     def of(self, method: str, usual_seconds: float) -> float:
-        """Return the timeout for the next call of a method."""
+        """Return the timeout for a call of a gRPC method, using up one shortened call if any."""
         with self._lock:
             seconds, times = self._shortened.get(method, (usual_seconds, 0))
             if not times:
@@ -112,7 +112,7 @@ class PluginCalls:
 
 
 class Driver:
-    """The CSI driver behind one socket."""
+    """kubelet's gRPC client for the Node service of one CSI driver."""
 
     def __init__(self, calls: PluginCalls, name: str, path: Path) -> None:
         self.name = name
@@ -141,7 +141,7 @@ class Driver:
 
 
 class RegistrationClient:
-    """The registration service behind one socket in plugins_registry."""
+    """kubelet's gRPC client for the registration service of one socket in plugins_registry."""
 
     def __init__(self, calls: PluginCalls, path: Path) -> None:
         self.socket = path

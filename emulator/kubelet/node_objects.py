@@ -40,7 +40,7 @@ _HEALTHY = (
 
 @dataclass(frozen=True, slots=True)
 class NodeDescription:
-    """The properties that a kubelet reports."""
+    """What a kubelet reports about its node in the Node object."""
 
     name: str
     address: str
@@ -50,7 +50,7 @@ class NodeDescription:
 
 
 class NodeObjects:
-    """The API objects of one node, written as its kubelet."""
+    """Writes one node's Node, CSINode and Lease, as its kubelet does."""
 
     def __init__(self, client: Client, description: NodeDescription, clock: Clock) -> None:
         self._client = client

@@ -24,7 +24,7 @@ class ContainerTimes:
 
 @dataclass(frozen=True, slots=True)
 class StatusContext:
-    """The inputs of a status besides the Pod and its containers."""
+    """What a Pod's status depends on besides the Pod and its containers' times."""
 
     address: str  # of the node
     pod_address: str

@@ -1,7 +1,8 @@
 """The volumes of one Pod.
 
 CSI volumes are published by their drivers. The types in `_ALWAYS_READY` are ready at once, since no
-container reads them; any other type fails with an event. Unmounted volumes are skipped.
+container reads them; any other type fails with an event. Volumes that no container mounts are
+skipped.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ _ALWAYS_READY = {"configMap", "downwardAPI", "emptyDir", "hostPath", "projected"
 
 
 class PodVolumes:
-    """The volumes of one Pod. `changed` is called when one is set up or torn down."""
+    """Sets up and tears down a Pod's volumes, and calls `changed` after each try."""
 
     def __init__(
         self,
@@ -28,7 +29,7 @@ class PodVolumes:
         kubelet_dir: Path,
         uid: str,
     ) -> None:
-        """Recover the volumes that an earlier kubelet left on disk, as uncertain."""
+        """Adopt the volumes that an earlier kubelet left on disk, as possibly mounted."""
         self.changed: Callable[[], None] = lambda: None
         self._publisher = publisher
         self._clock = clock
@@ -49,7 +50,10 @@ class PodVolumes:
         return all(volume.absent for volume in self._volumes.values())
 
     def publish(self, pod: Json, failed: Callable[[str, str], None]) -> None:
-        """Set up the mounted volumes; `failed` gets the name and error of each failed attempt."""
+        """Start setting up the volumes that the Pod's containers mount.
+
+        `failed` is called with the volume's name and the error after each failed try.
+        """
         spec = pod["spec"]
         containers = [*spec["containers"], *(spec.get("initContainers") or ())]
         used = set()

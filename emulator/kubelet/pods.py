@@ -61,7 +61,7 @@ class PodWorker:
         self._runtime = runtime
         self._node_address = node_address
         self._minor = minor
-        self._first = pod  # what events refer to
+        self._first = pod  # the Pod as first seen, which Events refer to
         self._pod = pod
         self._volumes = volumes
         self._ended = ended
@@ -115,7 +115,7 @@ class PodWorker:
         self._ended(self.uid)
 
     def _try_sync(self) -> bool:
-        """Sync the Pod from its current state; return False after an API error."""
+        """Run the Pod until it is deleted and cleaned up; return False after an API error."""
         try:
             self._sync()
         except ApiError as error:
@@ -170,7 +170,7 @@ class PodWorker:
     def _stop_containers(self) -> None:
         """Stop the running containers of a deleted Pod."""
         if self._times.running:
-            self._write_status()  # the deletion has been seen
+            self._write_status()  # kubelet also reports before it stops the containers
             for container in self._pod["spec"]["containers"]:
                 text = f"Stopping container {container['name']}"
                 self._recorder.normal(self._first, "Killing", text, _path(container))

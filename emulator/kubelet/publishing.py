@@ -38,7 +38,7 @@ class StateAfterFailure(Enum):
 
 
 class VolumeError(Exception):
-    """A volume was not set up or taken down; the text goes into the Pod's event."""
+    """A volume's setup or teardown failed. A setup's message goes into a FailedMount event."""
 
     def __init__(
         self, message: str, after: StateAfterFailure = StateAfterFailure.UNCHANGED
@@ -76,7 +76,7 @@ class VolumePath:
         return _hashed(self.pod_uid + self.volume)
 
     def make(self) -> None:
-        """Make the volume's folder, which only root may enter, and those above it."""
+        """Create the volume's folder and its parents up to the Pod's, with mode 0750."""
         for folder in (*reversed(self.folder.parents[:3]), self.folder):
             folder.mkdir(mode=0o750, exist_ok=True)
 
@@ -90,7 +90,7 @@ class VolumePath:
 
 
 class Publisher:
-    """Calls the drivers of one node."""
+    """Publishes and unpublishes inline CSI volumes through the drivers of one node."""
 
     def __init__(
         self,
@@ -168,7 +168,7 @@ class Publisher:
         return driver
 
     def _ephemeral_spec(self, name: str) -> Json:
-        """Return the CSIDriver's spec, which must admit ephemeral volumes."""
+        """Return a CSIDriver's spec. Raises VolumeError unless it allows ephemeral volumes."""
         try:
             spec: Json = self._client.get("storage.k8s.io/v1", "CSIDriver", name)["spec"]
         except ApiError as error:

@@ -44,7 +44,7 @@ class _Socket:
 
 
 class Plugins:
-    """The plugins of one node. `drivers` are those that volumes can use now."""
+    """Registers the CSI plugins of one node. `drivers` holds those that are registered now."""
 
     def __init__(self, registry: Path, calls: PluginCalls, node: NodeObjects, clock: Clock) -> None:
         self._registry = registry
@@ -111,7 +111,7 @@ class Plugins:
             return
 
     def _wait(self) -> bool:
-        """Wait until there is something to do; return False when stopped."""
+        """Wait until a rescan or a registration retry is due; return False when stopped."""
         with self._changed:
             while not self._stopped and not self._rescan:
                 waiting = [
@@ -127,7 +127,7 @@ class Plugins:
         return socket.backoff.seconds_left("register", self._clock.monotonic())
 
     def _compare(self) -> None:
-        """Sync the known sockets with the folder."""
+        """Rescan plugins_registry: deregister removed or recreated sockets, and note new ones."""
         found = dict(_sockets_in(self._registry))
         with self._changed:
             forget = self._forget
@@ -164,7 +164,7 @@ class Plugins:
                 socket.backoff.failed("register", self._clock.monotonic())
 
     def _add_driver(self, info: Any, path: Path) -> str:
-        """Register what GetInfo described; return the driver's name."""
+        """Validate and register the CSI driver of a GetInfo response; return its name."""
         if info.type != "CSIPlugin":
             text = f"no handler registered for plugin type: {info.type} at socket {path}"
             raise _RefusedError(text)
@@ -213,7 +213,7 @@ def _sockets_in(folder: Path) -> list[tuple[Path, tuple[int, int]]]:
 
 
 def _version_error(versions: list[str]) -> str | None:
-    """Return an error unless the plugin's highest version is 1.x."""
+    """Return an error unless the highest CSI version that the plugin supports is 1.x."""
     numbers = []
     for version in versions:
         match = re.fullmatch(r"v?(\d+)\.(\d+)(?:\.(\d+))?(?:[-+].*)?", version)

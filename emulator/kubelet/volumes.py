@@ -30,7 +30,10 @@ class VolumeState(Enum):
 
 
 class Volume:
-    """A volume and its thread. `changed` is called after each attempt, without a lock."""
+    """Sets up or tears down one volume of a Pod on a thread, retrying until it succeeds.
+
+    `changed` is called after each try, without a lock.
+    """
 
     def __init__(
         self,
@@ -62,7 +65,7 @@ class Volume:
 
     @property
     def absent(self) -> bool:
-        """Return whether the volume is absent and no call is in flight."""
+        """Return whether the volume is certainly unmounted and no CSI call is in flight."""
         with self._condition:
             return self._state is VolumeState.ABSENT and not self._calling
 
@@ -102,7 +105,7 @@ class Volume:
             return
 
     def _next(self) -> str:
-        """Wait for the next operation; "" ends the thread."""
+        """Wait until "set up" or "take down" is due and return it; "" ends the thread."""
         with self._condition:
             while not self._stopped:
                 operation, seconds = self._due()
@@ -149,7 +152,7 @@ class Volume:
         self._notify()
 
     def _record_result(self, operation: str, failure: VolumeError | None) -> None:
-        """Record an attempt's result. The condition is held."""
+        """Update state and timers after a setup or teardown. The caller holds `_condition`."""
         self._calling = False
         now = self._clock.monotonic()
         if failure is not None:

@@ -50,7 +50,7 @@ class Documents:
         }
 
     def group(self, key: str) -> Document | None:
-        """Return the document for a key of the index, None if there is none."""
+        """Return the OpenAPI v3 document for a key such as apis/apps/v1, or None."""
         parts = self._groups().get(key)
         if parts is None:
             return None

@@ -123,7 +123,7 @@ def _class_schema_name(class_name: str) -> str:
 
 
 def _closure(class_name: str) -> dict[str, Json]:
-    """Return the schema of a class and of every class it reaches."""
+    """Return the OpenAPI schemas of a built-in API type and of all types nested in it."""
     found: dict[str, Json] = {}
     waiting = [class_name]
     while waiting:

@@ -71,7 +71,7 @@ LEAVES = frozenset(
         "variables",
     }
 )
-"""Maps that merge as one value, alone or as items: references, selectors, keys of others."""
+"""Fields whose map value, or whose list items, server-side apply treats as atomic."""
 
 STRATEGIC_SETS = frozenset({"finalizers", "podCIDRs"})
 """Lists of plain values that a strategic merge patch adds to instead of replacing."""

@@ -126,17 +126,17 @@ class FieldSet:
 
 
 def member(name: str) -> str:
-    """Return the path element of a member."""
+    """Return the managedFields path element of a named field: `f:NAME`."""
     return f"f:{name}"
 
 
 def item(keys: Json) -> str:
-    """Return the path element of an item in a keyed list."""
+    """Return the managedFields path element of an item in a keyed list: `k:{…}`."""
     return "k:" + shown({name: keys[name] for name in sorted(keys)})
 
 
 def value(content: Any) -> str:
-    """Return the path element of an item in a set."""
+    """Return the managedFields path element of an item in a set: `v:VALUE`."""
     return "v:" + shown(content)
 
 

@@ -30,7 +30,7 @@ class FieldOwner:
     subresource: str = ""
 
     def shown(self) -> str:
-        """Return the owner as a conflict names it."""
+        """Return the field manager as the message of an apply conflict names it."""
         text = f'"{self.manager}"'
         if self.subresource:
             text += f' with subresource "{self.subresource}"'
@@ -52,7 +52,7 @@ Managed = dict[FieldOwner, ManagedEntry]
 
 
 def read(entries: object) -> Managed:
-    """Read managedFields. What cannot be read counts as absent, as in the real server."""
+    """Parse managedFields. One malformed entry makes the result empty, as in the real server."""
     if not isinstance(entries, list):
         return {}
     managed: Managed = {}

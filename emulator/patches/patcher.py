@@ -40,7 +40,7 @@ _SERVER_OWNED = FieldSet.from_wire({
 
 
 class FieldPatcher:
-    """Patches and field ownership. Thread-safe."""
+    """Applies patches of all types and maintains managedFields. Thread-safe."""
 
     def __init__(self) -> None:
         # Keyed by id(). Each entry keeps its schema alive, so that the id is not reused.

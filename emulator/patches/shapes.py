@@ -18,7 +18,7 @@ SET = "set"
 
 
 class BuiltinShape:
-    """The shape of a field of a built-in kind, or of metadata.
+    """How server-side apply merges a field of a built-in kind, or of metadata.
 
     `kind` is its type in the type table, "" if unknown. Its name and its parent's select list keys.
     """
@@ -31,7 +31,7 @@ class BuiltinShape:
         self._kind = kind
 
     def form(self, value: Any) -> str:
-        """Return LEAF, MAP, KEYED or SET for a value found here."""
+        """Return how a value of this field merges: LEAF (atomic), MAP, KEYED (list) or SET."""
         if isinstance(value, dict):
             if self._name in builtin.LEAVES:
                 return LEAF
@@ -64,7 +64,7 @@ class BuiltinShape:
         return BuiltinShape(self._name, self._parent, self._kind.removeprefix("list:"))
 
     def keys(self) -> tuple[str, ...]:
-        """Return the keys of a KEYED list."""
+        """Return the fields that identify an item of this list; () if it has no merge keys."""
         return builtin.list_keys(self._name, self._parent)
 
     def key_default(self, name: str) -> Any:
@@ -82,7 +82,7 @@ class BuiltinShape:
 
 
 class SchemalessShape(BuiltinShape):
-    """The shape of a schemaless field: maps merge by member, everything else is atomic."""
+    """How a field without a schema merges: maps by member, and everything else atomically."""
 
     __slots__ = ()
 
@@ -131,7 +131,7 @@ _GO_TYPES: dict[type, str] = {
 
 
 class SchemaShape:
-    """The shape of a field with a structural schema."""
+    """How server-side apply merges a field that a CRD's schema describes."""
 
     __slots__ = ("_members", "_object", "_schema")
 
@@ -219,7 +219,7 @@ def _has_type(kind: str, value: Any) -> bool:
 
 
 def root_shape(schema: Json | None, api_version: str, kind: str) -> MergeShape:
-    """Return the shape of a whole object: from its schema, or from the table of built-in kinds."""
+    """Return the merge rules of a whole object, from its CRD's schema or its built-in kind."""
     if schema is not None:
         return SchemaShape(schema, is_object=True)
     return BuiltinShape(kind=typed.class_of(api_version, kind) or "")

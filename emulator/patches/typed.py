@@ -205,7 +205,10 @@ def prune(document: Any, shape: MergeShape, dropped: FieldSet, kept: FieldSet) -
 
 
 def _parts(value: Any, shape: MergeShape) -> Parts | None:
-    """Return the parts of a container by path element; None for a leaf."""
+    """Return the children of a map or list with their shapes, by managedFields path element.
+
+    Returns None for an atomic value.
+    """
     form = shape.form(value)
     if form == LEAF:
         return None
