@@ -93,7 +93,7 @@ class _EmbeddedPorts:
         self._port = PluginPort()
 
     def read(self, address: str, port: int, *, timeout_seconds: float) -> bytes:
-        """Return the running downloads of the plugin whose Pod has an address."""
+        """Return the response that lists the running downloads of the plugin at a Pod's IP."""
         if address == "127.0.0.1":  # never a Pod's address, but a test's own server
             return self._port.read(address, port, timeout_seconds=timeout_seconds)
         nodes = {
@@ -260,13 +260,13 @@ class Embedded:
         return container
 
     def _warm_up_options(self) -> PodAdditions:
-        """Return the warm-up Pod options from the rendered arguments."""
+        """Return what the worker's rendered arguments add to the Pods that prefetch a model."""
         parser = Parser()
         add_pod_arguments(parser)
         return additions(parser.parse_known_args(self._worker_container()["args"])[0])
 
     def _served(self, service: str) -> bool:
-        """Return whether the rendered chart has a Service."""
+        """Return whether the rendered chart has a Service of this name."""
         return any(
             obj["kind"] == "Service" and obj["metadata"]["name"] == service for obj in self._objects
         )
@@ -293,7 +293,7 @@ class Embedded:
                 raise TimeoutError(f"the emulated kubelet gave Pod {name} no address: {status}")
 
     def _peer_sync(self, node: Node, pod: Json) -> PeerOptions:
-        """Return the rendered DaemonSet's peer options, with the Pod's address."""
+        """Return a plugin's peer sync options, from the chart's values and its Pod's IP."""
         chosen = self._values["modelManager"]
         if not chosen["port"]:
             return OFF

@@ -65,7 +65,10 @@ def abridged(texts: list[str], most: int) -> str:
 
 
 def assert_between(found: float, least: float, most: float, what: str) -> None:
-    """Check two bounds. Of a chained comparison, pytest would not say which value was found."""
+    """Assert that `least <= found <= most`, with a message that shows all three values.
+
+    For a chained comparison, pytest would not say which value was found.
+    """
     if not least <= found <= most:
         raise AssertionError(
             f"{what}: found {_shown(found)}, expected {_shown(least)} to {_shown(most)}"
@@ -139,7 +142,7 @@ def _code(node: ast.expr) -> str:
 
 
 def _explained(message: str, values: str, condition: ast.expr | None) -> str:
-    """Join an assertion's message and values. Without a message, its code names the values."""
+    """Describe a failed assertion by its message, or else its source code, and its values."""
     match condition:
         case (
             ast.Compare(ops=[ast.In() | ast.NotIn()], left=ast.Constant(), comparators=[subject])
@@ -190,7 +193,10 @@ def expectation(item: pytest.Item) -> str:
 
 
 def describe(item: pytest.Item, error: BaseException) -> str:
-    """Return what was seen; for a failed assertion also the test's case and expectation."""
+    """Describe a test's error in one line for the report.
+
+    After a failed assertion or a denied write, the test's parameters and docstring follow.
+    """
     if isinstance(error, LookupError):  # its text is only the key
         return f"{type(error).__name__}: {first_line(error)}"
     seen = first_line(error)
@@ -207,5 +213,5 @@ def describe(item: pytest.Item, error: BaseException) -> str:
 
 
 def observation(reason: str, description: str) -> str:
-    """Return a text of `describe` without the test's description, to show the two apart."""
+    """Remove the test's docstring from the end of a failure text that `describe` made."""
     return re.sub(rf" Test(?: \[.*\])?: {re.escape(description)}$", "", reason)

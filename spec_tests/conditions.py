@@ -14,7 +14,9 @@ from spec_tests.scenario import World
 
 
 def failed(world: World, artifact: Artifact, *, retry_after: float = 0.0) -> Json:
-    """Wait for a Failed entry whose retryTime is after `retry_after`, and return it.
+    """Wait until the first node's status lists an artifact as Failed, and return that entry.
+
+    With `retry_after`, only a failure whose retryTime is later counts.
 
     Raises:
         AssertionError: the digest was published instead, or nothing came of the attempt.
@@ -47,7 +49,10 @@ def ready(world: World, artifact: Artifact, node: SpecNode | None = None) -> Jso
 
 
 def invalid_request(world: World, artifact: Artifact) -> bool:
-    """Mount under an invalid spec; return whether the response or status says InvalidRequest."""
+    """Try to mount an artifact, and return whether that fails with the reason InvalidRequest.
+
+    The reason may be in the CSI response or in the node's status.
+    """
     for _ in range(10):
         answer = world.node.publish(world.node.call(artifact))
         if answer.ok:
@@ -83,7 +88,7 @@ def permitted(world: World, user: UserClient, path: str, grant: str) -> None:
 
 
 def retry_at(entry: Json) -> float:
-    """Return an entry's retryTime in seconds since the epoch."""
+    """Return the retryTime of an entry of status.models, in seconds since the epoch."""
     return datetime.fromisoformat(entry["retryTime"]).timestamp()
 
 
@@ -97,7 +102,7 @@ def condition_of(found: Json, kind: str) -> Json:
 
 
 def wait_for_resolution(world: World, artifact: Artifact) -> tuple[str, str]:
-    """Wait until a resolution is decided, and return status and reason of Resolved."""
+    """Wait until an artifact's Resolved is True or False, and return its status and reason."""
 
     def probe() -> tuple[str, str] | None:
         status, reason = world.resolution(artifact)
@@ -153,7 +158,10 @@ def fails_to_resolve(world: World, artifact: Artifact, reason: str, when: str) -
 
 
 def assert_resolution(world: World, artifact: Artifact, reason: str, when: str) -> None:
-    """Check that Resolved has a reason now. Its status must be True only for "Resolved"."""
+    """Check that an artifact's Resolved condition has this reason now, without waiting.
+
+    Its status must be True for the reason "Resolved", and False for any other.
+    """
     expected = str(reason == "Resolved"), reason
     _check(
         f"the condition Resolved of {_named(artifact, when)}", world.resolution(artifact), expected
@@ -197,7 +205,7 @@ def degraded(world: World, artifact: Artifact, when: str, *, within_seconds: int
 
 
 def healthy(world: World, artifact: Artifact, when: str = "", *, within_seconds: int = 60) -> None:
-    """Wait until an artifact is resolved and nothing is wrong with it."""
+    """Wait until an artifact has Resolved=True and Degraded=False."""
     world.expect(
         f"the conditions of {_named(artifact, when)}",
         lambda: {kind: world.resolution(artifact, kind) for kind in ("Resolved", "Degraded")},
@@ -211,5 +219,5 @@ def _named(artifact: Artifact, when: str = "") -> str:
 
 
 def _check(what: str, found: object, expected: object) -> None:
-    """Compare two values and show both, which pytest does by itself only in test modules."""
+    """Assert that two values are equal, and show both, as pytest does only in test modules."""
     assert found == expected, f"{what}: {comparison('==', found, expected)}"

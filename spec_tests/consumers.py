@@ -103,7 +103,11 @@ def preferred(pod: Json) -> list[list[str]]:
 def report_model(
     world: World, node: str, artifact: Artifact, *, ready: bool = True, **entry: Any
 ) -> None:
-    """Write a node's status with two entries: an unrelated model in use, and then the artifact."""
+    """Write a node's status as its plugin would, listing an artifact as Ready.
+
+    An unrelated model in use comes first. `entry` overrides fields of the artifact's entry, and
+    `ready` is the node's own Ready condition.
+    """
     found = world.nodes[node].store()
     entry = {"digest": artifact.digest, "state": "Ready", "sizeBytes": 1} | entry
     other = {"digest": "sha256:" + "00" * 32, "state": "Ready", "sizeBytes": 1, "referenced": True}

@@ -23,9 +23,12 @@ PROTECTION_DEFAULTS: Final = {
     "model-artifact-https-proxy": "",
     "model-artifact-ca-bundle": "",
 }
-"""A worker may keep these when their key vanishes, so the default is stored before a removal."""
+"""The defaults of the Settings whose last value a worker may keep when their key is removed.
+
+The suite therefore stores the default before it removes such a key.
+"""
 SUITE_FINALIZER: Final = "conformance.gpustack.ai/held"
-"""The only finalizer that a test may set, since a cluster is freed of it afterwards."""
+"""The only finalizer that a test may set, because the cleanup of a real cluster looks for it."""
 HUB_ENDPOINT_SETTING: Final = "model-artifact-huggingface-endpoint"
 PEER_AUDIENCE: Final = "gpustack-model-peer"
 ACCELERATED: Final = "feature.gpustack.ai/acceleratable"

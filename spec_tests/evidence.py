@@ -25,7 +25,7 @@ _KINDS: Final = (
 
 
 def of(world: Any, namespaces: Collection[str] | None = None) -> list[tuple[str, str]]:
-    """Return heading and text of the hub's requests, the objects and the log.
+    """Return a failure report's (heading, text) pairs for hub requests, API objects and logs.
 
     With `namespaces`, the objects of other namespaces are left out: they are other people's.
     """
@@ -43,7 +43,7 @@ def of(world: Any, namespaces: Collection[str] | None = None) -> list[tuple[str,
 
 
 def of_disks(world: Any) -> list[tuple[str, str]]:
-    """Return heading and text of each emulated node's mounts and cache."""
+    """Return a failure report's (heading, text) pairs for each node's mounts and cache."""
     found = []
     for name, node in world.nodes.items():
         mounts = []

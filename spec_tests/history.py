@@ -40,7 +40,7 @@ class StoredWrite:
 
 
 class History:
-    """The writes of one cluster from now on, oldest first."""
+    """Records the API writes of an emulated cluster from now on, oldest first."""
 
     def __init__(self, cluster: Any) -> None:
         self._writes: list[StoredWrite] = []

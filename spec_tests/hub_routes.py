@@ -39,7 +39,7 @@ class RoutedHub:
     bundle: str
 
     def assert_bypassed(self) -> None:
-        """Check that the proxy was never asked for the hub's address, if noProxy lists that."""
+        """Check that no request went through the proxy to the hub's IP address and port."""
         address = urlsplit(self.hub.url).netloc
         asked = [entry.path for entry in self.proxy.requests.entries() if entry.path == address]
         assert asked == [], f"tunnels to the hub, whose noProxy is {self.no_proxy}"

@@ -160,13 +160,13 @@ class _PinCheck:
         self._may_be_withdrawn = False
 
     def see(self, write: StoredWrite) -> None:
-        """Take note of the next write."""
+        """Note whether a write gives the worker a reason to remove a pin."""
         self._any_prefetch |= write.resource == "modelprefetches"
         if self._any_prefetch and not self._may_be_withdrawn:
             self._may_be_withdrawn = _may_withdraw_a_pin(write)
 
     def check(self, write: StoredWrite) -> Findings:
-        """Judge a write of a NodeModelStore."""
+        """Yield a violation if a NodeModelStore loses a digest of spec.pinned without cause."""
         before = set(write.before.get("spec", {}).get("pinned") or ())
         after = set(write.after.get("spec", {}).get("pinned") or ())
         if before - after and not self._may_be_withdrawn:

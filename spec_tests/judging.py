@@ -37,7 +37,7 @@ WITH_ADDITION: Final = pytest.mark.parametrize(
     [False, pytest.param(True, marks=ADDITION)],
     ids=["contract", "addition"],
 )
-"""Runs a test for the contract, and again with what we add to it, which counts for no level."""
+"""Runs a test twice: for the contract alone, and with our additions, which count for no level."""
 
 
 @dataclass
@@ -49,13 +49,13 @@ class BlockResults:
     """Whether the test body ran to its end."""
 
     unclaimed: Mapping[str, str] = field(default_factory=dict)
-    """The reason for each rule whose level the implementation does not claim."""
+    """The test's rules that the implementation does not claim, each with the reason."""
 
     shortened: str = ""
     """Why the test is no full pass: a wait that the target cut short, or a step that it lacks."""
 
     def failures(self) -> Mapping[str, BaseException]:
-        """Return the rules that are broken."""
+        """Return the error of each rule whose `judging` block has failed."""
         return {
             rule: error
             for rule, error in self.found.items()
@@ -74,12 +74,12 @@ def begin(unclaimed: Mapping[str, str]) -> BlockResults:
 
 
 def shortened(reason: str) -> None:
-    """Note that the test watched for less time than it asked for."""
+    """Record that a wait of the current test was cut short, so that it passes only in part."""
     _current.shortened = reason
 
 
 def go_on_without(step: str) -> None:
-    """Note that the test goes on without a step that only the emulator can take."""
+    """Record that the test skips an emulator-only step, so that it passes only in part."""
     _current.shortened = _current.shortened or WITHOUT_A_STEP + step + EmulatorOnly.SUFFIX
 
 
@@ -102,7 +102,7 @@ def judging(*rules: str) -> Iterator[None]:
 
 
 def last_blocks(test: Callable[..., object]) -> Mapping[str, int]:
-    """Return the rules that a test's blocks name, each with the last line of its last block."""
+    """Return, for each rule in a test's `judging` blocks, the line where its last block ends."""
     lines, first = inspect.getsourcelines(test)
     tree = ast.parse(textwrap.dedent("".join(lines)))
     blocks = []
@@ -122,7 +122,7 @@ def _judged_rules(block: ast.With) -> list[str]:
 
 
 def unfinished(test: Callable[..., object], error: BaseException) -> set[str]:
-    """Return the rules with a block that had not ended when an error ended the test."""
+    """Return the rules whose `judging` blocks had not all finished when the test raised."""
     stopped = 0
     for frame, line in walk_tb(error.__traceback__):
         if frame.f_code is test.__code__:

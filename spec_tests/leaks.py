@@ -24,7 +24,7 @@ _CONTEXT_CHARACTERS: Final = 80
 
 
 def search(world: Any, folders: Iterable[Path]) -> Mapping[str, list[str]]:
-    """Return the findings in a world's log, objects and folders, by the rule they break."""
+    """Describe the secrets in a world's log, objects and folders, by the rule they break."""
     queries = (entry.query for entry in world.hub.requests.entries(host="cdn"))
     signatures = {found for query in queries for found in _SIGNATURE.findall(query)}
     tokens = {*world.planted, *world.backend.secrets} - {""}
@@ -81,7 +81,7 @@ def _objects(world: Any) -> Mapping[str, str]:
 
 
 def _in_files(root: Path, secrets: Iterable[str]) -> Iterator[str]:
-    """Yield a finding for each secret below a folder."""
+    """Yield a message for each file below a folder that has a secret in its name or content."""
     for secret in secrets:
         for file in files_with_secret(root, secret):
             yield f"no file may hold a hub token, but {root.name}/{file} has {_masked(secret)}"

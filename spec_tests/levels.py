@@ -88,7 +88,7 @@ def requires(level: str, what: str) -> bool:
 
 
 def not_claimed(level: str) -> str:
-    """Return the reason of a test whose level the manifest leaves out."""
+    """Return the skip reason for a test whose level the manifest does not claim."""
     return f"the level {level} is not claimed"
 
 

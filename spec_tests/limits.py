@@ -14,7 +14,7 @@ from emulator.clock import ManualClock
 _MOST_IDLE_TIMEOUTS: Final = 12
 """How often in a row the clock may give up waiting for idleness, after ten seconds each."""
 _STOP_SECONDS: Final = 0.1
-"""The real time that a test gains when the clock stops, at most once per simulated second."""
+"""Extra real time for a test at each step of the clock, at most once per simulated second."""
 
 
 @contextmanager

@@ -64,7 +64,10 @@ class ModelScopeWorld:
         namespace: str = "team-a",
         spec: Mapping[str, Any] | None = None,
     ) -> Artifact:
-        """Create an artifact without waiting; an empty revision is omitted."""
+        """Create an artifact of a ModelScope repository, without waiting for its resolution.
+
+        An empty `revision` is left out of the spec.
+        """
         source: Json = {"repository": repository.name}
         if revision:
             source["revision"] = revision

@@ -56,7 +56,10 @@ def use_once(world: World, *artifacts: Artifact) -> None:
 
 
 def ended(world: World, artifact: Artifact, *, began: float = 0.0) -> Json:
-    """Wait for a Ready or Failed entry, ignoring a failure whose backoff ended before `began`."""
+    """Wait until the node's status lists an artifact as Ready or Failed; return that entry.
+
+    A failure whose retryTime is before `began` belongs to an earlier attempt, and is ignored.
+    """
 
     def probe() -> Json | None:
         entry = world.node.entry(artifact.digest)

@@ -24,7 +24,7 @@ from spec_tests.strict_dict import StrictDict, only
 from spec_tests.targets import Inapplicable, RunningPlugin
 
 _MOUNT_TRIES: Final = 130
-"""Kubelet's longest pause between two tries is two minutes."""
+"""How often `mount` tries. At one try a second, this outlasts kubelet's longest backoff."""
 _BACKOFFS: Final = 3
 """How many backoffs `mount` waits for before it gives up."""
 _FIRST_STATUS_SECONDS: Final = 10
@@ -126,9 +126,9 @@ class SpecNode:
         )
 
     def publish(self, call: PublishCall) -> CsiResult:
-        """Publish a volume. The first call to a new plugin is repeated while it is starting.
+        """Call NodePublishVolume, retrying while a newly started plugin answers Unavailable.
 
-        A plugin may refuse a malformed call while it starts, so the next one is repeated too.
+        The plugin counts as started after a well-formed call, as it may refuse others earlier.
         """
         answer = self.publish_now(call)
         if not self._starting:
@@ -145,7 +145,7 @@ class SpecNode:
         return answer
 
     def publish_now(self, call: PublishCall) -> CsiResult:
-        """Publish as kubelet does, which makes the target's parent first and not the target."""
+        """Call NodePublishVolume once. Like kubelet, first create the target's parent folder."""
         self._world.planted.update(call.secrets.values())
         if self._in_pods_dir(call.target) and not call.target.parent.exists():
             call.target.parent.mkdir(parents=True, mode=0o750)
@@ -182,7 +182,7 @@ class SpecNode:
         raise AssertionError(f"{what}: expected OK, but after {seconds:.0f} s the plugin {answer}")
 
     def _retry_delay(self, artifact: Artifact) -> float:
-        """Return the seconds until the entry's retryTime, or 1 if it has none."""
+        """Return the seconds until a failed download's retryTime has passed; at least 1."""
         entry = self.entry(artifact.digest)
         if entry.get("state") != "Failed" or not entry.get("retryTime"):
             return 1
@@ -238,7 +238,7 @@ class SpecNode:
         return self._emulated.mounts
 
     def mounted(self, call: PublishCall) -> list[Any]:
-        """Return the live mounts on a target, stacked ones one by one."""
+        """Return all mounts at a call's target path, including those that others cover."""
         return [mount for mount in self.mounts.table() if mount.target == call.target]
 
     def tree(self, call: PublishCall) -> Path:
@@ -249,7 +249,9 @@ class SpecNode:
         return root if root.is_dir() else call.target
 
     def markers(self, call: PublishCall, artifact: Artifact) -> list[Path]:
-        """Return the files beside the mounted tree that have the digest in their content or name.
+        """Return the files that may be the plugin's record that a mounted tree is complete.
+
+        They lie beside the tree and have its digest in their name or content.
 
         If there are none, the search continues upwards, as far as the cache root.
         """
@@ -294,7 +296,7 @@ class SpecNode:
 
     @property
     def url(self) -> str:
-        """Return the base URL of the plugin's port."""
+        """Return the base URL of the plugin's HTTPS port."""
         assert self._plugin is not None, f"{self.name} runs no plugin"
         return self._plugin.metrics_url
 

@@ -247,12 +247,12 @@ def _decoded(body: bytes) -> dict[str, Any]:
 
 @dataclass(frozen=True, slots=True)
 class MetricsPage:
-    """One reading of a metrics page."""
+    """The samples of one scrape of a Prometheus metrics page."""
 
     samples: Mapping[tuple[str, frozenset[tuple[str, str]]], float]
 
     def value(self, name: str, **labels: str) -> float:
-        """Return a sample, or 0.0 if it is absent."""
+        """Return the value of the series with exactly these labels, or 0.0 if it is absent."""
         return self.samples.get((name, frozenset(labels.items())), 0.0)
 
     def labels(self) -> Iterator[tuple[str, str, str]]:

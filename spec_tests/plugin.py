@@ -136,7 +136,10 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def _manifest(config: pytest.Config) -> ProgramManifest:
-    """Return the manifest of the command line, and take up its list of expected failures."""
+    """Load and check the manifest of `--manifest`, and the programs or cluster under test.
+
+    The manifest's list of expected failures becomes the default of `--expected-failures`.
+    """
     target = config.getoption("--target")
     file = config.getoption("--manifest")
     if file is None:
@@ -234,7 +237,7 @@ def _select(config: pytest.Config, items: list[pytest.Item]) -> None:
 
 
 def _selected(item: pytest.Item) -> list[str]:
-    """Return the test's rules that this run judges; the others have tests that are left out."""
+    """Return those of a test's rules that `--rule` and `--level` select."""
     rules = dict.fromkeys(_marker_args(item, "rule"))
     return [rule for rule in rules if is_selected(item.config, rule)]
 
@@ -249,7 +252,11 @@ def is_selected(config: pytest.Config, rule: str) -> bool:
 
 
 def _count(items: list[pytest.Item]) -> None:
-    """Tell the reporting process how many tests each rule has, before `-k` leaves some out."""
+    """Attach to each spec test what the reporting process needs to know about it.
+
+    That is its docstring, whether it tests an addition to the contract, and how many tests each of
+    its rules has before `-k` leaves some out.
+    """
     ours = [item for item in items if _SUITE in item.path.parents]
     of_rules = Counter(rule for item in ours for rule in set(_marker_args(item, "rule")))
     for item in ours:
@@ -352,7 +359,10 @@ def _hides_interrupt(error: BaseException | None) -> bool:
 
 
 def _evidence(item: pytest.Item) -> list[tuple[str, str]]:
-    """Return the state of a failed test's worlds. An error in a hook would end the whole run."""
+    """Return the state of a failed test's worlds, or why it could not be read.
+
+    Errors are caught, because one that escapes from a hook would end the whole run.
+    """
     worlds = getattr(item, "funcargs", {}).get("worlds")
     if worlds is None:
         return []
@@ -430,7 +440,7 @@ def _by_rule_without_blocks(item: pytest.Item, error: BaseException) -> ByRule:
 
 
 def _block_rules(item: pytest.Item) -> set[str]:
-    """Return those of a test's rules that it judges in blocks of their own."""
+    """Return those of a test's rules that its `with judging(...)` blocks name."""
     rules = set(_marker_args(item, "rule"))
     if not rules or not isinstance(item, pytest.Function):
         return set()

@@ -17,7 +17,7 @@ VOLUME: Final = "model"
 _RPC_ERROR: Final = re.compile(r"rpc error: code = (?P<code>\w+) desc = (?P<desc>.*)", re.DOTALL)
 """A CSI error as kubelet quotes it in an event."""
 _RETRYABLE: Final = {"Aborted", "Unavailable", "DeadlineExceeded"}
-"""The answers after which the same mount may succeed."""
+"""The gRPC codes after which a retry of the same mount may succeed."""
 
 
 class PodWorld(Protocol):
@@ -33,10 +33,10 @@ class PodWorld(Protocol):
 
     @property
     def planted(self) -> set[str]:
-        """Return the tokens that were given to programs so far."""
+        """Return the hub tokens given to the programs so far, which must not leak."""
 
     def own(self, name: str) -> str:
-        """Return the name of a namespace that no other world may use."""
+        """Return a namespace's name, made unique if several worlds share a cluster."""
 
     def advance(self, seconds: float) -> None:
         """Advance the clock and wait until everything is idle."""

@@ -15,7 +15,7 @@ from spec_tests.strict_dict import plain
 from spec_tests.worlds import HubRepository
 
 WEIGHTS: Final = one_file("model.safetensors", pseudo_random(9_000, seed=7))
-"""One file, which a hub hands out by redirect."""
+"""A model of one LFS file, whose download the hub redirects to its CDN."""
 
 
 @dataclass

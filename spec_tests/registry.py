@@ -57,7 +57,7 @@ class Rule:
 
     @classmethod
     def from_yaml(cls, item: Mapping[str, Any], origin: str) -> Rule:
-        """Check one item of a rules file.
+        """Validate one item of a rules file, and return it as a `Rule`.
 
         Raises:
             CatalogueError: a key is missing, unknown or malformed.
@@ -138,7 +138,7 @@ def load(package: Traversable = _PACKAGE) -> RuleCatalogue:
 
 
 def read_pending(text: str) -> frozenset[str]:
-    """Return the identifiers of a pending list: the first word of each line; `#` begins a comment.
+    """Parse pending.txt, which has one untested rule on each line; `#` begins a comment.
 
     Raises:
         CatalogueError: an identifier appears twice.

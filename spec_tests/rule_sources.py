@@ -23,7 +23,7 @@ _WORD: Final = re.compile(r"[^\s,#]+")
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """A file, by its path from the repository's root, and a function in it; the chart has none."""
+    """A path from the repository's root, and a function in that file; "" for a chart's file."""
 
     path: str
     function: str = ""

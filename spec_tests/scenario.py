@@ -86,7 +86,7 @@ class World(AccessWorld):
         return self.nodes[self.options.nodes[0]]
 
     def own(self, name: str) -> str:
-        """Return the name of a namespace or another object that no other world may use."""
+        """Return an object's name unchanged. Worlds that share a cluster make it unique."""
         return name
 
     def configure(self, node: str) -> None:
@@ -137,7 +137,7 @@ class World(AccessWorld):
         self.advance(0)
 
     def restart_worker(self) -> None:
-        """Replace the worker by one that remembers nothing."""
+        """Restart the worker, and wait until its controllers run again."""
         with self.worker_stopped():
             pass
 
@@ -225,7 +225,10 @@ class World(AccessWorld):
             raise WaitTimeout(f"{what}, after a wait of {waited:.0f} s: {found}") from None
 
     def seen_by(self, probe: Callable[[], object]) -> str:
-        """Describe the objects that a probe reads, or the hub and the nodes if it reads none."""
+        """Describe, for a timeout's message, the API objects that `probe` reads.
+
+        If it reads none, describe the nodes' statuses and the hub's requests.
+        """
         objects = self.api.reads_of(probe)
         if objects:
             return str(objects)
@@ -288,7 +291,10 @@ class World(AccessWorld):
         return urlsplit(self.hub.url).hostname or ""
 
     def served(self, tree: ExpectedTree) -> tuple[ExpectedTree, ExpectedTree]:
-        """Return a tree as a hub has to serve it, and as tests then expect it."""
+        """Return the tree for the hub to serve, and the tree for tests to expect.
+
+        Both are `tree` here. `ClusterWorld` alters the content, so that no node has it cached.
+        """
         return tree, tree
 
     def namespace(self, name: str) -> str:

@@ -16,7 +16,7 @@ from spec_tests.pods import Artifact
 
 
 class StandIn:
-    """Writes artifacts' statuses and nodes' configurations, as cluster admin."""
+    """Writes ModelArtifact statuses and NodeModelStore specs in place of a worker."""
 
     def __init__(self, api: Any, endpoint: str, now: Callable[[], float]) -> None:
         """Write through a client; `endpoint` is the hub's URL, `now` the world's time."""
@@ -52,7 +52,7 @@ class StandIn:
         )
 
     def reconfigure(self, node: str, change: Callable[[Json], None]) -> None:
-        """Change a node's spec."""
+        """Update the spec of a node's NodeModelStore; `change` edits it in place."""
         self._api.modify(contract.API, "NodeModelStore", node, lambda store: change(store["spec"]))
 
     def resolve(self, artifact: Artifact, commit: str) -> None:
@@ -93,7 +93,7 @@ class StandIn:
         self._api.update_status(stored)
 
     def condition(self, kind: str, status: str, reason: str) -> Json:
-        """Return a condition that has just changed."""
+        """Return a status condition whose lastTransitionTime is now."""
         return {
             "type": kind,
             "status": status,

@@ -15,9 +15,9 @@ from spec_tests.targets.rights import Rights
 
 REGISTRY: Final = pytest.StashKey[RuleCatalogue]()
 RUN_INFO: Final = pytest.StashKey[RunInfo]()
-"""Set by the `target` fixture."""
+"""The run's metadata for the report, which the `target` fixture sets."""
 MANIFEST: Final = pytest.StashKey[ProgramManifest]()
-"""Set for the targets `processes` and `cluster`."""
+"""The implementation's manifest. Only the targets `processes` and `cluster` have one."""
 RIGHTS: Final = pytest.StashKey[Rights]()
 WORKER_RIGHTS: Final = "rights"
 """The key of the recorded permissions in a pytest-xdist worker's output."""
@@ -27,4 +27,4 @@ GAPS: Final = pytest.StashKey[Iterable[str]]()
 REFUSALS: Final = pytest.StashKey[Refusals]()
 """In a test's own stash: what the API server has refused its programs."""
 DOUBTS: Final = pytest.StashKey[list[str]]()
-"""In a test's own stash: why its failure would prove nothing."""
+"""In a test's own stash: reasons not to blame the implementation if the test fails."""

@@ -15,7 +15,7 @@ def expected_failures(config: pytest.Config) -> Mapping[str, str]:
 
 
 def reasons(config: pytest.Config, option: str) -> Mapping[str, str]:
-    """Read the strict list that an option names; without the option it is empty.
+    """Read the TOML file of `entry = "reason"` that an option names; {} without the option.
 
     Raises:
         pytest.UsageError: the file is not a flat TOML table of reasons.

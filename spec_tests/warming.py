@@ -38,7 +38,7 @@ class PrefetchWorld:
     # writing
 
     def did(self, step: str) -> None:
-        """Note a write for the messages of later waits, and let the worker see it."""
+        """Remember the test's last action for timeout messages, and let the worker react."""
         self._last_step = step
         self.world.advance(0)
 
@@ -75,7 +75,7 @@ class PrefetchWorld:
     def store(
         self, name: str = "pool", labels: Mapping[str, str] | None = None, **spec: Any
     ) -> Json:
-        """Create a ModelStore over the nodes with these labels, all of them without any."""
+        """Create a ModelStore that selects the nodes with these labels, by default all nodes."""
         if labels:
             selector = {"matchLabels": dict(labels)}
         else:
@@ -115,7 +115,7 @@ class PrefetchWorld:
         return self._create("ModelPrefetch", name, namespace, {**body, **spec}, labels or {})
 
     def instance_type(self, name: str, **spec: Any) -> Json:
-        """Create an InstanceType. Raises Inapplicable where no placement can name it."""
+        """Create an InstanceType. Raises Inapplicable if the declared contract uses none."""
         reason = self.world.replaced_rules.get("MP-PLC-01")
         if reason:
             raise Inapplicable(reason)
@@ -133,7 +133,7 @@ class PrefetchWorld:
         return self._create("ModelDeployment", name, artifact.namespace, spec)
 
     def instance(self, name: str, artifact: Artifact, *others: Artifact) -> Json:
-        """Create an Instance that has artifacts among its volumes, this one last."""
+        """Create an Instance with a volume for each of `others`, and then one for `artifact`."""
         self.define("Instance")
         volumes = [
             {"name": each, "mountPath": f"/{each}", "model": {"artifactRef": {"name": each}}}
@@ -276,7 +276,7 @@ class PrefetchWorld:
         return sorted(owned, key=node_of)
 
     def rendered(self, count: int, prefetch: str = "warm") -> list[Json]:
-        """Wait for the expected number of warm-up Pods, and return them."""
+        """Wait until a ModelPrefetch owns at least `count` Pods, and return them."""
 
         def poll() -> list[Json] | None:
             found = self.pods(prefetch)
@@ -350,7 +350,7 @@ class PrefetchWorld:
         return created
 
     def define(self, kind: str, scope: str = "Namespaced") -> None:
-        """Define a kind that belongs to the full operator, if this cluster lacks it."""
+        """Create a schemaless CRD for a kind of gpustack-operator, unless the cluster has one."""
         plural = f"{kind.lower()}s"
         name = f"{plural}.{contract.GROUP}"
         version = {
@@ -389,7 +389,7 @@ def _namespace_of(kind: str, namespace: str) -> str:
 
 
 def in_pool(name: str) -> Json:
-    """Return a placement on the nodes whose label `pool` has a value."""
+    """Return a ModelPrefetch placement that selects the nodes with the label `pool=NAME`."""
     return {"nodeSelector": {"matchLabels": {"pool": name}}}
 
 

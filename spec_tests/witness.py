@@ -1,4 +1,4 @@
-"""Remembers what a wait has read, and what a refused write was, for the message of a failure."""
+"""An API client wrapper that adds the objects involved to the messages of failed tests."""
 
 from __future__ import annotations
 
@@ -17,7 +17,10 @@ _LEFT_OUT: Final = {"conditions", "observedGeneration"}
 
 
 class Witness:
-    """An API client that passes every call on, and notes the reads of one probe."""
+    """Wraps an API client to improve failure messages.
+
+    It notes on an ApiError which write was refused, and can list the objects that a wait polls.
+    """
 
     def __init__(self, client: Any) -> None:
         self._client = client

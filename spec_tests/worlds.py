@@ -23,7 +23,7 @@ TINY: Final = ExpectedTree(
 """The files of the default repository."""
 
 OTHER_HOST: Final = "127.0.0.3"
-"""Another host than the hub's."""
+"""A loopback address other than the hub's, for tests that need a second host."""
 
 HEARTBEAT_SECONDS: Final = 900.0
 """Kubelets' Lease interval on a manual clock: long, so that advancing a day is cheap."""
@@ -31,7 +31,7 @@ HEARTBEAT_SECONDS: Final = 900.0
 
 @cache
 def system_authority() -> Authority:
-    """Return the authority that the programs of a manifest trust in place of the public ones."""
+    """Return the CA that the programs under test trust in place of the system's public CAs."""
     return Authority("a public authority")
 
 
@@ -88,7 +88,7 @@ class Backend(Protocol):
 
     @property
     def secrets(self) -> Collection[str]:
-        """Return the programs' own tokens."""
+        """Return the ServiceAccount tokens given to the programs, which must not leak."""
 
     def advance(self, seconds: float) -> None:
         """Advance the clock and wait until everything is idle."""

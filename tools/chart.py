@@ -1,4 +1,4 @@
-"""Draws the README's chart from the stored output of the benchmark."""
+"""Draws the README's bar chart from the stored output of the benchmark."""
 
 from __future__ import annotations
 

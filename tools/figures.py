@@ -69,7 +69,7 @@ class _Highlight:
     measurement: str
     row: str
     baseline: str = ""
-    """The beginning of the name of what the row is compared with."""
+    """A prefix of the name of the tool that we are compared with, such as `aria2c`."""
 
     def find(self, stored: Json) -> Json | None:
         """Return the stored row, or None if the run does not have it."""

@@ -68,7 +68,7 @@ _PATH: Final = os.pathsep.join([str(BESIDE), *os.get_exec_path()])
 
 
 def main(file: Path | None = None) -> int:
-    """Measure and publish; return 1 if the run cannot be published, or misses a needed limit."""
+    """Run all benchmarks and store the results; the exit status is that of `publish`."""
     if os.geteuid() or not clean_commit():
         sys.exit("run this as root, in a checkout without changes: the figures name their commit")
     if Config.from_environment().pid("api-server", CONTROL_PLANE):
@@ -92,7 +92,11 @@ def main(file: Path | None = None) -> int:
 
 
 def publish(run: dict[str, Any], *, changed: bool, file: Path | None = None) -> int:
-    """Store a run and generate the figures, unless it is incomplete or the files changed."""
+    """Store a benchmark run in `file`, or else in docs/ together with its figures.
+
+    A run that is incomplete, or during which the sources `changed`, is saved only under build/.
+    Return 1 in that case or if the run misses a limit that a release must meet, and 0 otherwise.
+    """
     obstacles = _shortcomings(run)
     if changed:
         obstacles = ["the files have changed"]

@@ -114,7 +114,7 @@ def _crd_page(spec: Mapping[str, Any]) -> str:
 
 
 def _fields(path: str, schema: Mapping[str, Any]) -> Iterator[str]:
-    """Yield a section for an object, and then for each object within it."""
+    """Yield a Markdown heading and a table of fields for a schema, and for each nested object."""
     element = schema.get("items", schema)
     rows = []
     nested = {}

@@ -13,7 +13,7 @@ from gpustack_delivery.terminal import non_empty
 
 DEFAULT_REPOSITORY: Final = "sentence-transformers/all-MiniLM-L6-v2"
 DEFAULT_ALLOW: Final = ("*.safetensors", "*.json", "*.txt")
-"""Weights, configuration and tokenizer; the repository has the weights in other formats too."""
+"""The files to take from the default repository, which has its weights in several formats."""
 
 EXAMPLES: Final = """\
   gpustack-delivery demo                         # all-MiniLM-L6-v2, 87 MiB

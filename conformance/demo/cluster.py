@@ -113,7 +113,10 @@ class DemoCluster:
         return values
 
     def _emulate_hubs(self, repository: str, folder: Path) -> dict[str, str]:
-        """Serve a folder on both hubs, so that no request goes to a public one; return Settings."""
+        """Serve a folder on an emulated Hugging Face and ModelScope; return their Settings.
+
+        Both are emulated so that no request goes to a public hub.
+        """
         hubs = {
             settings.HUGGING_FACE_ENDPOINT.name: self.cluster.add_hub(),
             settings.MODEL_SCOPE_ENDPOINT.name: self.cluster.add_model_scope(),
@@ -202,7 +205,7 @@ def new_object(api_version: str, kind: str, name: str, namespace: str = "") -> J
 
 
 def _may_mount() -> bool:
-    """Enter a private mount namespace if that is allowed here."""
+    """Try to enter a private mount namespace, and return whether that worked."""
     try:
         enter_private_namespace()
     except OSError:

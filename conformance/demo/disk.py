@@ -12,7 +12,7 @@ from conformance.demo.screen import format_size
 from gpustack_delivery.errors import HostFault
 
 IN_MEMORY_BYTES: Final = 512 << 20
-"""The most that is put on a filesystem in memory, as /tmp is on many systems."""
+"""The most bytes that the demo stores on an in-memory filesystem, which /tmp often is."""
 _SPARE_BYTES: Final = 64 << 20
 _LARGE_TEMPORARY: Final = Path("/var/tmp")  # noqa: S108 - the cluster makes a private folder in it
 _MOUNT_TABLE: Final = Path("/proc/self/mountinfo")

@@ -136,7 +136,9 @@ def open_repository(selection: Selection, hub: RemoteHub) -> Model:
 
 
 def open_folder(path: Path, patterns: Patterns) -> Model:
-    """Hash a folder; links count as what they point to, as in a hub client's snapshot.
+    """Return the model in a local folder, after hashing its files.
+
+    Symbolic links are followed, because a snapshot of `huggingface_hub` consists of them.
 
     Raises:
         ConfigurationFault: it is missing, empty, not a directory, or holds a name or a kind of file
@@ -177,7 +179,7 @@ def _advice(text: str) -> str:
 
 
 def _explained(fault: HubFault, selection: Selection, hub: RemoteHub) -> HubFault:
-    """Add where the fault happened and, for a denial, what to do."""
+    """Return a copy of a fault whose message names the hub and, for a denial, what to do."""
     message = f"{selection} at {hub.endpoint}: {fault}"
     if not fault.answered:
         message = f"{hub.endpoint} cannot be reached ({fault})"

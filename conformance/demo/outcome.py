@@ -42,11 +42,11 @@ class Outcome:
         return f"{self.file_count} {files}, {format_size(self.model_bytes)}"
 
     def total_bytes(self, source: str) -> int:
-        """Return what all nodes together received from `hub` or from `peer`."""
+        """Return the bytes that all nodes together received from `hub` or from `peer`."""
         return sum(counts[source] for counts in self.received.values())
 
     def to_wire(self) -> Json:
-        """Return the JSON object."""
+        """Return the object that `--json` prints."""
         return {
             "ok": self.ok,
             "repository": self.repository,

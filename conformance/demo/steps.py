@@ -27,7 +27,7 @@ STRANGER: Final = "team-b"
 RESOLVE_SECONDS: Final = 300.0
 EVENT_SECONDS: Final = 60.0
 STALL_SECONDS: Final = 600.0
-"""How long a download may gain nothing. Its whole time has no limit: a model has any size."""
+"""How long a download may make no progress. Its total time has no limit."""
 _TOKEN_SECRET: Final = "hub-token"  # noqa: S105 - an object's name
 _UNRESOLVED: Final = frozenset(ResolutionReason) - {ResolutionReason.SECRET_NOT_FOUND}
 
@@ -196,7 +196,11 @@ class _Steps:
         return pod
 
     def _run_pod(self, name: str, node: str, result: str, show: Callable[[int], None]) -> Json:
-        """Create a Pod and wait until it runs; `result` is how its mount should be counted."""
+        """Create a Pod, wait until it runs, and record the wait in the outcome.
+
+        `result` is the expected label in the plugin's mount counter. `show` is called with the
+        bytes downloaded so far.
+        """
         clock = self._demo.cluster.clock
         before = self._demo.mounts(node)
         began = clock.monotonic()
@@ -251,7 +255,10 @@ class _Steps:
             self._check("writing is refused", ok=False)
 
     def _count_mount(self, node: str, result: str, before: Counter[str]) -> None:
-        """Count a Pod once under its mount's result; kubelet may have retried."""
+        """Add one mount to the outcome if the node's counter for `result` has risen.
+
+        The counter itself may have risen by more, because kubelet retries.
+        """
         if self._demo.mounts(node)[result] > before[result]:
             self._outcome.mounts[result] = self._outcome.mounts.get(result, 0) + 1
 

@@ -44,7 +44,10 @@ def generate_model(folder: Path) -> None:
 
 
 def has_digest(file: Path, entry: ManifestEntry, on_read: Callable[[int], None]) -> bool:
-    """Hash a file with hashlib, so that the product's own hashing does not vouch for itself."""
+    """Return whether a file has the digest of its manifest entry.
+
+    This uses hashlib directly, so that the product's own hashing does not vouch for itself.
+    """
     algorithm, _, wanted = entry.digest.partition(":")
     if algorithm == "gitsha1":
         hasher = hashlib.sha1(b"blob %d\0" % entry.size_bytes, usedforsecurity=False)

@@ -71,7 +71,7 @@ class Report:
 
     @property
     def tone(self) -> str:
-        """Return the worst result of any level, which gives the headline its colour."""
+        """Return `met`, `incomplete` or `not met`, which chooses the headline's colour."""
         return Combined([self]).tone
 
     def leaves_out(self, rule: Rule, result: RuleResult | None) -> bool:
@@ -154,7 +154,10 @@ class Combined:
 
     @property
     def tone(self) -> str:
-        """Return the worst result of any level, which gives the headline its colour."""
+        """Return `met`, `incomplete` or `not met`, which chooses the headline's colour.
+
+        It is the worst result of any claimed level, and `not met` if a run failed.
+        """
         words = set(self.levels.values()) - {"not claimed"}
         if "not met" in words or not self.ok:
             return "not met"
@@ -164,7 +167,7 @@ class Combined:
 
     @property
     def summary(self) -> str:
-        """Return sentences that count the rules, and say which gaps another target has filled."""
+        """Return a text that counts the verdicts, and the rules that only some targets passed."""
         sentences = []
         if not self.has_failures:
             sentences.append("No rule failed.")

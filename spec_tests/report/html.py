@@ -105,7 +105,7 @@ def side_by_side(reports: Sequence[Report], registry: RuleCatalogue, rule_pages:
 
 
 def _mark(verdict: str) -> str:
-    """Return the mark of a rule's verdict or of a test's outcome."""
+    """Return the key in the page's legend for a rule's verdict or a test's outcome."""
     if verdict in _MARKS:
         return str(verdict)
     return "not-tried"

@@ -29,7 +29,7 @@ _ANCHORS: Final = {
 
 
 def page(rule: Rule, folder: str = "docs/rules") -> str:
-    """Return the path of a rule's entry, given the path of the rules' pages."""
+    """Return the link to a rule in the manual; `folder` is the path to docs/rules."""
     return f"{folder}/{rule.page}.md#{rule.id}"
 
 
@@ -44,6 +44,6 @@ def rules_from(folder: Path) -> str:
 
 
 def contract(rule: Rule) -> str:
-    """Return the address of the section that states a rule."""
+    """Return the URL of the section of gpustack-operator's documentation that states a rule."""
     folder = _FOLDERS.get(rule.page, "model-delivery")
     return f"{_CONTRACT}/{folder}/{rule.page}.md#{_ANCHORS.get(rule.doc, rule.section)}"

@@ -20,7 +20,7 @@ _SUITE: Final = Path(__file__).resolve().parent.parent
 _PACKAGE: Final = distribution("gpustack-delivery")
 SUITE_VERSION: Final = _PACKAGE.version
 CHECKSUM: Final = "sha256"
-"""The key of report.json that holds the hash of all the others."""
+"""The key in report.json that holds the hash of the rest of the report."""
 
 
 @cache

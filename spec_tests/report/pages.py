@@ -33,7 +33,7 @@ TITLES: Final[Mapping[str, str]] = {
     "views": "Views",
     "scheduling": "Scheduling",
 }
-"""The pages, in the order a reader wants them."""
+"""The title of each page in docs/rules, in the order of the index."""
 
 _ROOT: Final = Path(__file__).resolve().parents[2]
 _REPORT: Final = Path("build/spec-report/in-process/report.json")
@@ -118,7 +118,10 @@ def _badges(
 
 
 def _links(rule: Rule, code: Sequence[Place], tests: Sequence[Place]) -> Iterator[str]:
-    """Yield the items of the line below a rule. Tests are numbered, as their names are long."""
+    """Yield the items of a rule's footer: its links, its level and where it can be observed.
+
+    Links to tests are numbered, because the tests' names are long.
+    """
     yield f"[Contract]({contract(rule)})"
     if code:
         yield "Code: " + ", ".join(_link(f"`{_label(place)}`", place) for place in code)
@@ -133,7 +136,7 @@ def _links(rule: Rule, code: Sequence[Place], tests: Sequence[Place]) -> Iterato
 
 
 def _label(place: Place) -> str:
-    """Return a method with its class, a function with its module, or the name of a file."""
+    """Return the text of a link to code: `Class.method`, `module.function` or a file's name."""
     file = PurePosixPath(place.path)
     if not place.function:
         return file.name
@@ -143,7 +146,10 @@ def _label(place: Place) -> str:
 
 
 def _link(text: str, place: Place) -> str:
-    """Link to a place. The site has an anchor for each function; a git host opens the file."""
+    """Return a Markdown link from docs/rules to a source file, or to a function in it.
+
+    The site has an anchor for each function; a git host only opens the file.
+    """
     if not place.function:
         return f'[{text}](../../{place.path} "{place.path}")'
     return f'[{text}](../../{place.path}#{place.function} "{place.path}: {place.function}")'

@@ -1,4 +1,4 @@
-"""Generates the tables of recordings and known deviations in docs/recordings.md."""
+"""Generates docs/recordings.md's tables of recorded exchanges and the emulator's deviations."""
 
 from __future__ import annotations
 

@@ -50,7 +50,7 @@ _CHECKED_AFTERWARDS: Final = {
     "leaks": "secrets in what was written",
     "violations": "stored versions that break a rule",
 }
-"""The properties in which a teardown lists its findings by rule, and their titles."""
+"""The user properties in which a teardown lists leaks and broken invariants, with their titles."""
 
 
 class Results:
@@ -220,14 +220,14 @@ class Results:
         return tests
 
     def _never_started(self, tests: list[TestResult]) -> Iterator[TestResult]:
-        """Yield a result for each rule of which only some tests ran."""
+        """Yield a `not-run` placeholder for each rule of which only some tests ran."""
         for rule, count in Counter(rule for test in tests for rule in test.rules).items():
             if count < self._planned.get(rule, 0):
                 why = "the run was interrupted, or left them out"
                 yield TestResult(rule + NOT_STARTED, (rule,), TestOutcome.NOT_RUN, 0, why)
 
     def _unclaimed(self, tests: list[TestResult]) -> Iterator[TestResult]:
-        """Yield a result for each rule that was not selected and whose level is not claimed."""
+        """Yield an `unsupported` placeholder for each unclaimed rule of which no test ran."""
         manifest = self._config.stash.get(MANIFEST, None)
         judged = {rule for test in tests for rule in test.rules}
         for rule in self._config.stash[REGISTRY].rules:

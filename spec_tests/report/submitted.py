@@ -22,14 +22,14 @@ from spec_tests.report.merging import read_run
 from spec_tests.report.summary import RESULTS, ReportedRule, by_omission, counted, suite_name
 
 FOLDER: Final = Path("conformance/reports")
-"""Relative to docs."""
+"""The folder of the stored reports, relative to docs."""
 COMPARISON: Final = "conformance/comparison.html"
 """The page that shows all stored reports side by side, relative to docs."""
 _OURS: Final = "gpustack-delivery"
 
 
 class EditedReport(ValueError):
-    """A stored report is not what its run wrote."""
+    """A stored report does not match its checksum."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,7 +52,7 @@ class SubmittedReport:
 
     @property
     def label(self) -> str:
-        """Return a name that is short enough to stand beside every rule."""
+        """Return a short name: the target's kind for our reports, else the file's stem."""
         if self.is_ours:
             return _plain(self.document["target"]["kind"])
         return _plain(self.stem)

@@ -93,7 +93,7 @@ def unmet(levels: Mapping[str, str]) -> list[str]:
 
 
 def counted(verdicts: Iterable[str]) -> str:
-    """Return verdicts as `37 passed, 2 passed in part`."""
+    """Return the counts of verdicts as a text, such as `37 passed, 2 passed in part`."""
     counts = Counter(_WORDS[verdict] for verdict in verdicts)
     in_order = dict.fromkeys(_WORDS.values())
     return ", ".join(f"{counts[word]} {word}" for word in in_order if counts[word])
@@ -130,7 +130,7 @@ def _gaps(rule: ReportedRule) -> list[str]:
 
 
 def by_reason(rules: Sequence[ReportedRule]) -> list[tuple[str, list[str]]]:
-    """Return each reason with the rules that it kept from a full pass, the commonest first."""
+    """Return each reason for skipped or shortened tests with its rules, the commonest first."""
     found: dict[str, list[str]] = {}
     for rule in rules:
         for reason in dict.fromkeys(_gaps(rule)):

@@ -35,7 +35,7 @@ class TestOutcome(StrEnum):
 
 
 NOT_STARTED: Final = "::its other tests"
-"""The suffix of a placeholder's name. It stands for the tests of a rule that never started."""
+"""Ends the node ID of a placeholder result, which stands for a rule's tests that never started."""
 WITHOUT_ADDITIONS: Final = "the feature additions is not declared"
 """A test that is left out with a reason that ends like this does not lower its rule's verdict."""
 OTHER_PART: Final = "it belongs to another --part of the run"
@@ -112,12 +112,12 @@ class SuiteRun:
     expected_failures: Mapping[str, str] = field(default_factory=dict)
 
     def count(self, verdict: Verdict) -> int:
-        """Return how many rules have a verdict."""
+        """Return how many rules have this verdict."""
         return sum(result.verdict is verdict for result in self.rules)
 
     @property
     def ok(self) -> bool:
-        """Return whether nothing failed, nothing broke and no strict list was breached."""
+        """Return whether no rule failed, the suite had no error, and `breaches` is empty."""
         return not self.breaches and not any(result.verdict in BAD for result in self.rules)
 
 

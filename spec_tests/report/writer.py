@@ -147,7 +147,7 @@ def as_junit(info: RunInfo, run: SuiteRun) -> bytes:
     """Return the run as JUnit XML. Each test is a test case, whose properties name its rules."""
     results = [test for result in run.rules for test in result.tests]
     # A leak, and each rule of a merged report, is another result under the same node ID.
-    # A gap overrides a pass, and a failure overrides both.
+    # A skipped or shortened test overrides a pass, and a failure overrides both.
     tests = {test.nodeid: test for test in results}
     tests |= {test.nodeid: test for test in results if test.outcome is not TestOutcome.PASSED}
     tests |= {test.nodeid: test for test in results if test.outcome in _FAILURES}

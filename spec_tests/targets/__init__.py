@@ -117,7 +117,7 @@ class Implementation(Protocol):
     """The plugin's ServiceAccount in the operator namespace."""
 
     def translate(self, error: OSError) -> Exception:
-        """Return what its disk and mount ports raise in place of an OSError."""
+        """Convert an OSError of an emulated disk or mount to this implementation's exception."""
 
     def on(self, cluster: Any, values: Mapping[str, Any]) -> Installation:
-        """Prepare for one emulated cluster; `values` are the chart's."""
+        """Return its `Installation` for an emulated cluster; `values` are the chart's."""

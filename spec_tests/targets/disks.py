@@ -34,7 +34,10 @@ class ForeignDisk(ABC):
         """Resize the ballast, a file beside the cache that fills the filesystem."""
 
     def fill(self, percent: float) -> None:
-        """Allocate ballast so that `percent` is used. Raises ValueError if the cache takes more."""
+        """Resize a filler file so that `percent` of the filesystem is used.
+
+        Raises ValueError if the cache alone takes more.
+        """
         self.allocate(0)
         usage = self.usage(self.cache_root)
         wanted_bytes = round(usage.total_bytes * percent / 100) - usage.used_bytes
@@ -64,7 +67,7 @@ class ForeignMounts:
 
 
 class Tmpfs(ForeignDisk):
-    """The filesystem of one node's cache, which is a folder in it."""
+    """A real tmpfs that holds one node's cache in its folder `cache`."""
 
     def __init__(self, root: Path) -> None:
         """Mount it at a folder, which is created if necessary."""
@@ -97,7 +100,7 @@ class Tmpfs(ForeignDisk):
                 os.posix_fallocate(ballast.fileno(), 0, size_bytes)
 
     def resize(self, total_bytes: int) -> None:
-        """Give the cache's filesystem another size; other data keeps its bytes."""
+        """Remount the tmpfs with another size, keeping its content."""
         _run("mount", "-o", f"remount,size={total_bytes}", str(self._root))
 
     def place(self, root: Path, device: str, total_bytes: int = SIZE_BYTES) -> None:
@@ -122,7 +125,7 @@ class ProgramMounts(ForeignMounts, NodeKernelMounts):
         self._device = f"{os.major(device)}:{os.minor(device)}"
 
     def table(self) -> tuple[Mount, ...]:
-        """Return every live mount, stacked ones repeated, in mount order, with paths as roots."""
+        """Return the node's mounts in order, with absolute source paths for those of the cache."""
         return tuple(self._with_path(m) for m in super().table() if m.target != self._cache)
 
     def _with_path(self, mount: Mount) -> Mount:

@@ -25,10 +25,10 @@ from emulator.mounts import enter_new_namespace
 
 SERVICE_ACCOUNT: Final = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 TEMPORARY: Final = Path("/tmp")
-"""Paths below it are placed in the programs' TMPDIR, which stands for a Pod's /tmp."""
+"""Fixed paths below this folder go into the programs' TMPDIR, which stands for a Pod's /tmp."""
 
 _LOWEST_DESCRIPTOR: Final = 200
-"""Shell scripts use the low numbers for their own purposes."""
+"""The lowest file descriptor for a program's folder. Shell scripts use the low numbers."""
 _MS_BIND = 0x1000
 _MS_REC = 0x4000
 _MNT_DETACH: Final = 0x2
@@ -37,7 +37,7 @@ _LIBC: Final = ctypes.CDLL(None, use_errno=True)
 
 @dataclass(frozen=True, slots=True)
 class ProgramFiles:
-    """A folder with one program's files, and the descriptor under which it must find it open."""
+    """A folder with one program's files, and the file descriptor as which it inherits that."""
 
     folder: Path
     descriptor: int
@@ -73,7 +73,7 @@ class FixedPaths:
             _cover(folder, links[folder])
 
     def close(self) -> None:
-        """Uncover the machine's folders, so that a report can be written into them."""
+        """Unmount the tmpfs that hides each real folder, so that a report can be written there."""
         for folder in reversed(self._covered):
             _checked(_LIBC.umount2(os.fsencode(folder), _MNT_DETACH), str(folder))
         os.close(self._descriptor)
@@ -119,7 +119,7 @@ def _link(path: Path, destination: str) -> None:
 
 
 def _cover(folder: Path, links: Mapping[Path, str]) -> None:
-    """Cover a folder with a tmpfs that has its entries, and links at some relative paths."""
+    """Mount a tmpfs over a folder, with the folder's old entries and these new symbolic links."""
     if folder == folder.parent:  # Paths ignore a mount on the root, and would reach the machine.
         raise OSError(f"the fixed path /{min(links)} needs its first folder: create it")
     descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)

@@ -30,7 +30,7 @@ _LIBC: Final = ctypes.CDLL(None, use_errno=True)
 
 
 def main(modules: list[str]) -> None:
-    """Import the modules, and serve."""
+    """Import the modules, and then answer the requests on standard input until it closes."""
     try:
         for name in modules:
             importlib.import_module(name)

@@ -28,7 +28,7 @@ class Gaps:
 
     @contextmanager
     def watching(self, cluster: Cluster, log: Log) -> Iterator[None]:
-        """Follow a world's API server and its programs' log, which may be gone after the block."""
+        """Collect unimplemented requests from a world's API server and log during the block."""
         cluster.api.gap_listeners.append(self._found.append)
         self._logs.append(log)
         try:

@@ -87,7 +87,7 @@ class _InProcessBackend:
 
 
 class InProcess:
-    """Builds worlds for one implementation."""
+    """The target that runs an implementation as threads on an emulated cluster."""
 
     kind = "in-process"
 

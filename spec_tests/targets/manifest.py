@@ -99,7 +99,7 @@ _PLACEHOLDER: Final = re.compile(r"\{([a-z_]+)\}")
 
 
 def features_of(rule: str) -> set[str]:
-    """Return the features that a rule is about."""
+    """Return the optional features that an implementation must declare to be tested on a rule."""
     return {feature for feature, rules in FEATURES.items() if rule.startswith(rules)}
 
 
@@ -124,7 +124,7 @@ class ProgramManifest:
         chart_values: merged into a chart's values; the text `{peer_port}` becomes the number.
         consumer_specs: the spec of a ModelDeployment and of an Instance, less their artifacts.
         environment: added to the environment of every program.
-        expected_failures: the strict list, if there is one.
+        expected_failures: the file that lists the rules known to fail, if there is one.
         startup_seconds: how long a program may take to start.
         files: for each fixed path, the file or folder that programs find there.
         services: the worker's port for each Service whose webhooks or APIServices it registers
@@ -172,7 +172,7 @@ class ProgramManifest:
         return [_PLACEHOLDER.sub(lambda found: values[found[1]], word) for word in (first, *rest)]
 
     def uses(self, program: str, placeholder: str) -> bool:
-        """Return whether a program is told a placeholder, in its command or the environment."""
+        """Return whether a placeholder occurs in a program's command or in `environment`."""
         told = (*self.commands.get(program, ()), *self.environment.values())
         return any(placeholder in word for word in told)
 
@@ -195,7 +195,10 @@ class ProgramManifest:
         }
 
     def sources(self, values: Mapping[str, str]) -> dict[Path, Path]:
-        """Return the source of each of `files`, except those with another program's placeholder."""
+        """Return, for each fixed path in `files`, the real file or folder to show there.
+
+        Entries with a placeholder that `values` lacks are for the other program, and are left out.
+        """
         return {
             path: self.folder / _PLACEHOLDER.sub(lambda found: values[found[1]], source)
             for path, source in self.files.items()

@@ -43,7 +43,7 @@ _UNICAST: Final = 1
 
 _MTU: Final = 65535
 _HARDWARE_ADDRESS: Final = bytes.fromhex("020000000001")
-"""Both ends of a pair have it, so each takes what the other sends without ARP."""
+"""The MAC address of both ends of each veth pair. Sharing it makes ARP unnecessary."""
 
 
 class Netlink:

@@ -39,7 +39,7 @@ def read(
     values: Mapping[str, str],
     peer_port: int = 0,
 ) -> list[Json]:
-    """Return every object, in the order of the manifest.
+    """Return the Kubernetes objects of a manifest's YAML files and charts, in its order.
 
     Args:
         values: substituted for `{ca_bundle}` and the like in the text of the files.
@@ -59,7 +59,7 @@ def read(
             named = _CRDS / "*.yaml"
         else:
             named = manifest.folder / pattern
-        files = [Path(file) for file in sorted(glob(str(named), recursive=True))]  # noqa: PTH207 - likewise
+        files = [Path(file) for file in sorted(glob(str(named), recursive=True))]  # noqa: PTH207 - an absolute pattern
         if not files:
             raise ManifestError(f"objects: {pattern} matches nothing in {manifest.folder}")
         for file in files:
@@ -68,13 +68,16 @@ def read(
 
 
 def read_for_no_world(manifest: ProgramManifest) -> list[Json]:
-    """Return every object, with arbitrary values for what differs between worlds."""
+    """Return a manifest's Kubernetes objects with dummy values, to inspect and not to apply."""
     values = {"ca_bundle": "QQ==", "worker_url": "https://127.0.0.1:1", "namespace": "n"}
     return read(manifest, namespace="n", kubernetes="1.30", values=values)
 
 
 def fixed_ports(manifest: ProgramManifest) -> Mapping[str, int]:
-    """Return the DaemonSet's named ports for which the plugin's manifest has no placeholder."""
+    """Return the plugin's ports that the suite cannot choose, as its DaemonSet declares them.
+
+    They are `https` and `peer-sync`, unless the manifest passes them to the plugin as placeholders.
+    """
     untold = set()
     if not manifest.uses(MODEL_MANAGER, "{secure_port}"):
         untold.add("https")
@@ -194,7 +197,7 @@ def _documents(file: Path, values: Mapping[str, str]) -> list[Json]:
 
 @cache
 def _as_json(text: str, placeholders: tuple[str, ...]) -> str:
-    """Convert YAML documents to a JSON list, with a mark for each placeholder.
+    """Convert YAML documents to a JSON list, with `_MARK` in place of each placeholder.
 
     Large CRDs take seconds to parse as YAML, and every test needs them with other values.
     """

@@ -24,7 +24,10 @@ _LOOPBACK: Final = "127.0.0.0/8"
 _LO: Final = 1
 _ETH0: Final = 2
 _FIRST_INDEX: Final = 100
-"""The kernel takes up to a second to activate a pair whose ends have the same index."""
+"""The first interface index for the suite's ends of veth pairs, chosen to differ from `_ETH0`.
+
+The kernel takes up to a second to activate a pair whose ends have the same index.
+"""
 _TRIAL_ADDRESS: Final = "127.20.0.2"
 
 
@@ -66,7 +69,7 @@ class PodNetworks:
         self._resources.close()
 
     def connect(self, address: str, lifetime: ExitStack) -> Path | None:
-        """Make a Pod's namespace, and return its file; None if there is an `obstacle`.
+        """Create a Pod's network namespace; return its path, or None if all share one network.
 
         Args:
             lifetime: disconnects the Pod when it is closed.

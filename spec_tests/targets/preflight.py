@@ -93,7 +93,9 @@ def _check_files(manifest: ProgramManifest) -> None:
 
 
 def run_trial(manifest: Path, warn: Callable[[str], None] = lambda _: None) -> str:
-    """Run `trial` in a subprocess; return its error message, or "" on success.
+    """Start a manifest's programs once as a smoke test; return the error, or "" on success.
+
+    The module `trial` does this in a subprocess.
 
     Args:
         warn: is given each line that a successful trial has to say.

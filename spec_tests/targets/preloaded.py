@@ -82,7 +82,7 @@ class ForkServer:
         return Forked(self, int(pid))
 
     def request(self, value: Any) -> Any:
-        """Send a value and return the response."""
+        """Send the fork server one line of JSON, and return its decoded response."""
         assert self._process.stdin is not None
         assert self._process.stdout is not None
         self._process.stdin.write(json.dumps(value) + "\n")

@@ -51,7 +51,7 @@ class _ProcessWorld(World):
 
 
 class Processes:
-    """Builds worlds for the implementation of one manifest."""
+    """The target that runs a manifest's programs as child processes on an emulated cluster."""
 
     kind = "processes"
 
@@ -74,7 +74,7 @@ class Processes:
         self.refusals = Refusals()
         """Where the next worlds record what their API server refuses the programs."""
         self.doubts: list[str] = []
-        """Where the next worlds record why a failure would prove nothing."""
+        """Where the next worlds record reasons not to blame the programs for a failure."""
         self.rules: Collection[str] = ()
         """The rules of the test that builds the next worlds."""
         self._obstacle = obstacle(manifest)

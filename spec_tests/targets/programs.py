@@ -22,7 +22,7 @@ STOP_SECONDS: Final = 30.0
 """The time allowed after SIGTERM: a Pod's default grace period."""
 
 _KILL_WITH_PARENT: Final = (shutil.which("setpriv") or "setpriv", "--pdeathsig", "KILL", "--")
-"""A suite that is killed leaves no program behind."""
+"""A command prefix that makes the kernel kill a program when the suite dies."""
 _NSENTER: Final = shutil.which("nsenter") or "nsenter"
 
 _IDLE_CPU_SECONDS: Final = 0.001

@@ -13,11 +13,11 @@ from spec_tests.waiting import WaitTimeout, eventually
 _NAME: Final = "is-the-worker-ready"
 _NAMESPACE: Final = "default"
 _PROMPT_SECONDS: Final = 0.5
-"""The real time that a worker gets before the clock is moved for it."""
+"""How long to wait for a worker in real time before advancing the simulated clock."""
 
 
 class Readiness:
-    """The wait for each worker that is started from one manifest.
+    """Waits until the controllers of a newly started worker run.
 
     A worker is ready when it has admitted an artifact and written to it. The artifact names a
     claim, so that no hub is asked about it. A worker that never does so is left for the tests to
@@ -58,7 +58,7 @@ class _Probe:
         self._first_version = ""
 
     def was_written(self) -> bool:
-        """Create the artifact as soon as it is admitted; return whether it has changed since."""
+        """Try to create the probe artifact; once it exists, return whether it has changed."""
         if not self._first_version:
             artifact = {
                 "apiVersion": contract.API,

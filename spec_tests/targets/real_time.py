@@ -14,14 +14,14 @@ from spec_tests.targets import Unsupported
 from spec_tests.waiting import pause
 
 _STEPS: Final = 6
-"""How many of the longest steps a test may take in all."""
+"""A test may wait for this many times `--real-seconds` in all."""
 
 
 class RealTime:
     """Sleeps for a test, within a limit for each step and one for the total."""
 
     def __init__(self, most_seconds: float, why: str = "") -> None:
-        """`why` says why time is real, if the manifest asks for another clock."""
+        """Limit each wait to `most_seconds`. `why` is added to the reason for skipping a test."""
         self._most_seconds = most_seconds
         self._why = why
         self._waited = 0.0
@@ -88,7 +88,7 @@ def _steps(node: ast.AST, names: dict[str, Any], cut: float) -> Iterator[float]:
 
 
 def _constant(expression: ast.expr, names: dict[str, Any]) -> Any:
-    """Return the value of numbers, ranges and a module's constants; None of anything else."""
+    """Evaluate an expression of literals, `range` and module constants; otherwise return None."""
     code = compile(ast.Expression(expression), "", "eval")
     known = all(name == "range" or (name.isupper() and name in names) for name in code.co_names)
     if not known:

@@ -14,9 +14,12 @@ from emulator.routes import parse
 from spec_tests.worlds import Log
 
 _ROUTINE: Final = frozenset({404, 409, 410, 429, 501, 503, 504})
-"""Every client meets these and copes with them. A 501 is a gap of the emulator."""
+"""HTTP statuses that are not reported, as clients cope with them. `gaps` reports a 501."""
 _NOT_IN_DISCOVERY: Final = re.compile(r'no matches for kind "(\w+)" in version "([\w./-]+)"')
-"""What a Go program logs. The server cannot see this, because no request for the kind follows."""
+"""Matches the error that a Go client logs when API discovery lacks a kind.
+
+The server cannot see this, because no request for the kind follows.
+"""
 _SHOWN: Final = 3
 _MESSAGE_CHARACTERS: Final = 400
 
@@ -37,12 +40,12 @@ class Refusals:
 
     @property
     def kinds(self) -> list[str]:
-        """Return a sentence for each kind that a program has asked for in vain."""
+        """Return a sentence for each API kind that a program asked for and the server lacks."""
         current = [each for world in self._worlds for each in self._still_lacking(*world)]
         return list(dict.fromkeys([*self._lacked, *current]))
 
     def summary(self) -> str:
-        """Return the first few sentences as one line; "" if there are none."""
+        """Describe the first few missing kinds and refused requests in one line; "" if none."""
         found = [*self.kinds, *self.requests]
         if len(found) > _SHOWN:
             found[_SHOWN:] = [f"and {len(found) - _SHOWN} more of these"]
@@ -50,7 +53,7 @@ class Refusals:
 
     @contextmanager
     def watching(self, cluster: Cluster, log: Log, tokens: Collection[str]) -> Iterator[None]:
-        """Follow a world, whose programs' log may be gone after the block.
+        """Collect the programs' refused requests and missing kinds during the block.
 
         Args:
             tokens: those of the programs, which tell their requests from the test's own.

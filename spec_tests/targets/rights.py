@@ -39,7 +39,7 @@ class Rights:
         self.used.update(wire["used"])
 
     def to_wire(self) -> dict[str, list[Right]]:
-        """Return both sets in a form that pytest-xdist can send."""
+        """Return the granted and the used permissions in a form that pytest-xdist can send."""
         return {"granted": list(self.granted), "used": list(self.used)}
 
     def idle(self) -> list[str]:

@@ -10,13 +10,13 @@ from spec_tests import contract
 
 
 def withdraw(cluster: Any, reviews: Sequence[str]) -> None:
-    """Remove review resources from the API server, as in an older Kubernetes."""
+    """Stop serving these resources of authentication.k8s.io, as an older Kubernetes would."""
     for plural in reviews:
         cluster.api.withdraw("authentication.k8s.io", plural)
 
 
 def point_at_hub(cluster: Any, url: str) -> None:
-    """Store the address of the emulated hub before a worker starts."""
+    """Create the Settings Secret with the emulated hub's URL, before a worker starts."""
     cluster.client.create(
         {
             "apiVersion": "v1",

@@ -64,7 +64,11 @@ class SlowSettings:
             self.has_changed = True
 
     def before_create(self, body: Json) -> None:
-        """Wait for the last change, if the worker may need it for this object."""
+        """Wait until the worker has had time to apply the last changed Setting.
+
+        Only objects of the contract's API group wait. In real time without the manifest's
+        `settings-seconds`, the wait is skipped and noted in `doubts`.
+        """
         if not str(body.get("apiVersion")).startswith(contract.GROUP):
             return
         said = self._manifest.settings_seconds
@@ -75,7 +79,7 @@ class SlowSettings:
         if math.isinf(self._backend.max_advance_seconds):
             self._backend.advance(left)
         elif said is None:
-            # A real minute in each of these tests would be too dear for the many prompt workers.
+            # Most workers apply a Setting at once, so a real minute in each test would be wasted.
             self._doubts.append(_DOUBT)
         else:
             for _ in range(math.ceil(left)):  # `--real-seconds` does not limit such short steps.

@@ -25,7 +25,10 @@ _MOUNT_TRIES: Final = 20
 
 
 def run(manifest: ProgramManifest) -> tuple[bool, list[str]]:
-    """Return whether tests can begin, and what the manifest's author has to know, causes first."""
+    """Start the programs, and try to mount a model or, without a plugin, to resolve one.
+
+    Return whether tests can begin, and the errors or warnings to print, with likely causes first.
+    """
     try:
         target = Processes(manifest, real_seconds=10)
     except PermissionError as error:

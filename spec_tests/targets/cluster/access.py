@@ -1,4 +1,4 @@
-"""The suite's end of a privileged Pod: calls, tunnels and paths on a real node."""
+"""The client of `agent`, which gives the suite access to a real node's files and sockets."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ _METHODS: Final = {
 
 
 def agent_pod(node: str, *arguments: object) -> Json:
-    """Return an unprivileged Pod that runs the agent's program on a node."""
+    """Return the manifest of an unprivileged Pod that runs the module `agent` on a node."""
     command = ["python3", "-c", inspect.getsource(agent), *map(str, arguments)]
     return {
         "apiVersion": "v1",
@@ -47,7 +47,10 @@ def agent_pod(node: str, *arguments: object) -> Json:
 
 
 class NodeAccess:
-    """One privileged Pod, which sees kubelet's folder and the node's processes and network."""
+    """Runs operations on a real node, through a privileged Pod that runs `agent`.
+
+    The Pod sees kubelet's folder and the node's processes and network.
+    """
 
     def __init__(self, client: Any, node: str, address: str, kubelet_dir: str) -> None:
         """Create the Pod; `address` is this machine's, as the node reaches it."""
@@ -142,7 +145,7 @@ class NodeAccess:
 
 
 class RemotePath(PurePosixPath):
-    """A path as a plugin sees it, with the methods of `Path` that tests use.
+    """A plugin's path on a real node, whose `Path` methods run there through `NodeAccess`.
 
     Each node has a subclass, so that derived paths stay on their node.
     """

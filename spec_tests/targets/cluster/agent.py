@@ -32,7 +32,7 @@ _owned: list[str] = []
 
 
 def send(connection: socket.socket, value: Any) -> None:
-    """Send one line of JSON, in which bytes may occur."""
+    """Send a value as one line of JSON, with any bytes in it encoded as base64."""
     line = json.dumps(value, default=lambda data: {"base64": base64.b64encode(data).decode()})
     connection.sendall(line.encode() + b"\n")
 
@@ -160,7 +160,7 @@ class Operations:
         return [pid for pid, parent in parents.items() if parent not in parents]
 
     def is_busy(self, pid: int) -> bool:
-        """Return whether a thread of a process runs or waits for a processor."""
+        """Return whether any thread of a process is runnable or in uninterruptible sleep."""
         with suppress(OSError):
             return any(_stat(task)[0] in "RD" for task in Path(f"/proc/{pid}/task").iterdir())
         return False
@@ -216,7 +216,7 @@ def _serve(host: str, port: int) -> None:
             connection = socket.create_connection((host, port))
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-            # Each side proves itself with its own half.
+            # The agent authenticates with the token's first half, and the suite with the second.
             send(connection, token[:32])
             shown, name, *args = receive(connection)
             if not hmac.compare_digest(shown, token[32:]):

@@ -2,7 +2,8 @@
 
 Nearly every test has a namespace `team-a`, a node `node-a` and a repository `acme/tiny`. On the way
 to the API server, a lane's client appends the lane's name to these, as in `team-a-gw3`. It removes
-that suffix from the answers, and hides the objects of other lanes.
+that suffix from the answers, and hides the objects of other lanes. A lane is one of the parallel
+pytest-xdist processes.
 """
 
 from __future__ import annotations
@@ -23,27 +24,30 @@ _WHOLE_NAME: Final = re.compile(r"(?:(?<=/)|(?<=%3D))[\w.-]+")
 
 
 class Aliases:
-    """The names of one lane: all repositories, and the cluster-scoped objects that it creates."""
+    """Adds a test process's suffix to names in API requests, and removes it from responses.
+
+    This applies to all repositories, and to the cluster-scoped objects that the process creates.
+    """
 
     def __init__(self, lane: str) -> None:
         self._suffix = f"-{lane}"
         self._names: set[str] = set()
 
     def learn(self, created: Json) -> None:
-        """Give an alias to an object that is about to be created, if it needs one."""
+        """Remember the name of a new cluster-scoped object, so that it gets the suffix."""
         if created.get("kind") in _CLUSTER_SCOPED:
             self._names.add(created["metadata"]["name"])
 
     def path(self, path: str) -> str:
-        """Return a request's path and query as the cluster must get them."""
+        """Return a request's path and query, with the suffix added to the remembered names."""
         return _WHOLE_NAME.sub(lambda found: self._alias("", found[0]), path)
 
     def outgoing(self, value: Any) -> Any:
-        """Return a JSON value as the cluster must get it."""
+        """Return a JSON value with the suffix added to repositories and remembered names."""
         return _renamed("", value, self._alias)
 
     def incoming(self, answer: Json) -> Json:
-        """Return an answer of the cluster as the test must see it."""
+        """Return an API response without the suffix, and without other processes' objects."""
         items = answer.get("items")
         if items:
             answer = {**answer, "items": [item for item in items if not self._is_foreign(item)]}
@@ -89,7 +93,10 @@ class _LaneUserClient(ProxyUserClient):
 
 
 class LaneClient(KubernetesClient):
-    """A client that applies one lane's aliases to everything but watches."""
+    """An API client for one of several parallel test processes, which keeps their names apart.
+
+    It applies `Aliases` to everything but watches.
+    """
 
     def __init__(self, url: str, lane: str) -> None:
         self._aliases = Aliases(lane)

@@ -30,7 +30,7 @@ def machines(client: Any) -> list[Json]:
 
 
 def _kind() -> str:
-    """Return the version of this machine's kind; a cluster does not record what created it."""
+    """Return "kind" and the version of the local `kind` binary, which no cluster records."""
     kind = shutil.which("kind")
     if not kind:
         return "kind"

@@ -18,13 +18,13 @@ from spec_tests import contract
 from spec_tests.targets import Unsupported
 
 _ADDRESS: Final = "127.0.0.1"
-"""An address that API servers refuse to proxy to."""
+"""The fake nodes' IP address, which API servers refuse to proxy to."""
 _VERSION: Final = "v1.30.0"
 _RENEW_SECONDS: Final = 10
 
 
 class ClusterFakeNodes:
-    """The nodes of one world, whose Leases a thread renews until they are closed."""
+    """Node objects without machines, which a thread keeps Ready by renewing their Leases."""
 
     def __init__(self, client: Any, names: Iterable[str] = (), plugin_address: str = "") -> None:
         self._client = client
@@ -50,7 +50,7 @@ class ClusterFakeNodes:
 
     @contextmanager
     def cordoned(self) -> Iterator[None]:
-        """Keep the scheduler from placing Pods here, where they would never run."""
+        """Cordon the fake nodes during the block, because Pods would never run on them."""
         for name in self._nodes:
             self._client.patch("v1", "Node", name, {"spec": {"unschedulable": True}})
         yield
@@ -58,7 +58,7 @@ class ClusterFakeNodes:
             self._client.patch("v1", "Node", name, {"spec": {"unschedulable": None}})
 
     def close(self) -> None:
-        """Delete the nodes' stores and Pods without waiting for the garbage collector."""
+        """Stop renewing the Leases, and delete the fake nodes' NodeModelStores and Pods."""
         self._closed.set()
         for name in self._nodes:
             with suppress(ApiError):

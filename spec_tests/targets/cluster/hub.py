@@ -34,7 +34,10 @@ class _StandInHub(Hub):
         self.requests = _FilteredLog(self._belongs_to_cluster)
 
     def reply_to(self, request: Request) -> tuple[HubReply, Subject]:
-        """Report an outage for the cluster's own repositories, because a refusal would revoke."""
+        """Answer as usual, but with 503 for repositories that the cluster used before the run.
+
+        A 401 or 404 would make the worker revoke their artifacts.
+        """
         if self._belongs_to_cluster(request.path):
             return text_reply(503, "the conformance suite has taken this hub's place"), Subject()
         return super().reply_to(request)  # type: ignore[safe-super]  # a subclass adds a real hub
@@ -45,7 +48,7 @@ class _StandInHub(Hub):
 
 
 class ClusterHub(_StandInHub, HuggingFaceHub):
-    """One hub for all worlds, so that its address is configured only once."""
+    """An emulated Hugging Face that all worlds reuse, so that its address is set only once."""
 
     source_field = "huggingFace"
 
@@ -60,7 +63,7 @@ class ClusterHub(_StandInHub, HuggingFaceHub):
 
 
 class ClusterModelScope(_StandInHub, ModelScopeHub):
-    """The ModelScope of one world."""
+    """The emulated ModelScope hub of one world on a real cluster."""
 
     source_field = "modelScope"
 
@@ -75,6 +78,6 @@ class _FilteredLog(RequestLog):
     def entries(
         self, path: str = "*", *, host: str = "*", method: str = "*"
     ) -> list[LoggedRequest]:
-        """Return the matching requests for other repositories."""
+        """Return the matching requests, except those for ignored repositories."""
         found = super().entries(path, host=host, method=method)
         return [entry for entry in found if not self._is_ignored(entry.path)]

@@ -1,4 +1,6 @@
-"""One address for the hubs of all lanes, because a worker has only one Setting for each hub.
+"""A reverse proxy in front of the hubs of all parallel test processes (lanes).
+
+They need a common address, because the worker has only one Setting for each kind of hub.
 
 A repository's alias ends in its lane's name (see `aliases`). The router removes that and forwards
 the request to the lane's own hub, so that each test has its own faults and its own request log.
@@ -24,7 +26,10 @@ _ALIAS: Final = re.compile(rf"(?P<name>/[^/]+/[^/]+)-(?P<lane>{LANE})\b")
 
 
 class _AnyToken:
-    """Accepts every token. A request that only checks a token does not say whose lane it is."""
+    """A mixin for a hub that accepts every token.
+
+    A request that only checks a token names no repository, so it cannot be routed to a test's hub.
+    """
 
     def find_user(self, token: str) -> str | None:
         return "tester"
@@ -55,7 +60,7 @@ def routers(address: str, folder: Path) -> Iterator[dict[str, str]]:
 
 
 def register(folder: Path, setting: str, lane: str, url: str) -> None:
-    """Tell a Setting's router, which runs in another process, where a lane's hub is."""
+    """Record the URL of a test process's hub in a file, where the router looks it up."""
     (folder / setting).mkdir(exist_ok=True)
     (folder / setting / lane).write_text(url, "utf-8")
 
@@ -78,7 +83,7 @@ def _route(hubs: Path, default_url: str, request: Request) -> Response:
 
 
 def _forward(url: str, request: Request, target: str) -> Response:
-    """Return a hub's response. If it gives none, close the connection without one too."""
+    """Forward a request to a hub. If the hub does not respond, drop the client's connection."""
     try:
         with closing(HTTPConnection(url.removeprefix("http://"))) as hub:
             hub.request(request.method, target, request.body or None, dict(request.headers.items()))

@@ -74,7 +74,10 @@ def within_minutes(probe: Any, what: str) -> Any:
 
 
 class Installed:
-    """The worker's Deployment and the plugin's DaemonSet, found by the manifest's accounts."""
+    """Inspects, changes and restores the installed worker Deployment and plugin DaemonSet.
+
+    They are found by the ServiceAccounts that the manifest names.
+    """
 
     def __init__(self, client: KubernetesClient, manifest: ProgramManifest) -> None:
         self._client = client
@@ -102,7 +105,7 @@ class Installed:
 
     @property
     def cache_root(self) -> str:
-        """Return the cache: the manifest's, or the one host path outside kubelet's folder."""
+        """Return the cache's host path: the manifest's, or the only one outside kubelet's."""
         found = [p for p in self.host_paths if not f"{p}/".startswith(f"{self.kubelet_dir}/")]
         if self._cache_host_path in found:
             return self._cache_host_path
@@ -112,7 +115,7 @@ class Installed:
 
     @property
     def lent_disk(self) -> str:
-        """Return where a privileged run mounts the tmpfs that holds a node's cache meanwhile."""
+        """Return the host path of the tmpfs that replaces a node's cache in a privileged run."""
         return f"{self.kubelet_dir}/conformance-cache"
 
     def nodes(self) -> list[str]:
@@ -125,7 +128,7 @@ class Installed:
         self._stop(self._workload("Deployment", WORKER), {"replicas": 0}, WORKER)
 
     def start_worker(self) -> None:
-        """Scale the worker back, and wait until it serves."""
+        """Restore the worker's number of replicas, and wait until it serves."""
         for step in self._journal():
             if step["kind"] == "Deployment" and "replicas" in step["undo"]["spec"]:
                 self._undo(step)
@@ -212,7 +215,7 @@ class Installed:
         within_minutes(applied, "nodes follow the Settings")
 
     def reset_settings(self, before: Json) -> bool:
-        """Store what an earlier `settings` returned, and say whether that changed anything."""
+        """Restore the Settings Secret to `before`, and return whether it had changed."""
         if self.settings()["data"] == before["data"]:
             return False
         defaults = self._store_settings(before)
@@ -238,7 +241,10 @@ class Installed:
         return {hub.get("huggingFaceEndpoint", "") for hub in hubs} - {""}
 
     def stand_down(self) -> None:
-        """Stop both programs and remove what calls the worker, so that the suite can stand in."""
+        """Stop the worker and the plugins, and delete the worker's webhooks and APIServices.
+
+        The suite can then write objects in the worker's place. `restore` undoes this.
+        """
         for kind in _CALLERS:
             for found in self._client.list(*kind):
                 callers = [hook["clientConfig"] for hook in found.get("webhooks") or ()]
@@ -288,7 +294,7 @@ class Installed:
 
     @contextmanager
     def restoring(self) -> Iterator[None]:
-        """Undo at the end of a block what was changed in it."""
+        """Undo, at the end of the block, the changes that `keep` and `patch` recorded in it."""
         before = len(self._journal())
         try:
             yield
@@ -330,7 +336,7 @@ class Installed:
         self._write(steps[:first])
         self._await_worker()
         for step in ours:
-            if step["kind"] == "Secret":  # a default may go once a worker has seen it
+            if step["kind"] == "Secret":  # the worker has seen the stored defaults: remove them
                 self.reset_settings(step)
         if any(step["kind"] == "DaemonSet" for step in ours):
             self._replace_plugins(old)
@@ -428,7 +434,9 @@ class Installed:
 
 
 def _with_other_root(container: Json, root: str) -> Json:
-    """Give the cache another path in a container whose command line names it.
+    """Return a plugin's container with its cache at `ROOT/conformance` in place of `root`.
+
+    It is unchanged if its command line does not name `root`, or if another field needs that path.
 
     A plugin that finds another disk at its usual path may report that its cache was lost.
     """

@@ -15,7 +15,7 @@ from typing import Any, Final
 from urllib.parse import urlsplit
 
 PROXY: Final = "CONFORMANCE_PROXY"
-"""The variable with the URL of a proxy that all processes of a run share."""
+"""The environment variable with the URL of the `kubectl proxy` that a run's processes share."""
 _ADDRESS: Final = re.compile(r"(127\.0\.0\.1:\d+)")
 _PR_SET_PDEATHSIG: Final = 1
 
@@ -58,7 +58,7 @@ def cluster_fault(*, running: bool = True) -> str:
         "--request-timeout=20s",
         "nodemodelstores.v1alpha1.worker.gpustack.ai",
     ]
-    done = subprocess.run([*argv, "-o", "json"], capture_output=True, text=True, check=False)  # noqa: S603 - likewise
+    done = subprocess.run([*argv, "-o", "json"], capture_output=True, text=True, check=False)  # noqa: S603 - fixed words
     if done.returncode:
         message = (done.stderr.strip().splitlines() or ["it failed"])[-1]
         return f"--target cluster needs a KUBECONFIG whose cluster has the product: {message}"
@@ -91,7 +91,7 @@ def address_towards_server() -> str:
         "-o",
         "jsonpath={.clusters[0].cluster.server}",
     ]
-    done = subprocess.run(argv, capture_output=True, text=True, check=True)  # noqa: S603 - likewise
+    done = subprocess.run(argv, capture_output=True, text=True, check=True)  # noqa: S603 - fixed words
     server = urlsplit(done.stdout)
     found = socket.getaddrinfo(server.hostname, server.port or 443, type=socket.SOCK_DGRAM)
     family, kind, _, _, address = found[0]

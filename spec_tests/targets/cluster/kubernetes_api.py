@@ -76,13 +76,13 @@ class KubernetesClient:
         return ProxyUserClient(self.url, user, extra)
 
     def text(self, path: str) -> str:
-        """Return a plain-text response, such as a log, also across a restart of kubelet."""
+        """GET a plain text, such as a Pod's log, and retry 5xx errors while kubelet restarts."""
         for _ in range(_KUBELET_SECONDS):
             status, body = fetch(f"{self.url}{path}")
             if status < 500:
                 return body.decode("utf-8", "replace")
             pause(1)
-        # Taken for a log, this answer would pass every search for a secret.
+        # If the error were returned as the log, a search for leaked secrets would wrongly pass.
         raise RuntimeError(f"{path} is answered with {status}")
 
     def read(self, path: str) -> Json:
@@ -243,7 +243,7 @@ class KubernetesClient:
         self._request("PATCH", self._path_of(object_, subresource), patch, MERGE)
 
     def put_back(self, object_: Json) -> None:
-        """Create any object, or replace the one that is there."""
+        """Create or replace an object, even one that no test created."""
         path = self._path_of(object_, "")
         status, now = self._api.request("GET", path)
         if status == 404:
@@ -254,7 +254,7 @@ class KubernetesClient:
             )
 
     def remove(self, object_: Json, options: DeleteOptions | None = None) -> None:
-        """Delete any object, if it is there."""
+        """Delete an object if it exists, even one that no test created."""
         body = {"gracePeriodSeconds": options and options.grace_period_seconds}
         try:
             self._request("DELETE", self._path_of(object_, ""), body)
@@ -314,7 +314,7 @@ class KubernetesClient:
 
     def clean(self) -> None:
         """Delete what was created, the newest first, and wait until all of it is gone."""
-        # Forgotten first: an object that is stuck must not fail every later test.
+        # Clear the list first, so that a stuck object does not fail every later test.
         created = self._created
         self._created = []
         with ExitStack() as stack:
@@ -332,13 +332,19 @@ class KubernetesClient:
             self._wait_until_gone(*one)
 
     def release(self, artifact: Json) -> None:
-        """Remove the finalizer of a test that ended early, which would hold its namespace."""
+        """Clear an artifact's finalizers if a test has left the suite's finalizer on it.
+
+        It would block the deletion of the namespace.
+        """
         status, found = self._api.request("GET", self._path_of(artifact, ""))
         if status == 200 and contract.SUITE_FINALIZER in found["metadata"].get("finalizers", ()):
             self.change(artifact, {"metadata": {"finalizers": None}})
 
     def _check(self, kind: str, name: str, namespace: str = "") -> None:
-        """Raise Unsupported for an object that existed before the test."""
+        """Raise Unsupported unless a test may change this object.
+
+        It may change what tests have created, the Settings Secret and the NodeModelStores.
+        """
         if namespace in self.namespaces:
             return
         made = {(its_kind, its_name) for _, its_kind, _, its_name in self._created}

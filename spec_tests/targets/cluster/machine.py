@@ -34,7 +34,7 @@ _PROBES: Final = ("startupProbe", "readinessProbe", "livenessProbe")
 
 
 class PodMachine(ForeignDisk, ForeignMounts):
-    """The disk, mounts and kubelet behind a `SpecNode`."""
+    """One test's folders, disk and mounts on a real node, with an emulated node's interface."""
 
     def __init__(self, access: NodeAccess, installed: Installed, name: str, sockets: Path) -> None:
         """Create the folders. A machine with the real node's name uses the real kubelet's."""
@@ -61,7 +61,7 @@ class PodMachine(ForeignDisk, ForeignMounts):
         self._stack.close()
 
     def locate(self, path: PurePosixPath) -> str:
-        """Return where a path of the plugin is on the real node."""
+        """Translate a path as the plugin sees it to the host path on the real node."""
         if path.is_relative_to(self.cache_root):
             return f"{self._cache_disk}{path}"
         return f"{self._root}{path}"
@@ -191,7 +191,7 @@ class PluginPod:
         self.pids: list[int] = []
 
     def wait_until_it_serves(self) -> None:
-        """Wait for its socket and its port. Raises ProgramExited."""
+        """Wait until the CSI socket and the HTTPS port accept calls. Raises ProgramExited."""
         eventually(
             self._serves,
             "the plugin answers",

@@ -69,7 +69,7 @@ class ClusterNode(SpecNode):
     _world: Any
 
     def __init__(self, world: Any, name: str, **machine: Any) -> None:
-        """`machine` has what the test may use of the node itself, such as its `disk`."""
+        """Wrap a real node. `machine` has the attributes that tests may use, such as `disk`."""
         self._world = world
         self._emulated: Any = Unavailable(NO_NODE_ACCESS, **machine)
         self.csi: Any = Unavailable(
@@ -129,7 +129,7 @@ class ClusterNode(SpecNode):
 
     @property
     def url(self) -> str:
-        """Return the plugin's port as the API server reaches it. Raises Unsupported."""
+        """Return the API server's proxy URL of the plugin's HTTPS port. Raises Unsupported."""
         url: str = self._world.backend.plugin_url(self.name)
         return url
 
@@ -181,7 +181,10 @@ class ClusterNode(SpecNode):
         return files[path]
 
     def _pod(self, call: PublishCall) -> Pod:
-        """Return the Pod for a call; one that was made for another call is replaced."""
+        """Return a Pod whose volume makes kubelet send this CSI call, creating it if needed.
+
+        A Pod of the same name that was created for a different call is replaced.
+        """
         before, pod = self._pods.get(_key(call), (call, None))
         if pod is not None and before == call:
             return pod
@@ -209,7 +212,7 @@ class ClusterNode(SpecNode):
         return name
 
     def _latest_result(self, pod: Pod) -> CsiResult | None:
-        """Return the plugin's latest new response, or OK once the Pod runs."""
+        """Return a new CSI error from the Pod's events, OK if the Pod runs, or else None."""
         answer = self._new_event_error(pod)
         if answer:
             return answer

@@ -21,14 +21,17 @@ from spec_tests.targets.disks import SIZE_BYTES, ForeignDisk
 from spec_tests.worlds import WorldOptions
 
 SHARED_SETTINGS: Final = {"model-artifact-revalidate-interval": "5m"}
-"""What is in force for all of these tests, beside the hubs' addresses."""
+"""The Settings that all overlapping tests run with, apart from the hubs' addresses."""
 
 
 class OverlappingWorld(ClusterWorld):
-    """One lane's world. `folder` is shared by the processes of the run."""
+    """The world of a test that shares the installed worker with tests in other processes.
+
+    `lane` is the name of its own process, and `folder` is common to all processes of the run.
+    """
 
     _fake_plugin_address = ""
-    """The real plugins of other lanes would take a Pod with an address for their peer."""
+    """Fake plugin Pods get no IP, or the real plugins of other tests would use them as peers."""
 
     def __init__(self, backend: Any, options: WorldOptions, lane: str, folder: Path) -> None:
         self._lane = lane
@@ -37,7 +40,11 @@ class OverlappingWorld(ClusterWorld):
         super().__init__(backend, options)
 
     def set_setting(self, name: str, value: str | None) -> None:
-        """Direct this lane's requests to a ModelScope, or confirm one of `SHARED_SETTINGS`."""
+        """Accept a Setting without storing it, because other tests share the worker.
+
+        The ModelScope endpoint is registered with the hub router. Any other value that differs from
+        `SHARED_SETTINGS` raises RuntimeError.
+        """
         if name == MODEL_SCOPE_SETTING and value:
             register(self._folder, name, self._lane, value)
         elif SHARED_SETTINGS.get(name) != value:
@@ -54,7 +61,10 @@ class OverlappingWorld(ClusterWorld):
         return [self._take_node() for _ in range(count)]
 
     def _take_node(self) -> str:
-        """Take a node for the rest of the part, since the test may leave its disk full."""
+        """Reserve a node that no other overlapping test has used, and return its name.
+
+        It is never released, because the test may leave its disk full.
+        """
         for name in self.backend.node_names():
             try:
                 (self._folder / f"taken-{name}").touch(exist_ok=False)
@@ -71,7 +81,7 @@ class OverlappingWorld(ClusterWorld):
 
 
 class _LentDisk(ForeignDisk):
-    """The tmpfs that an installed plugin has in place of its cache during the part."""
+    """The tmpfs that holds an installed plugin's cache while the worker's tests run."""
 
     def __init__(self, backend: Any, node: str) -> None:
         self._access = partial(backend.access, node)  # starts a privileged Pod at its first call

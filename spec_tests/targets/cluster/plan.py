@@ -30,7 +30,7 @@ SLOTS: Final = "CONFORMANCE_SLOTS"
 PLUGIN: Final = "plugin"
 WORKER: Final = "worker"
 WAITS: Final = "worker-waits"
-"""The worker's tests that are marked `OVERLAPS`. `--part worker` includes them."""
+"""The part of a run with the worker's tests marked `OVERLAPS`. `--part worker` includes it."""
 PARTS: Final = (PLUGIN, WAITS, WORKER)
 """The parts of a privileged run, in their order."""
 IN_LANES: Final = {PLUGIN, WAITS}
@@ -42,7 +42,10 @@ _STARTS_AT_ONCE: Final = 4
 
 
 class Lane(StrEnum):
-    """The plugin's tests that need the same thing to themselves, and so run one after the other."""
+    """A group of plugin tests that run serially, as they share kubelet or peer discovery.
+
+    Tests in `ANY` need neither, and run in parallel.
+    """
 
     ANY = ""
     KUBELET = "kubelet"
@@ -132,7 +135,7 @@ def _lanes_file() -> Path:
 
 
 def count_file(folder: Path, part: str) -> Path:
-    """Return the file that holds the number of a part's tests, once that part is estimated."""
+    """Return the file in which `--estimate` stores how many tests a part of the run has."""
     return folder / f"tests-of-{part}"
 
 
@@ -151,7 +154,10 @@ def _seconds(item: pytest.Item, part: str) -> float:
 
 
 def minutes(items: Sequence[pytest.Item], part: str, lanes: int) -> int:
-    """Estimate how long a part takes; "" is an unprivileged run, which has only one."""
+    """Estimate the minutes that one part of a run takes in `lanes` parallel processes.
+
+    The part "" is the whole of an unprivileged run.
+    """
     if part not in IN_LANES:
         return round(sum(_seconds(item, part) for item in items) / 60) + 1
     units: Counter[object] = Counter()

@@ -1,7 +1,7 @@
 """A `World` for the part `plugin`: plugins of its own on a real node, and no worker.
 
-Many such worlds exist at once, one in each lane. Their namespaces, accounts and nodes bear the
-lane's name.
+Many such worlds exist at once, one in each pytest-xdist process. Their namespaces, accounts and
+nodes bear that process's name.
 """
 
 from __future__ import annotations
@@ -80,7 +80,7 @@ class PluginBackend:
         self.worker_user = ""
 
     def copy_account(self) -> None:
-        """Create an account with the plugin's bindings, which a test may take away again."""
+        """Create a ServiceAccount with the plugin's roles, which a test can safely revoke."""
         theirs = self.site.installed.template["spec"]["serviceAccountName"]
         ours = {"name": self._account, "namespace": _SPACE}
         self._client.create({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": ours})
@@ -95,7 +95,10 @@ class PluginBackend:
                     )
 
     def close(self) -> None:
-        """Delete the test's objects and folders; kubelet needs the plugin to unmount."""
+        """Delete the test's objects, plugins and folders.
+
+        Its Pods go first, because kubelet needs the plugin to unmount their volumes.
+        """
         with self._stack:
             for machine in self._machines:
                 self._stack.callback(machine.close)
@@ -133,7 +136,11 @@ class PluginBackend:
                 return
 
     def add_node(self, name: str) -> PodMachine:
-        """Add a node. Its name gets no suffix in tests with peers, which run one at a time."""
+        """Add a fake Node for a plugin, or use the real node if the test needs kubelet.
+
+        A fake Node's name gets this process's suffix, except in tests with peers, which run one at
+        a time.
+        """
         if self.lane is Lane.KUBELET:
             name = self.site.access.node
             self._client.remove(
@@ -204,7 +211,7 @@ class PluginBackend:
         return local
 
     def _announce(self, node: str, address: str) -> None:
-        """Put a Pod object on a fake node, by which peers find an address."""
+        """Create a Ready Pod object with this IP on a fake node, for peers to discover."""
         labels = {}
         if self.lane is Lane.PEERS:
             labels = self.site.installed.template["metadata"]["labels"]
@@ -237,7 +244,7 @@ class PluginBackend:
 
 
 class _OtherHub(HuggingFaceHub):
-    """A hub on the suite's machine, under its second name."""
+    """An emulated hub whose URL has a second host name of the suite's machine, `OTHER_NAME`."""
 
     @property
     def url(self) -> str:
@@ -245,7 +252,7 @@ class _OtherHub(HuggingFaceHub):
 
 
 class _HeldNode(SpecNode):
-    """A node whose real kubelet removes the folders of Pods that it does not know."""
+    """A node that keeps the real kubelet from deleting the folders of a test's made-up Pods."""
 
     def call(self, artifact: Artifact, **how: Any) -> PublishCall:
         call = super().call(artifact, **how)
@@ -263,7 +270,7 @@ class PluginWorld(World):
         super().__init__(backend, replace(options, peer_port=backend.peer_port))
 
     def own(self, name: str) -> str:
-        """Return a name with this lane's suffix, so that parallel tests do not collide."""
+        """Return a name with this process's suffix, so that parallel tests do not collide."""
         suffix = f"-{self.backend.site.name}"
         return name.removesuffix(suffix) + suffix
 
@@ -297,7 +304,7 @@ class PluginWorld(World):
         return Pod(self, node, manifest)
 
     def evidence(self) -> list[tuple[str, str]]:
-        """Return the world's state, without the namespaces of other lanes."""
+        """Return the world's state for a failure report, without other tests' namespaces."""
         return [*evidence.of(self, self.api.namespaces), *evidence.of_disks(self)]
 
     def _registered(self) -> bool:

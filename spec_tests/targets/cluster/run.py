@@ -48,7 +48,7 @@ from spec_tests.targets.manifest import ManifestError, load
 _REFUSED: Final = 2
 _REPORT_FILES: Final = ("report.json", "junit.xml", "index.html")
 _ENDED: Final = {0, 1, 5}
-"""pytest's statuses of a part that ran to its end."""
+"""The exit statuses with which pytest has run to its end: passed, failed, and no tests."""
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -67,7 +67,10 @@ def main(arguments: Sequence[str]) -> int:
 
 
 def run(manifest: Path, args: argparse.Namespace, others: Sequence[str]) -> int:
-    """Run the parts that `args` select; `others` go to pytest."""
+    """Run the suite on the cluster, restore the cluster, and return the exit status.
+
+    `args` select the parts of the run, whose reports are merged. `others` are passed to pytest.
+    """
     if args.part and not args.privileged:
         _say("--part needs --privileged")
         return _REFUSED
@@ -99,7 +102,10 @@ def run(manifest: Path, args: argparse.Namespace, others: Sequence[str]) -> int:
 
 
 class _Parts:
-    """The parts of one run; an unprivileged run has one, named ""."""
+    """Runs pytest once for each part of a cluster run, and restores the cluster after each.
+
+    A privileged run has the parts of `plan.PARTS`. An unprivileged run has one, named "".
+    """
 
     def __init__(
         self,
@@ -221,7 +227,10 @@ def _say(line: str) -> None:
 
 
 def _wait_for(command: Sequence[str], environment: dict[str, str]) -> int:
-    """Run pytest; after a first signal wait for its report, and after a second do not."""
+    """Run pytest and return its exit status.
+
+    A first Ctrl-C is passed on, so that pytest writes its report. A second one kills it.
+    """
     environment = {**environment, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
     with start_apart(command, env=environment) as process:
         try:

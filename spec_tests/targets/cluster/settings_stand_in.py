@@ -29,7 +29,7 @@ _SETTINGS: Final[Mapping[str, str]] = {
 
 
 def reconfigure(world: Any, node: str, change: Callable[[Json], None]) -> None:
-    """Change the Settings so that the node's configuration changes in this way.
+    """Apply `change` to a NodeModelStore's spec through the Settings, and wait until it shows.
 
     Raises:
         Unsupported: no Setting does so.
@@ -83,7 +83,7 @@ def _stored(world: Any) -> Json:
 
 
 def _fields(spec: Json) -> Json:
-    """Return a configuration's values by the names of their fields."""
+    """Flatten a NodeModelStore's spec to dotted keys, such as `watermarks.highPercent`."""
     found = {}
     for name, value in spec.items():
         if isinstance(value, dict):

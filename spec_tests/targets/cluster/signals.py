@@ -9,11 +9,11 @@ from contextlib import contextmanager
 from typing import Final
 
 _REPEAT_SECONDS: Final = 1
-"""make and sudo pass on a signal that the whole process group has already received."""
+"""A signal repeated within this time counts once, because make and sudo forward duplicates."""
 
 
 class StopSignals:
-    """Turns the three signals into KeyboardInterrupt."""
+    """Turns SIGINT, SIGTERM and SIGHUP into KeyboardInterrupt."""
 
     def __init__(self) -> None:
         self._first: float | None = None

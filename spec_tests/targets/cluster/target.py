@@ -107,7 +107,10 @@ class RealCluster:
         self._stack.close()
 
     def check(self, planned: Planned) -> None:
-        """Skip a test up front that is of another part, or waits too long."""
+        """Adopt the next test's plan, or raise Unsupported if the test cannot run here.
+
+        It may belong to another `--part`, wait too long, or need what a cluster does not allow.
+        """
         if self.part not in {"", planned.part}:
             raise Unsupported(OTHER_PART)
         if planned.refusal:
@@ -117,7 +120,7 @@ class RealCluster:
         self._starts_at_once = planned.lane is Lane.PEERS or planned.wait_seconds > _LONGEST_SECONDS
 
     def access(self, node: str) -> NodeAccess | None:
-        """Return the privileged Pod of a node, unless the user has allowed none."""
+        """Return access to a node through a privileged Pod; None without `--privileged`."""
         if self.part and (node not in self._accesses or self._accesses[node].is_lost):
             access = NodeAccess(self.client, node, self._hub_address, self.installed.kubelet_dir)
             self._accesses[node] = self._stack.enter_context(closing(access))
@@ -199,7 +202,10 @@ class RealCluster:
 
 @contextmanager
 def _turn_to_start() -> Iterator[None]:
-    """Let only one world for each processor start at a time, so that running tests keep going."""
+    """Hold one of the file locks, one per CPU, that limit how many worlds start at once.
+
+    Otherwise the starting worlds would starve the running tests.
+    """
     slots = [Path(os.environ[SLOTS], str(number)) for number in range(os.cpu_count() or 1)]
     for slot in cycle(slots):
         with slot.open("w") as file:
@@ -255,7 +261,7 @@ class ClusterBackend:
         self.installed.stop_worker()
 
     def start_worker(self) -> None:
-        """Scale the worker back."""
+        """Restore the worker's number of replicas, if the run is privileged."""
         if self._privileged:
             self.installed.start_worker()
 
@@ -431,7 +437,7 @@ class ClusterLog:
         space = contract.OPERATOR_NAMESPACE
         logs = []
         for pod in self._client.list("v1", "Pod", namespace=space):
-            # A Pod on a node without a machine has none, and no kubelet to ask.
+            # A Pod on a node without a machine has no container statuses, and no kubelet to ask.
             for container_ in pod["status"].get("containerStatuses", ()):
                 name = f"{pod['metadata']['name']}/log?container={container_['name']}"
                 path = f"/api/v1/namespaces/{space}/pods/{name}&sinceTime={self._since}"

@@ -40,7 +40,10 @@ _MARKED_BYTES: Final = 8
 
 @dataclass(frozen=True, slots=True)
 class MarkedFile(ExpectedFile):
-    """A file as a test gave it, with the digest of what the hub serves."""
+    """A file with a test's original content, but the digest of the copy that the hub serves.
+
+    `ClusterWorld.marked` makes that copy unique, so that no node has it cached from another test.
+    """
 
     world: ClusterWorld
 
@@ -54,7 +57,7 @@ class ClusterWorld(World):
     """A world on a real cluster, whose worker and plugins run already."""
 
     _fake_plugin_address = "127.0.0.1"
-    """A worker may expect a ready Pod to have an address. This one leads to no other machine."""
+    """The IP of fake plugin Pods, because a worker may expect a ready Pod to have one."""
 
     def __init__(self, backend: Any, options: WorldOptions) -> None:
         """Use the cluster's first nodes, or fake nodes if the test wants no plugins."""
@@ -202,13 +205,20 @@ class ClusterWorld(World):
         return name
 
     def served(self, tree: ExpectedTree) -> tuple[ExpectedTree, ExpectedTree]:
-        """Make a tree's content unique, since nodes keep earlier tests' trees."""
+        """Return a tree with unique content for the hub, and the tree for tests to expect.
+
+        Real nodes keep the trees of earlier tests, so the same content would be a cache hit.
+        """
         served = (replace(file, content=self.marked(file.content)) for file in tree.files)
         known = (MarkedFile(file.path, file.content, file.lfs, self) for file in tree.files)
         return ExpectedTree(tuple(served)), ExpectedTree(tuple(known))
 
     def marked(self, content: bytes) -> bytes:
-        """XOR the last bytes with this world's random mark; a second call undoes it."""
+        """Make content unique to this world, by XORing its last bytes with a random key.
+
+        A second call undoes it. Worlds without nodes, and those that test a single node's peer
+        port, leave the content unchanged.
+        """
         if not self.nodes or not self._marks or not content:
             return content
         mark = self._mark[-len(content) :]
@@ -229,7 +239,7 @@ class ClusterWorld(World):
         return artifact
 
     def run(self, manifest: Json, node: SpecNode) -> Pod:
-        """Run a Pod whose container shows what is mounted."""
+        """Create a Pod whose container logs its mount and a tar archive of the mounted files."""
         self._pod_started = True
         self.namespace(manifest["metadata"]["namespace"])
         manifest["spec"]["containers"][0].update(container())

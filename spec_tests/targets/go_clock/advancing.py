@@ -18,7 +18,10 @@ _SHORTEST_STEP: Final = 0.1
 """The most by which a timer fires late. It bounds the cost of a program that polls very often."""
 _FAR_SECONDS: Final = 1000.0
 _SHORTEST_FAR_STEP: Final = 1.0
-"""The shortest step while a wait's end is far away, since Go's work queues tick twice a second."""
+"""The shortest jump of the clock while more than `_FAR_SECONDS` of a wait remain.
+
+Go's work queues tick twice a second, so stopping at every timer would be slow.
+"""
 _LONGEST_STEP: Final = 10.0
 _MARGIN_SECONDS: Final = 0.01
 """A step ends this long after a timer, so that timers that were started together share it."""
@@ -30,7 +33,7 @@ _TOTAL_SECONDS: Final = 1200.0
 
 
 class GoClock(SkippingClock):
-    """The clock of one world, which its programs follow, until `close`."""
+    """A clock that skips idle time, and moves the clocks of a world's Go programs with it."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -40,7 +43,7 @@ class GoClock(SkippingClock):
         self._spent_seconds = 0.0
 
     def close(self) -> None:
-        """Release the page that the programs share."""
+        """Release the shared memory that holds the programs' clock offset."""
         self.shared.close()
 
     def follow(self, program: Program) -> None:
@@ -82,7 +85,10 @@ class GoClock(SkippingClock):
                 self.wake_all()
 
     def _count(self, seconds: float, *, busy_seconds: float) -> None:
-        """Charge real time to this clock's limits, and not to the limit that fails a test."""
+        """Count real time spent on advancing the clock; raise Unsupported if it is too much.
+
+        The test's own time limit is extended by as much, so that a slow clock fails no rule.
+        """
         allow(seconds)
         self._spent_seconds += seconds
         if busy_seconds > _BUSY_SECONDS:

@@ -57,7 +57,7 @@ def _of_programs(manifest: ProgramManifest) -> str:
 
 
 def machine_obstacle() -> str:
-    """Return why the launcher cannot work on this machine; "" if it can.
+    """Return why this machine cannot shift a child process's clock; "" if it can.
 
     It is tried on the suite's own Python, whose C library also reads the vDSO.
     """

@@ -39,7 +39,7 @@ _CLOCK_GETTIME: Final = bytes.fromhex(
     "c3"  # done: ret
 )
 _HOLD: Final = ("/bin/sh", "-c", 'read -r _ && exec "$@" </dev/null', "launcher")
-"""Runs its arguments once it has read a line, which leaves time to attach."""
+"""A shell wrapper that runs its arguments after reading a line, so that ptrace can attach first."""
 
 _POKE = 5
 _CONTINUE = 7
@@ -68,7 +68,10 @@ class LaunchError(Exception):
 
 
 class SharedOffset:
-    """The page that all programs of a world map, so that one write moves all their clocks."""
+    """A shared memory page with a replacement `clock_gettime` and the offset that it adds.
+
+    All programs of a world map it, so that one write moves all their clocks.
+    """
 
     def __init__(self) -> None:
         """Create the page with an offset of zero. Raises OSError."""
@@ -91,7 +94,7 @@ class SharedOffset:
 
 
 def has_offset(pid: int) -> bool:
-    """Return whether a child still has the page, which it loses by executing another program."""
+    """Return whether a child still maps the `SharedOffset` page, which an exec removes."""
     return f"/memfd:{_PAGE_NAME}".encode() in Path(f"/proc/{pid}/maps").read_bytes()
 
 
@@ -104,7 +107,7 @@ def launch(
     pass_fds: Sequence[int] = (),
     **options: Any,
 ) -> subprocess.Popen[bytes]:
-    """Start a command as `subprocess.Popen` does, with an empty standard input.
+    """Start a command with its clocks shifted by `offset`, and with an empty standard input.
 
     Args:
         executable: the file whose clock is replaced. The command is that file, or a wrapper that
@@ -143,7 +146,7 @@ def launch(
 
 
 def _run_until_exec(pid: int, executable: Path) -> bool:
-    """Let a child run until it has loaded a file; return False if it exits before."""
+    """Let a traced child run until it executes this file; return False if it exits before."""
     while (status := _next_stop(pid)) is not None:
         if status == _STOPPED_AT_EXEC and executable.samefile(f"/proc/{pid}/exe"):
             return True
@@ -153,7 +156,7 @@ def _run_until_exec(pid: int, executable: Path) -> bool:
 
 
 def _replace_clock(pid: int, descriptor: int) -> None:
-    """Map the page into a stopped child, and point the vDSO's `clock_gettime` to it."""
+    """Map the `SharedOffset` page into a stopped child, and redirect `clock_gettime` to it."""
     _step(pid)  # The child is still inside execve, whose return would overwrite a register.
     base, image = _read_vdso(pid)
     syscall = base + image.index(_SYSCALL)

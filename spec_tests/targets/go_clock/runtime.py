@@ -23,7 +23,7 @@ from spec_tests.targets.programs import Program
 _EPOLL_WAITS: Final = frozenset((b"232", b"281"))
 """The numbers of epoll_wait and epoll_pwait on x86-64."""
 _IDLE_CALLS: Final = _EPOLL_WAITS | {b"202"}
-"""With futex, where the runtime parks its other threads. Any other call takes real time."""
+"""The system calls in which idle Go threads wait: epoll and futex. Others take real time."""
 _TIMEOUT_FIELD: Final = 4
 _LINE_BYTES: Final = 256
 _SYS_TGKILL: Final = 234
@@ -31,7 +31,10 @@ _LIBC: Final = ctypes.CDLL(None)
 
 
 class GoRuntime:
-    """The runtime of one program, which must not have been waited for when a method is called."""
+    """Finds out whether a Go program is idle and when its next timer is due, and wakes it.
+
+    No method may be called after the process has been reaped.
+    """
 
     def __init__(self, program: Program) -> None:
         self.program = program
@@ -48,13 +51,13 @@ class GoRuntime:
         return before != self._cpu_nanoseconds or runnable(self._tasks)
 
     def timeout(self) -> float | None:
-        """Return the seconds that it meant to sleep when it last became idle; 0 if unknown.
+        """Return the timeout, in seconds, of the idle program's epoll wait; 0 if unknown.
 
         None means that no time may be skipped now: a thread runs or is in a system call, or the
         program has a child process or has become another program, which have the system's clock.
         """
         try:
-            # This comes first, so that a fork with an earlier id is complete or among the calls.
+            # Read the newest PID first: any earlier fork has then finished, or shows in `calls`.
             newest_pid = int(_read("/proc/loadavg").split()[-1])
             calls = {
                 int(thread): _read(f"{self._tasks}/{thread}/syscall").split()
@@ -72,7 +75,7 @@ class GoRuntime:
         return min((_timeout_seconds(calls[thread]) for thread in self._pollers), default=0)
 
     def wake(self) -> None:
-        """Interrupt the waits that `timeout` has seen, with the signal that Go sends to itself."""
+        """Interrupt the program's epoll waits with SIGURG, so that it reads the clock again."""
         for thread in self._pollers:
             _LIBC.syscall(_SYS_TGKILL, self.program.pid, thread, int(signal.SIGURG))
 
