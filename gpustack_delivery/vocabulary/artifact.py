@@ -287,7 +287,7 @@ class ModelArtifact:
 
     @classmethod
     def from_wire(cls, body: Mapping[str, Any]) -> Self:
-        """Read a whole object."""
+        """Parse the Kubernetes object from its JSON."""
         return cls(
             Metadata.from_wire(body),
             ArtifactSpec.from_wire(body.get("spec") or {}),

@@ -53,7 +53,7 @@ class ModelDeployment:
 
     @classmethod
     def from_wire(cls, body: Mapping[str, Any]) -> Self:
-        """Read a whole object."""
+        """Parse the Kubernetes object from its JSON."""
         spec = body.get("spec") or {}
         model = spec.get("model") or {}
         roles = spec.get("roles") or ()
@@ -88,7 +88,7 @@ class Instance:
 
     @classmethod
     def from_wire(cls, body: Mapping[str, Any]) -> Self:
-        """Read a whole object."""
+        """Parse the Kubernetes object from its JSON."""
         spec = body.get("spec") or {}
         volumes = []
         for volume in spec.get("additionalVolumes") or ():
@@ -113,7 +113,7 @@ class InstanceType:
 
     @classmethod
     def from_wire(cls, body: Mapping[str, Any]) -> Self:
-        """Read a whole object."""
+        """Parse the Kubernetes object from its JSON."""
         spec = body.get("spec") or {}
         return cls(
             Metadata.from_wire(body),

@@ -133,7 +133,7 @@ class ModelPrefetch:
 
     @classmethod
     def from_wire(cls, body: Mapping[str, Any]) -> Self:
-        """Read a whole object."""
+        """Parse the Kubernetes object from its JSON."""
         return cls(
             Metadata.from_wire(body),
             PrefetchSpec.from_wire(body.get("spec") or {}),

@@ -81,7 +81,7 @@ class Cluster:
     def serve_models(self, *others: str) -> str:
         """Serve demo/model, demo/large and `others` from an emulated hub, and return its URL.
 
-        The Hugging Face endpoint Setting is set to that URL.
+        The Hugging Face endpoint Setting is set to that URL. With `others`, a running hub restarts.
         """
         if others:
             self.config.kill("hub", CONTROL_PLANE)

@@ -74,7 +74,7 @@ class Applier:
         return FieldWrite(manager, operation, time, "", force, self.schema)
 
     def apply(self, manager: str, document: Json, *, force: bool = False) -> Json:
-        """Apply a document and keep the result."""
+        """Server-side apply a document as `manager`, and keep the result in `object`."""
         target = Target(self.resource, "t1", "s")
         patch = Patch("application/apply-patch+yaml", document)
         write = self._write(manager, "Apply", force=force)

@@ -65,7 +65,11 @@ def latency(bench: Bench) -> list[MeasuredRow]:
 def _round(
     plugin: PluginProcess, small: ServedModel, large: ServedModel
 ) -> tuple[float, float, float, float]:
-    """Return p50 and p99 idle, p99 while downloading, all in ms, and mounts a second."""
+    """Measure mounts of a cached model.
+
+    Return their p50 and p99 while idle and their p99 during a download, in ms, and the mounts per
+    second.
+    """
     plugin.start()
     calls = [plugin.call(small, f"pod-{number}") for number in range(_PODS)]
     plugin.mount(calls[0])

@@ -139,7 +139,7 @@ def growth_limits(large: ScaleResult, small: ScaleResult) -> list[Limit]:
 
 
 def show(large: ScaleResult, small: ScaleResult, console: Console) -> None:
-    """Print every figure of both clusters."""
+    """Print the large cluster's costs, most of them beside the small cluster's."""
     title = (
         f"{large.nodes} nodes compared with {small.nodes}: {ARTIFACTS} artifacts, "
         f"{PREFETCHES} prefetches, {POOLS} pools, {NAMESPACES} namespaces"

@@ -43,7 +43,7 @@ def chunked(wire: ResponseWriter, content: bytes, status: int = 200, **headers: 
     ],
 )
 def test_a_200_is_read_by_its_content_range(span: str, length: str, *, whole: bool) -> None:
-    """ModelScope sends ranges with status 200."""
+    """ModelScope's 200 with a Content-Range is a range, unless it has the whole file's length."""
     request = RangeRequest(start=10, size=100, redirected=False, now=0.0)
     assert (
         sends_whole_file(200, {"Content-Range": span, "Content-Length": length}, request) is whole

@@ -23,7 +23,7 @@ class Step(Enum):
 class Diagnosis:
     """What is wrong with a group of Pods, printed as "N Pods `verb`: `why`".
 
-    `ours` is set if the installation is at fault. One without a remedy is reported as `ok`.
+    `ours` is set if the installation is at fault. A diagnosis with no `remedy` is shown as `ok`.
     """
 
     verb: str
