@@ -241,7 +241,7 @@ class Worker:
             case "readyz" if self._stopping.is_set():
                 return Response(503, text, b"stopping\n")
             case "livez" if self._broken:
-                return Response(503, text, b"the controllers failed to start: see the log\n")
+                return Response(503, text, b"the controllers cannot run: see the log\n")
             case "readyz" | "livez":
                 return Response(200, text, b"ok\n")
         return Response(404, text, b"not found\n")

@@ -75,7 +75,7 @@ class WaitingVolumes:
         """Load the waiting volumes from disk, and delete invalid ones and those of deleted Pods."""
         for path in glob(self._folder, "*.json"):
             wait = _read(path)
-            if wait is None or not is_dir(Path(wait.request.target).parent):
+            if wait is None or not is_dir(Path(wait.request.target).parent, if_unknown=True):
                 with log_host_fault("record of a waiting volume not removed"):
                     remove_record(path)
                 continue

@@ -12,6 +12,8 @@ import pytest
 
 from gpustack_delivery.errors import AttemptFault, FailureReason, HubFault, ResolutionReason
 from gpustack_delivery.store.checks.inspection import Inspection
+from gpustack_delivery.store.layout import CacheRoot
+from gpustack_delivery.store.ledger.waiting_volumes import WaitingVolumes
 from gpustack_delivery.vocabulary.resources import MODEL_ARTIFACTS
 from spec_tests.waiting import eventually
 from tests.unit.node.csi.test_waiting_calls import start_waiting_call
@@ -152,6 +154,27 @@ def change_hub(node: NodeHarness) -> None:
     eventually(lambda: node.status().get("observedGeneration") == 2, "the new spec")
 
 
+def make_unreadable(patch: pytest.MonkeyPatch, folder: Path) -> None:
+    stat = Path.stat
+
+    def failing_stat(path: Path, **options: bool) -> object:
+        if path.is_relative_to(folder):
+            raise OSError(errno.EIO, "failed")
+        return stat(path, **options)
+
+    patch.setattr(Path, "stat", failing_stat)
+
+
+def test_a_pod_with_an_unreadable_folder_keeps_its_record(
+    node: NodeHarness, digest: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    root = CacheRoot(node.cache, node.disk)
+    with monkeypatch.context() as patch:
+        make_unreadable(patch, node.pods)
+        WaitingVolumes(root, node.disk).load()
+    assert len(list(root.waiting.iterdir())) == 1
+
+
 def test_an_unreadable_folder_of_one_pod_does_not_delay_the_next(
     node: NodeHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -162,15 +185,8 @@ def test_an_unreadable_folder_of_one_pod_does_not_delay_the_next(
     eventually(lambda: "503" in node.publish(first, "u1")[1], "the first failure")
     eventually(lambda: "503" in node.publish(second, "u2", name="other")[1], "the second failure")
     node.hub.listing_fault = None
-    stat = Path.stat
-
-    def failing_stat(path: Path, **options: bool) -> object:
-        if path.is_relative_to(node.pods / "u1"):
-            raise OSError(errno.EIO, "failed")
-        return stat(path, **options)
-
     with monkeypatch.context() as patch:
-        patch.setattr(Path, "stat", failing_stat)
+        make_unreadable(patch, node.pods / "u1")
         change_hub(node)
     eventually(lambda: node.model(second).get("state") == "Ready", "a published tree")
 
