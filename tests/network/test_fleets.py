@@ -119,3 +119,19 @@ def test_nodes_that_use_no_zone_share_the_line(odd_nodes, oddity, seed):
     found, without_zones = outcome(fleet), outcome(before)
     assert found.slowest <= 1.1 * without_zones.slowest
     assert found.copies <= 1.05
+
+
+def test_a_dead_head_is_not_replaced_by_a_cycle_through_late_nodes():
+    """They precede the second node in the order, but have joined the line behind it."""
+    fleet = CloudFleet(12, 100, start_seconds=30).build(6)
+    fleet.run_until(40)
+    [head] = [node for node in fleet.nodes if node.state.head]
+    head.dies_at = 40
+    assert outcome(fleet).copies <= 1.1
+
+
+def test_a_head_does_not_give_up_sharing_because_its_first_helper_was_late():
+    fleet = CloudFleet(32, 140, start_seconds=120).build(60)
+    fleet.run_until(40)
+    [head] = [node for node in fleet.nodes if node.state and node.state.head]
+    assert head.state.sharing.helpers

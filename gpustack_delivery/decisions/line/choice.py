@@ -160,11 +160,14 @@ def _leader(state: LineState, view: View) -> Neighbour | None:
         return source
     if source and state.sources.branch and _leads(source, state, view):
         return source
+    lost_source = source is None and bool(state.sources.followed)
     for other in _others(state, view):
         if not _leads(other, state, view):
             continue
-        # A former helper further down has new bytes too, but following it would close a cycle.
-        if other.precedes or not _is_in_own_line(other, state, view):
+        # Following a node further down would close a cycle. A former helper there has new bytes,
+        # and a node that joined late may precede this one in the order.
+        may_be_below = not other.precedes or (lost_source and not other.has_new_bytes)
+        if not (may_be_below and _is_in_own_line(other, state, view)):
             return other
     return None
 

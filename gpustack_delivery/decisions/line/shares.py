@@ -116,6 +116,10 @@ def _pause_once(state: LineState, view: View, sharing: Sharing) -> Sharing:
     seconds = view.now - state.sharing.reviewed_at
     if sharing.shared_speed or not sharing.helpers or seconds < PERIOD_SECONDS / 2:
         return sharing
+    # A late helper spends its first period catching up, in which sharing seems to gain nothing.
+    helpers_are_new = not state.sharing.arrears
+    if helpers_are_new:
+        return sharing
     # The average would be too low after a slow start, and the last period after a hiccup.
     average = view.received_bytes / max(view.now - view.began_at, PERIOD_SECONDS)
     speed = max(average, (sum(state.sharing.missing) - sum(sharing.missing)) / seconds)
