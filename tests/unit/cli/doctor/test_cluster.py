@@ -250,6 +250,8 @@ EXITED = {"reason": "Error", "exitCode": 2, "message": "starting\nno such folder
 def create(cluster: Cluster, body: dict[str, Any], status: dict[str, Any] | None = None) -> None:
     """Create an object, with a status if one is given."""
     made = cluster.client.create(body)
+    if made["kind"] == "Pod":
+        del made["metadata"]["resourceVersion"]  # the scheduler may write its status first
     if status is not None:
         cluster.client.update_status(made | {"status": status})
 

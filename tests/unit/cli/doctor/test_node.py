@@ -111,13 +111,14 @@ def test_a_wrong_or_unshared_kubelet_folder_is_reported(
     doctor_on_node: DoctorOnNode,
     capsys: pytest.CaptureFixture[str],
     monkeypatch: pytest.MonkeyPatch,
-    tmp_path: Path,
+    tmp_path_factory: pytest.TempPathFactory,
 ) -> None:
-    findings = doctor_on_node.findings(capsys, kubelet_dir=tmp_path)
+    wrong = tmp_path_factory.mktemp("k")  # `tmp_path` is too long for a socket below it
+    findings = doctor_on_node.findings(capsys, kubelet_dir=wrong)
     assert findings["kubelet directory"].startswith(
-        f"{tmp_path} is not kubelet's directory; set modelManager.kubeletDir"
+        f"{wrong} is not kubelet's directory; set modelManager.kubeletDir"
     )
-    socket_path = tmp_path / "plugins" / "model.csi.gpustack.ai" / "csi.sock"
+    socket_path = wrong / "plugins" / "model.csi.gpustack.ai" / "csi.sock"
     assert findings["plugin"] == (
         f"cannot connect to {socket_path}: No such file or directory; "
         "see the log of the container main of the model-manager's Pod here"
