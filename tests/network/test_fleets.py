@@ -135,3 +135,16 @@ def test_a_head_does_not_give_up_sharing_because_its_first_helper_was_late():
     fleet.run_until(40)
     [head] = [node for node in fleet.nodes if node.state and node.state.head]
     assert head.state.sharing.helpers
+
+
+@pytest.mark.parametrize("seed", [25, 26])
+def test_a_slow_node_that_moves_down_the_line_does_not_blame_dead_nodes(seed):
+    """It shares one uplink after the other by its own choice, which is no reason to use the hub."""
+    fleet = CloudFleet(32, 140, uneven=True, start_seconds=120, deaths=3).build(seed)
+    assert outcome(fleet).copies <= 1.3
+
+
+@pytest.mark.parametrize("seed", [46, 50])
+def test_a_slow_node_far_ahead_of_late_ones_keeps_downloading(seed):
+    fleet = CloudFleet(32, 140, uneven=True, start_seconds=120, deaths=3).build(seed)
+    assert outcome(fleet).slowest <= 1.1

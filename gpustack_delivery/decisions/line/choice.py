@@ -207,10 +207,11 @@ def _goes_before(other: Neighbour, state: LineState, view: View) -> bool:
 
 
 def _further_down(source: Neighbour, first: Neighbour, state: LineState, view: View) -> Neighbour:
-    """Return the end of the line behind `source`, or its first follower if the end is far behind.
+    """Return the node to follow, given that `source` has another follower, `first`.
 
     A node that moves down step by step takes half of one uplink after the other. It therefore
-    rather waits at the end, unless that would take longer than the line's own delay explains.
+    rather waits at the end, unless that would take longer than the line's own delay explains. A
+    slow node has no place before the end, so it then stays with `source` while `first` keeps up.
     """
     is_in_line = source.last == (view.last or view.node)
     if is_in_line:
@@ -225,6 +226,9 @@ def _further_down(source: Neighbour, first: Neighbour, state: LineState, view: V
     bytes_under_way = speed * len(view.others) * SLOW_HOP_SECONDS
     if end.has_new_bytes or view.held_bytes - end.held_bytes < bytes_under_way:
         return end
+    first_lags = is_behind(first.held_bytes, source.held_bytes, view.size_bytes)
+    if state.slow and source.has_new_bytes and not first_lags:
+        return source
     return first
 
 

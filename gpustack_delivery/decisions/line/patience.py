@@ -295,9 +295,17 @@ def _is_crowded(patience: Patience) -> bool:
     seen = patience.window[-1]
     if not seen.peer_failed or seen.missing_bytes <= first.unoffered_bytes:
         return False
+    # On its way to the end of the line, a node shares each uplink even if no peer has failed.
+    if _has_moved_down(patience):
+        return False
     # A ready node gives no hint at what is possible. Only a detour does.
     possible = patience.hub_speed or patience.source_speed or inf
     return _speed(first, seen) < possible * _CROWDED_PART
+
+
+def _has_moved_down(patience: Patience) -> bool:
+    """Return whether the node has just changed to a source that has less of the tree."""
+    return _source_speed(patience) < 0
 
 
 def _source_speed(patience: Patience) -> float:
