@@ -128,9 +128,14 @@ class WorkerProcess:
 
     def wait_idle(self) -> None:
         """Wait until the worker has made no request for QUIET_SECONDS."""
-        self.until(
-            lambda: time.monotonic() - self._requests.last_at >= QUIET_SECONDS, "the worker is idle"
-        )
+        started = time.monotonic()
+
+        def is_idle() -> bool:
+            # Earlier silence does not count, because the worker may not have reacted yet.
+            quiet_since = max(self._requests.last_at, started)
+            return time.monotonic() - quiet_since >= QUIET_SECONDS
+
+        self.until(is_idle, "the worker is idle")
 
     def until(self, condition: Callable[[], bool], what: str) -> None:
         """Wait for a condition. Raises RuntimeError when it does not come true."""
