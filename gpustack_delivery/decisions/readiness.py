@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from enum import Enum, auto
 from pathlib import PurePosixPath
@@ -32,6 +32,8 @@ _FINAL_REASONS: Final = frozenset(
         ResolutionReason.MANIFEST_TOO_LARGE,
     }
 )
+_WATCH_LAG_SECONDS: Final = 5.0
+"""A plugin may refuse an artifact for this long after it has resolved."""
 _ANY_KUBELET: Final = KubeletDirectory(PurePosixPath("/kubelet"), PurePosixPath("/kubelet"))
 
 
@@ -184,3 +186,21 @@ def _waiting_reason(status: Mapping[str, Any]) -> str:
 
 def _words(condition: Condition) -> str:
     return ": ".join(filter(None, (condition.reason, condition.message)))
+
+
+def resolved_at(artifact: ModelArtifact | None) -> float:
+    """Return when an artifact's Resolved condition last changed, or 0."""
+    if artifact is None:
+        return 0.0
+    resolved = find(artifact.status.conditions, RESOLVED)
+    if resolved is None:
+        return 0.0
+    return resolved.transition_time or 0.0
+
+
+def is_outdated_refusal(refused_at: float, artifacts: Iterable[ModelArtifact | None]) -> bool:
+    """Return whether a mount was refused before the plugin could know that its artifacts resolved.
+
+    A later refusal of matching artifacts means that the plugin's view of them is stale.
+    """
+    return any(refused_at <= resolved_at(one) + _WATCH_LAG_SECONDS for one in artifacts)

@@ -23,6 +23,7 @@ from gpustack_delivery.decisions.pods.volumes import (
 from gpustack_delivery.decisions.readiness import (
     Readiness,
     Stage,
+    is_outdated_refusal,
     never_mounts,
     of_artifact,
     of_pod,
@@ -30,7 +31,13 @@ from gpustack_delivery.decisions.readiness import (
     refusal,
 )
 from gpustack_delivery.errors import ApiFault, Forbidden, Unreachable
-from gpustack_delivery.kube.objects import get_or_none, last_message, list_all
+from gpustack_delivery.kube.objects import (
+    event_time,
+    get_or_none,
+    last_event,
+    last_message,
+    list_all,
+)
 from gpustack_delivery.kube.responses import decode
 from gpustack_delivery.ports import Kube
 from gpustack_delivery.vocabulary.artifact import ModelArtifact
@@ -178,15 +185,16 @@ class Poller:
             stage = Stage.FAILED if unmountable.final else Stage.WAITING
             return Observation(name, stage, f"{unmountable.why}; {unmountable.remedy}")
         volumes = list(used_model_volumes(pod))
-        artifacts_match = False
+        matching: list[ModelArtifact | None] = []
         with suppress(Forbidden):
             obstacle = next(filter(None, map(self._obstacle, volumes)), None)
             if obstacle:
                 return Observation(name, obstacle.stage, obstacle.text)
-            artifacts_match = True
+            matching = [self._artifact(volume.artifact) for volume in volumes]
         seen = self._measured(name, state, [volume.artifact for volume in volumes])
-        warning = MountEvent.of(self._last_warning(pod))
-        is_outdated = warning.refuses_artifact and artifacts_match
+        event = self._last_warning(pod)
+        warning = MountEvent.of(event.get("message", ""))
+        is_outdated = warning.refuses_artifact and is_outdated_refusal(event_time(event), matching)
         if warning.why and not (warning.is_progress or is_outdated):
             return replace(seen, text=warning.why)
         node = pod["spec"].get("nodeName")
@@ -216,13 +224,13 @@ class Poller:
         state = of_artifact(artifact)
         return Readiness(state.stage, f"artifact {name}: {state.text}")
 
-    def _last_warning(self, pod: Json) -> str:
-        """Return the message of the Pod's last warning Event, or ""."""
+    def _last_warning(self, pod: Json) -> Json:
+        """Return the Pod's last warning Event, or `{}`."""
         about = f"involvedObject.uid={pod['metadata']['uid']},type=Warning,reason!=FailedScheduling"
         with suppress(Forbidden):
             events = list_all(self._kube, EVENTS, self._namespace, field_selector=about)
-            return last_message(events)
-        return ""
+            return last_event(events)
+        return {}
 
     def _measured(self, name: str, state: Readiness, artifacts: Sequence[str]) -> Observation:
         """Return an object's state, with its artifacts' download progress if it is waiting."""

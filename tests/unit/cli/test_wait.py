@@ -144,11 +144,12 @@ def test_progress_shows_the_speed_and_the_time_left(
         assert out.getvalue().count("\n") == 2
 
 
-def text_after_refusal(kube: EmulatedKube, refusal: str) -> str:
-    """Return what `wait` shows for a Pod whose artifact has resolved since a refused mount."""
+def text_after_refusal(kube: EmulatedKube, refusal: str, at: str = "11:59:00") -> str:
+    """Return what `wait` shows for a Pod with a refused mount, whose artifact resolved at noon."""
+    resolved = {"type": "Resolved", "status": "True", "lastTransitionTime": "2026-01-01T12:00:00Z"}
     status = {
         "resolved": {"manifestDigest": "sha256:" + "0" * 64},
-        "conditions": [{"type": "Resolved", "status": "True"}],
+        "conditions": [resolved],
     }
     metadata = {"name": "tiny", "namespace": "team-a"}
     source = {"huggingFace": {"repository": "acme/tiny"}}
@@ -165,6 +166,7 @@ def text_after_refusal(kube: EmulatedKube, refusal: str) -> str:
         "involvedObject": {"uid": pod["metadata"]["uid"]},
         "type": "Warning",
         "reason": "FailedMount",
+        "lastTimestamp": f"2026-01-01T{at}Z",
         "message": f"rpc error: code = PermissionDenied desc = {refusal}",
     }
     kube.put(EVENTS, event)
@@ -179,8 +181,14 @@ REFUSALS = [
 
 
 @pytest.mark.parametrize("refusal", REFUSALS)
-def test_an_outdated_refusal_is_not_shown(refusal: str) -> None:
-    assert text_after_refusal(EmulatedKube(), refusal) == "starting on node-a"
+@pytest.mark.parametrize("at", ["11:59:00", "12:00:02"])
+def test_an_outdated_refusal_is_not_shown(refusal: str, at: str) -> None:
+    assert text_after_refusal(EmulatedKube(), refusal, at) == "starting on node-a"
+
+
+@pytest.mark.parametrize("refusal", REFUSALS)
+def test_a_refusal_long_after_the_artifact_resolved_is_shown(refusal: str) -> None:
+    assert text_after_refusal(EmulatedKube(), refusal, "12:01:00") == refusal
 
 
 @pytest.mark.parametrize("refusal", REFUSALS)

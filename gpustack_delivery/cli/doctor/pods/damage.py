@@ -17,11 +17,10 @@ from gpustack_delivery.cli.doctor.pods.facts import (
     GRACE_SECONDS,
     artifact_of,
     mounted_at,
-    resolved_at,
 )
 from gpustack_delivery.decisions.health import NodeState, judge_store
 from gpustack_delivery.decisions.pods.volumes import VolumeAttributes
-from gpustack_delivery.decisions.readiness import refusal
+from gpustack_delivery.decisions.readiness import refusal, resolved_at
 from gpustack_delivery.kube.objects import event_time, last_event
 from gpustack_delivery.vocabulary.metadata import Metadata
 from gpustack_delivery.vocabulary.node_store import MAX_MODELS, ModelState

@@ -6,8 +6,7 @@ from typing import Final
 
 from gpustack_delivery.cli.doctor.objects import ClusterObjects
 from gpustack_delivery.decisions.pods.volumes import VolumeAttributes
-from gpustack_delivery.vocabulary.artifact import RESOLVED, ModelArtifact
-from gpustack_delivery.vocabulary.conditions import find
+from gpustack_delivery.vocabulary.artifact import ModelArtifact
 from gpustack_delivery.vocabulary.resources import DRIVER_NAME, Json
 from gpustack_delivery.vocabulary.wire import optional_time
 
@@ -68,13 +67,3 @@ def artifact_of(
 ) -> ModelArtifact | None:
     """Return the ModelArtifact that a Pod's volume names, or None if it does not exist."""
     return objects.artifacts.get((pod["metadata"]["namespace"], volume.artifact))
-
-
-def resolved_at(artifact: ModelArtifact | None) -> float:
-    """Return when an artifact's Resolved condition last changed, or 0."""
-    if artifact is None:
-        return 0.0
-    resolved = find(artifact.status.conditions, RESOLVED)
-    if resolved is None:
-        return 0.0
-    return resolved.transition_time or 0.0

@@ -25,7 +25,6 @@ from gpustack_delivery.cli.doctor.pods.facts import (
     model_volume_names,
     mounted_at,
     phase,
-    resolved_at,
     scheduled_at,
 )
 from gpustack_delivery.cli.doctor.workloads import RESTART_OUTDATED
@@ -38,7 +37,7 @@ from gpustack_delivery.decisions.pods.volumes import (
     used_model_volumes,
     volumes_are_mounted,
 )
-from gpustack_delivery.decisions.readiness import never_mounts, refusal
+from gpustack_delivery.decisions.readiness import is_outdated_refusal, never_mounts, refusal
 from gpustack_delivery.errors import FailureReason
 from gpustack_delivery.kube.objects import event_time, last_event
 from gpustack_delivery.vocabulary.artifact import ModelArtifact
@@ -47,8 +46,6 @@ from gpustack_delivery.vocabulary.resources import Json
 from gpustack_delivery.vocabulary.sources import HubSource
 from gpustack_delivery.vocabulary.wire import optional_time
 
-_WATCH_LAG_SECONDS: Final = 5.0
-"""A plugin may refuse an artifact for this long after it has resolved."""
 _LATELY_SECONDS: Final = 3600.0
 _NO_PLUGIN: Final = (
     "let the plugin run there: check modelManager.nodeSelector, modelManager.tolerations and the "
@@ -283,8 +280,8 @@ class Judge:
         said = MountEvent.of(event.get("message", ""))
         if event.get("type") != "Warning" or said.is_progress:
             return True
-        resolved = max(resolved_at(artifact_of(self._objects, pod, one)) for one in volumes)
-        return said.refuses_artifact and event_time(event) <= resolved + _WATCH_LAG_SECONDS
+        artifacts = [artifact_of(self._objects, pod, one) for one in volumes]
+        return said.refuses_artifact and is_outdated_refusal(event_time(event), artifacts)
 
     def _downloads(self, pod: Json, volume: VolumeAttributes) -> bool:
         artifact = artifact_of(self._objects, pod, volume)
