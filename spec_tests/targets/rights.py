@@ -70,17 +70,17 @@ def _named(group: str, plural: str, subresource: str) -> str:
 
 
 def _granted(client: Any, accounts: set[str]) -> Iterator[Right]:
-    for bindings, roles in (
-        ("ClusterRoleBinding", "ClusterRole"),
-        ("RoleBinding", "Role"),
-    ):
-        rules = {
-            (role["metadata"].get("namespace", ""), role["metadata"]["name"]): role.get("rules", [])
-            for role in client.list(_RBAC, roles)
-        }
-        for binding in client.list(_RBAC, bindings):
+    rules = {}
+    for kind in ("ClusterRole", "Role"):
+        for role in client.list(_RBAC, kind):
+            metadata = role["metadata"]
+            rules[metadata.get("namespace", ""), metadata["name"]] = role.get("rules", [])
+    for kind in ("ClusterRoleBinding", "RoleBinding"):
+        for binding in client.list(_RBAC, kind):
             held = accounts & {subject["name"] for subject in binding.get("subjects", [])}
-            place = binding["metadata"].get("namespace", "")
+            place = ""
+            if binding["roleRef"]["kind"] == "Role":
+                place = binding["metadata"]["namespace"]
             for rule in rules.get((place, binding["roleRef"]["name"]), []):
                 for account in held:
                     yield from _of_rule(account, rule)
