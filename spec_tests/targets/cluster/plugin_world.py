@@ -23,6 +23,7 @@ from spec_tests.nodes import SpecNode
 from spec_tests.observe import PublishCall, UserClient
 from spec_tests.pods import Artifact, Pod
 from spec_tests.scenario import World
+from spec_tests.targets import Unsupported
 from spec_tests.targets.cluster.access import NodeAccess, agent_pod
 from spec_tests.targets.cluster.fake_nodes import ClusterFakeNodes
 from spec_tests.targets.cluster.installed import RBAC, Installed, ports, within_minutes
@@ -37,6 +38,7 @@ from spec_tests.worlds import OTHER_HOST, WorldOptions
 _SPACE: Final = contract.OPERATOR_NAMESPACE
 _QUIET_POLLS: Final = 4
 _POLLS: Final = 50
+_STREAMS_FLAG: Final = "--peer-sync-max-serving-streams"
 
 
 @dataclass(frozen=True, slots=True)
@@ -165,10 +167,8 @@ class PluginBackend:
             text = json.dumps(container.get("args", []))
             text = text.replace(f"-account={theirs}", f"-account={self._account}")
             container["args"] = json.loads(text)
-            if self._options.peer_streams != WorldOptions().peer_streams:
-                container["args"] += [
-                    f"--peer-sync-max-serving-streams={self._options.peer_streams}"
-                ]
+        if self._options.peer_streams != WorldOptions().peer_streams:
+            _limit_streams(pod, self._options.peer_streams)
         for volume in pod["spec"]["volumes"]:
             for source in volume.get("projected", {}).get("sources", ()):
                 token = source.get("serviceAccountToken", {})
@@ -241,6 +241,22 @@ class PluginBackend:
         ready = [{"type": "Ready", "status": "True"}]
         status = {"phase": "Running", "podIP": address, "podIPs": [{"ip": address}]}
         self._client.change(pod, {"status": {**status, "conditions": ready}}, "status")
+
+
+def _limit_streams(pod: Json, streams: int) -> None:
+    """Set how many files a plugin serves at once.
+
+    The contract names no flag for that, and an unknown flag could keep a plugin from starting.
+
+    Raises:
+        Unsupported: the installed plugin does not use the flag that the suite knows.
+    """
+    for container in pod["spec"]["containers"]:
+        words = [*container.get("command", ()), *container["args"]]
+        if any(word.partition("=")[0] == _STREAMS_FLAG for word in words):
+            container["args"].append(f"{_STREAMS_FLAG}={streams}")
+            return
+    raise Unsupported(f"the test has to change {_STREAMS_FLAG}, which the plugin's Pod lacks")
 
 
 class _OtherHub(HuggingFaceHub):
