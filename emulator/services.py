@@ -87,7 +87,7 @@ def resolve(
     """Return the host and port that a Service's port leads to.
 
     Raises:
-        ServiceError: there is no such Service, or nothing behind it.
+        ServiceError: there is no such Service or port, or nothing behind it.
     """
     if (namespace, name) in routes:
         return routes[namespace, name]
@@ -97,10 +97,14 @@ def resolve(
     spec = found.get("spec") or {}
     if spec.get("type") == "ExternalName":
         return spec.get("externalName", ""), port
+    port_names = [one.get("name", "") for one in spec.get("ports") or () if one["port"] == port]
+    if not port_names:
+        raise ServiceError(f"no service port {port} found for service {json.dumps(name)}")
     for subset in (objects.get(("", "endpoints"), namespace, name) or {}).get("subsets") or ():
-        for address in subset.get("addresses") or ():
-            ports = subset.get("ports") or [{}]
-            return address["ip"], ports[0].get("port", port)
+        addresses = subset.get("addresses")
+        for target in subset.get("ports") or ():
+            if addresses and target.get("name", "") == port_names[0]:
+                return addresses[0]["ip"], target.get("port", port)
     raise ServiceError(f"no endpoints available for service {json.dumps(name)}")
 
 

@@ -14,6 +14,7 @@ from emulator.kinds import unserved
 from emulator.kinds.custom import Custom
 from emulator.kinds.kind import Kind
 from emulator.kinds.pods import bound
+from emulator.patches.patcher import APPLY_PATCH
 from emulator.reads import parsed_version
 from emulator.state import State
 from emulator.write_steps import Write, WriteSteps
@@ -99,6 +100,8 @@ class Scales:
     def patch(self, caller: Caller, target: Target, patch: Patch, options: WriteOptions) -> Outcome:
         """Patch the scale of an object. Raises ApiError."""
         scale = self.get(target)
+        if patch.type == APPLY_PATCH:
+            raise not_emulated(f"server-side apply of {target.resource.plural}/scale")
         patched = self._state.patcher.patch(target, patch, scale)
         if "resourceVersion" not in str(patch.body):
             patched = {**patched, "metadata": {**patched["metadata"], "resourceVersion": ""}}

@@ -44,9 +44,11 @@ class Policies:
         """Refuse a write that a bound policy denies, and a policy that cannot be evaluated.
 
         Raises:
-            ApiError: 401, 403, 413 or 422 as the validation says; 422 or 501 for the policy.
+            ApiError: 401, 403, 413 or 422 as the validation says; 422 or 501 for a policy or
+                a binding.
         """
         self._check_policy(attributes)
+        _check_binding(attributes)
         for binding in self._state.store.all(_BINDINGS):
             policy = self._state.store.get(_POLICIES, "", binding["spec"].get("policyName", ""))
             if policy is None:
@@ -163,6 +165,17 @@ class Policies:
         errors = [Cause(f, "FieldValueInvalid", text) for f, text in _compile_errors(spec)]
         if errors:
             raise invalid(resource.group, resource.kind, attributes.target.name, errors)
+
+
+def _check_binding(attributes: Attributes) -> None:
+    """Reject a binding that uses unsupported features."""
+    if attributes.target.resource.collection != _BINDINGS or attributes.object is None:
+        return
+    spec = attributes.object.get("spec") or {}
+    if (spec.get("matchResources") or {}).get("excludeResourceRules"):
+        raise not_emulated(
+            "validatingadmissionpolicybindings spec.matchResources.excludeResourceRules"
+        )
 
 
 def _compile_errors(spec: Json) -> Iterator[tuple[str, str]]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
@@ -146,8 +147,11 @@ class WebhookConfigurations(Builtin):
                 yield invalid_value(f"{field_}.timeoutSeconds", webhook["timeoutSeconds"], text)
 
 
-def immutable_data(object_: Json, old: Json | None) -> Iterator[Cause]:
-    """Validate the keys, size and immutability of a ConfigMap or Secret."""
+def immutable_data(object_: Json, old: Json | None, *, encoded: str) -> Iterator[Cause]:
+    """Validate the keys, size and immutability of a ConfigMap or Secret.
+
+    `encoded` names the field whose values are in base64.
+    """
     for part in ("data", "binaryData"):
         for key in object_.get(part, {}):
             if (
@@ -163,7 +167,11 @@ def immutable_data(object_: Json, old: Json | None) -> Iterator[Cause]:
                 yield invalid_value(f"{part}[{key}]", key, text)
     size = 0
     for part in ("data", "binaryData"):
-        size += sum(len(value) for value in object_.get(part, {}).values())
+        for value in object_.get(part, {}).values():
+            if part == encoded:
+                size += len(base64.b64decode(value))
+            else:
+                size += len(value.encode(errors="surrogatepass"))
     if size > 1 << 20:
         yield Cause("", "FieldValueTooLong", "Too long: may not be more than 1048576 bytes")
     if old is not None and old.get("immutable"):

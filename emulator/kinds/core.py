@@ -96,7 +96,7 @@ class Nodes(Builtin):
 
 class ConfigMaps(Builtin):
     def validate_fields(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
-        return immutable_data(object_, old)
+        return immutable_data(object_, old, encoded="binaryData")
 
 
 class Secrets(Builtin):
@@ -108,7 +108,7 @@ class Secrets(Builtin):
             object_.setdefault("data", {})[key] = base64.b64encode(value.encode()).decode()
 
     def validate_fields(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
-        yield from immutable_data(object_, old)
+        yield from immutable_data(object_, old, encoded="data")
         if old is not None and old.get("type") != object_.get("type"):
             yield invalid_value("type", object_.get("type", ""), "field is immutable")
         wanted = {

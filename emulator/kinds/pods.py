@@ -93,7 +93,7 @@ class Pods(Builtin):
         spec = object_["spec"]
         if old is None:
             yield from spec_errors(spec, "spec")
-        elif not subresource and _immutable_part(spec) != _immutable_part(old["spec"]):
+        elif not subresource and _changes_immutable_part(old["spec"], spec):
             yield refused_field("spec", _IMMUTABLE)
         elif not subresource and not _only_added(
             old["spec"].get("tolerations", []), spec.get("tolerations", [])
@@ -182,7 +182,13 @@ def _qos_class(spec: Json) -> str:
     return "Burstable"
 
 
-def _immutable_part(spec: Json) -> Json:
+def _changes_immutable_part(before: Json, after: Json) -> bool:
+    # The stored Pod decides, so the update that removes the last gate may still place the Pod.
+    gated = bool(before.get("schedulingGates"))
+    return _immutable_part(before, gated=gated) != _immutable_part(after, gated=gated)
+
+
+def _immutable_part(spec: Json, *, gated: bool) -> Json:
     """Return the immutable part of a spec."""
     mutable = {
         "activeDeadlineSeconds",
@@ -194,7 +200,7 @@ def _immutable_part(spec: Json) -> Json:
     immutable: Json = {name: part for name, part in spec.items() if name not in mutable}
     for part in ("containers", "initContainers"):
         immutable[part] = [_without(container, "image") for container in spec.get(part, [])]
-    if spec.get("schedulingGates"):
+    if gated:
         for part in ("schedulingGates", "nodeSelector", "affinity"):
             immutable.pop(part, None)
     return immutable

@@ -148,12 +148,15 @@ class Volume:
         if failure is not None and operation == "set up" and wanted is not None:
             wanted[2](str(failure))
         with self._condition:
-            self._record_result(operation, failure)
+            self._calling = False
+            # A release can come between the choice of a setup and its start.
+            skipped = operation == "set up" and wanted is None
+            if not skipped:
+                self._record_result(operation, failure)
         self._notify()
 
     def _record_result(self, operation: str, failure: VolumeError | None) -> None:
         """Update state and timers after a setup or teardown. The caller holds `_condition`."""
-        self._calling = False
         now = self._clock.monotonic()
         if failure is not None:
             self._backoff.failed(operation, now)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import json
 from typing import Any
 
@@ -262,3 +263,39 @@ def test_type_table_is_up_to_date() -> None:
 def test_a_printer_columns_json_path_selects_its_first_match(path: str, value: object) -> None:
     """Escaped dots, quoted keys, indexes and wildcards select their first match."""
     assert JsonPath(path).first({"labels": {"example.io/zone": "a"}, "items": [1, 2]}) == value
+
+
+@pytest.mark.parametrize(
+    ("kind", "part", "mebibyte"),
+    [
+        ("Secret", "data", base64.b64encode(bytes(1 << 20)).decode()),
+        ("ConfigMap", "binaryData", base64.b64encode(bytes(1 << 20)).decode()),
+        ("ConfigMap", "data", "é" * (1 << 19)),
+    ],
+    ids=["secret", "binary", "text"],
+)
+def test_the_size_limit_counts_decoded_bytes(
+    client: Client, kind: str, part: str, mebibyte: str
+) -> None:
+    metadata = {"generateName": "large-", "namespace": "default"}
+    body = {"apiVersion": "v1", "kind": kind, "metadata": metadata}
+    client.create(body | {part: {"a": mebibyte}})
+    error = refusal(client, body | {part: {"a": mebibyte, "b": "AA=="}})
+    assert "Too long" in error.message
+
+
+def test_a_pod_can_be_placed_until_its_last_gate_is_removed(client: Client) -> None:
+    gated = client.create(pod("p", schedulingGates=[{"name": "quota"}], nodeSelector={"a": "1"}))
+    del gated["spec"]["schedulingGates"]
+    gated["spec"]["nodeSelector"]["b"] = "2"
+    released = client.update(gated)
+    released["spec"]["nodeSelector"]["c"] = "3"
+    with pytest.raises(ApiError, match="may not change"):
+        client.update(released)
+
+
+def test_a_pod_without_a_gate_cannot_get_one(client: Client) -> None:
+    created = client.create(pod("p"))
+    created["spec"]["schedulingGates"] = [{"name": "quota"}]
+    with pytest.raises(ApiError, match="may not change"):
+        client.update(created)

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable
 from pathlib import Path
+from unittest.mock import Mock
 
+from emulator.clock import SystemClock
 from emulator.contracts import Attributes, Json
 from emulator.errors import failure
+from emulator.kubelet.volumes import Volume
 from tests.emulator.csi_plugin import Refuse, Script
 from tests.emulator.kubelet_env import KubeletEnv, kubelet_env
 
@@ -82,3 +86,23 @@ def test_an_unsupported_volume_type_is_reported(env: KubeletEnv) -> None:
     assert "the emulator has no persistentVolumeClaim volumes" in event["message"]
     env.delete_pod("p")
     assert not env.has_pod("p")
+
+
+def test_a_volume_that_is_released_just_before_its_setup_stays_absent() -> None:
+    class ReleasedLate(Volume):
+        def _attempt(self, operation: str) -> None:
+            self.release()
+            super()._attempt(operation)
+
+    publisher = Mock()
+    absent = threading.Event()
+
+    def changed() -> None:
+        if volume.absent:
+            absent.set()
+
+    volume = ReleasedLate(publisher, Mock(), SystemClock(), changed)
+    volume.want({}, {}, Mock())
+    assert absent.wait(30)
+    volume.stop()
+    assert publisher.mock_calls == []

@@ -120,3 +120,16 @@ def test_unsupported_policies_are_rejected(
     code, text = _write_policy(opened, _policy({"expression": "true"}, **spec))
     assert code == status
     assert message in text
+
+
+def test_a_binding_that_excludes_resources_is_rejected(opened: SecuredSession) -> None:
+    spec = {
+        "policyName": "rule",
+        "validationActions": ["Deny"],
+        "matchResources": {"excludeResourceRules": [RULE]},
+    }
+    document = {"metadata": {"name": "bound"}, "spec": spec}
+    path = f"{GROUP}/validatingadmissionpolicybindings"
+    response = opened.send("POST", path, document, certificate("admin", "system:masters"))
+    assert response.status == 501
+    assert "excludeResourceRules" in str(response.body)

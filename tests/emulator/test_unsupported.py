@@ -8,7 +8,9 @@ from typing import Any
 
 import pytest
 
-from emulator.contracts import Json
+from emulator.client import Client
+from emulator.contracts import Json, Patch
+from emulator.errors import ApiError
 from tests.emulator.replay import exchanges
 from tests.emulator.secured_session import SecuredSession, certificate, secured
 
@@ -138,3 +140,15 @@ def test_a_non_resource_path_that_is_not_emulated_gets_a_501_that_names_it(
     status, found = _request(opened, "GET", path)
     assert status == 501
     assert f"does not implement /{path.split('/')[1]}" in found["message"]
+
+
+def test_an_apply_of_a_scale_gets_a_501_that_names_it(client: Client) -> None:
+    metadata = {"name": "web", "namespace": "default"}
+    client.create({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": metadata})
+    scale = {"apiVersion": "autoscaling/v1", "kind": "Scale", "spec": {"replicas": 2}}
+    patch = Patch("application/apply-patch+yaml", scale)
+    with pytest.raises(ApiError, match="apply of deployments/scale") as refused:
+        client.patch(
+            "apps/v1", "Deployment", "web", patch, namespace="default", subresource="scale"
+        )
+    assert refused.value.code == 501
