@@ -92,6 +92,7 @@ def test_a_model_is_imported_repaired_and_removed(isolated: Cluster, tmp_path: P
     eventually(is_reported, "the node reports the model")
     artifact = resolved(cluster, namespace, "model", "gap/model", expectedDigest=digest)
     start_pod("first", "node-1")
+    assert not warnings(cluster, "first", namespace)
     _pin(cluster, namespace)
 
     tree = f"/var/lib/gpustack/models/published/{digest[7:]}/tree"

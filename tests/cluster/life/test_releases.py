@@ -51,7 +51,7 @@ def test_objects_and_caches_survive_an_upgrade_and_a_rollback(
 
 
 def test_the_documented_removal_leaves_nothing_behind(cluster: Cluster) -> None:
-    """The commands of docs/installing.md remove our APIs, CSIDriver and ClusterRoles.
+    """The commands of docs/installing.md remove our APIs, CSIDriver, webhooks and cluster RBAC.
 
     Before that, a Pod that is stuck terminating after `helm uninstall` is freed by reinstalling.
     """
@@ -74,6 +74,13 @@ def test_the_documented_removal_leaves_nothing_behind(cluster: Cluster) -> None:
     cluster.config.run("bash", "-c", begin + commands)
     left = cluster.kubectl("api-resources", "--api-group=worker.gpustack.ai", "-o", "name")
     assert left.split() == []
-    for kind in ("csidriver", "clusterrole", "validatingwebhookconfiguration", "apiservice"):
+    for kind in (
+        "csidriver",
+        "clusterrole",
+        "clusterrolebinding",
+        "mutatingwebhookconfiguration",
+        "validatingwebhookconfiguration",
+        "apiservice",
+    ):
         assert "gpustack" not in cluster.kubectl("get", kind, "-o", "name")
     side_effects.check_namespace_deletion(cluster)

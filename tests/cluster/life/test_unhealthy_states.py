@@ -85,6 +85,18 @@ def reset(cluster, name):
     cluster.kubectl("patch", "settings.gpustack.ai", *where, "-p", '{"spec":{"value":null}}')
 
 
+def plugin_restarts(cluster: Cluster, node: str) -> tuple[str, int]:
+    """Return the UID of a node's plugin Pod, and how often the plugin has restarted in it.
+
+    The registrar is left out, because it may need a restart to see a replaced folder.
+    """
+    where = ("-n", NAMESPACE, f"--field-selector=spec.nodeName={node}", "-o", "json")
+    listed = cluster.kubectl("get", "pods", "-lapp.kubernetes.io/component=model-manager", *where)
+    (plugin,) = json.loads(listed)["items"]
+    counts = {one["name"]: one["restartCount"] for one in plugin["status"]["containerStatuses"]}
+    return plugin["metadata"]["uid"], counts["main"]
+
+
 @pytest.mark.parametrize(
     "lost",
     [f"{_FOLDER}/csi.sock", _FOLDER, f"/var/lib/kubelet/plugins_registry/{DRIVER_NAME}-reg.sock"],
@@ -96,10 +108,12 @@ def test_the_plugin_recovers_from_a_deleted_socket_without_a_restart(
     artifact = resolved(cluster, team, "model", "demo/model")
     cluster.apply(pod("before", artifact, "node-1", _READ))
     good = hashes(cluster, "before", team)
+    restarts = plugin_restarts(cluster, "node-1")
     on_node(cluster, 1, f"rm -r {lost}")
     cluster.apply(pod("after", artifact, "node-1", _READ))
     assert hashes(cluster, "after", team) == good
     cluster.kubectl("delete", "pod", "before", "after", "-n", team, "--timeout=5m")
+    assert plugin_restarts(cluster, "node-1") == restarts
 
 
 def test_a_policy_for_a_misspelled_namespace_is_reported(cluster: Cluster) -> None:
