@@ -148,3 +148,12 @@ def test_a_slow_node_that_moves_down_the_line_does_not_blame_dead_nodes(seed):
 def test_a_slow_node_far_ahead_of_late_ones_keeps_downloading(seed):
     fleet = CloudFleet(32, 140, uneven=True, start_seconds=120, deaths=3).build(seed)
     assert outcome(fleet).slowest <= 1.1
+
+
+def test_late_nodes_do_not_queue_behind_a_slow_head_that_was_replaced():
+    fleet = CloudFleet(5, 140).build(2)
+    head = fleet.nodes[0]
+    head.up = head.down = 0.29 * LINK_RATE
+    for node in fleet.nodes[2:]:
+        node.starts_at += 20
+    assert outcome(fleet).median <= 0.5

@@ -179,6 +179,9 @@ def _choose_upstream(source: Neighbour, state: LineState, view: View) -> LineSta
     which may have died. That is no penalty, because the silent node may only lack CPU, and it has
     not failed until its request has timed out.
     """
+    # A head that has been replaced as a bottleneck must not keep late nodes behind it.
+    if state.head and view.node in source.passed:
+        state = as_slow(state, view)
     for _ in range(STEPS):
         first = visible(state, view, source.follower)
         if first is None or _goes_before(first, state, view):

@@ -125,7 +125,10 @@ def _pause_once(state: LineState, view: View, sharing: Sharing) -> Sharing:
     speed = max(average, (sum(state.sharing.missing) - sum(sharing.missing)) / seconds)
     if not 0 < speed * LONG_SECONDS <= sum(sharing.missing):
         return sharing
-    last = visible(state, view, view.last)
+    if view.last in {"", view.node}:
+        return sharing
+    # A node that the head passes over counts too, since a helper may be what slows it down.
+    last = view.see(view.last)
     line_seconds = len(view.others) * SLOW_HOP_SECONDS + _ARREARS_SECONDS
     if last is None or view.held_bytes - last.held_bytes <= speed * line_seconds:
         return sharing
