@@ -142,6 +142,14 @@ def test_a_long_line_does_not_hide_a_broken_helper_for_longer(count):
     assert fleet.run(fleet.nodes) <= size / rate + count * HOP_SECONDS + PROMISED_SECONDS
 
 
+def test_many_bad_links_to_the_hub_do_not_delay_the_nodes_behind_them():
+    """The first 80 nodes each try the hub in vain, as a zone with a broken gateway would."""
+    fleet = Fleet(1, 90, 45, hub_rate=inf)
+    for node in fleet.nodes[:80]:
+        node.faults[Link.HUB] = Fault(Way.CRAWLING, 10, crawl_rate=1e6)
+    assert fleet.run(fleet.nodes[80:]) <= 45 + 90 * TICK + PROMISED_SECONDS
+
+
 def test_a_fleet_returns_to_its_peers_when_they_recover():
     """After 30 s of broken peer links the fleet finishes on time, with about one hub copy.
 

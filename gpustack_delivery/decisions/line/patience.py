@@ -265,15 +265,17 @@ def _is_a_dip(patience: Patience, speed: float) -> bool:
 def _slow_line_cause(patience: Patience, speed: float) -> Cause | None:
     """Return `SLOW_LINE` if a slow node whose source is not to blame should try the hub.
 
-    Either the hub is slow, or the nodes ahead all have bad links to it. Only a detour can tell. The
-    first few nodes make one, which costs the hub about 3 % of a copy if it is slow for everyone.
+    Either the hub is slow, or the nodes ahead all have bad links to it. Only a detour can tell. As
+    many nodes make one as cost the hub about 3 % of a copy if it stays slow for everyone.
+
+    The detours of the nodes ahead cause pauses in the line, so a pause does not end such a stall.
     """
     seen = patience.window[-1]
     affordable = seen.missing_bytes > speed * _SECONDS_PER_MEASURING_NODE * seen.position
     # Bytes in a single tick are the beginning or the end of a flow, and say nothing of its speed.
     byte_counts = {each.received_bytes for each in patience.window}
     trickles = _is_slow_line(patience.stall) or len(byte_counts) > 2
-    if affordable and trickles and 0 < speed < CRAWL_BYTES_PER_SECOND:
+    if affordable and trickles and speed < CRAWL_BYTES_PER_SECOND:
         return Cause.SLOW_LINE
     return None
 
