@@ -44,11 +44,9 @@ class Policies:
         """Refuse a write that a bound policy denies, and a policy that cannot be evaluated.
 
         Raises:
-            ApiError: 401, 403, 413 or 422 as the validation says; 422 or 501 for a policy or
-                a binding.
+            ApiError: 401, 403, 413 or 422 as the validation says; 422 or 501 for the policy.
         """
         self._check_policy(attributes)
-        _check_binding(attributes)
         for binding in self._state.store.all(_BINDINGS):
             policy = self._state.store.get(_POLICIES, "", binding["spec"].get("policyName", ""))
             if policy is None:
@@ -75,6 +73,9 @@ class Policies:
             configuration = {"metadata": binding["metadata"], "webhooks": [wanted]}
             found = matching([configuration], attributes, self._state)
             if not found:
+                return None
+            excluded = {**wanted, "rules": _exclusions(part, attributes.target.name)}
+            if matching([{**configuration, "webhooks": [excluded]}], attributes, self._state):
                 return None
         if not conditions_match(found[0], attributes):
             return None
@@ -167,15 +168,10 @@ class Policies:
             raise invalid(resource.group, resource.kind, attributes.target.name, errors)
 
 
-def _check_binding(attributes: Attributes) -> None:
-    """Reject a binding that uses unsupported features."""
-    if attributes.target.resource.collection != _BINDINGS or attributes.object is None:
-        return
-    spec = attributes.object.get("spec") or {}
-    if (spec.get("matchResources") or {}).get("excludeResourceRules"):
-        raise not_emulated(
-            "validatingadmissionpolicybindings spec.matchResources.excludeResourceRules"
-        )
+def _exclusions(selection: Json, name: str) -> list[Json]:
+    """Return the `excludeResourceRules` that are not limited to objects of other names."""
+    rules = selection.get("excludeResourceRules") or ()
+    return [rule for rule in rules if name in (rule.get("resourceNames") or [name])]
 
 
 def _compile_errors(spec: Json) -> Iterator[tuple[str, str]]:

@@ -122,14 +122,11 @@ def test_unsupported_policies_are_rejected(
     assert message in text
 
 
-def test_a_binding_that_excludes_resources_is_rejected(opened: SecuredSession) -> None:
-    spec = {
-        "policyName": "rule",
-        "validationActions": ["Deny"],
-        "matchResources": {"excludeResourceRules": [RULE]},
-    }
-    document = {"metadata": {"name": "bound"}, "spec": spec}
-    path = f"{GROUP}/validatingadmissionpolicybindings"
-    response = opened.send("POST", path, document, certificate("admin", "system:masters"))
-    assert response.status == 501
-    assert "excludeResourceRules" in str(response.body)
+@pytest.mark.parametrize(
+    ("change", "status"),
+    [({}, 201), ({"resources": ["secrets"]}, 422), ({"resourceNames": ["another"]}, 422)],
+)
+def test_a_binding_does_not_apply_to_what_it_excludes(opened, change, status):
+    assert _write_policy(opened, _policy({"expression": "false"}))[0] == 201
+    _bind(opened, "Deny", matchResources={"excludeResourceRules": [RULE | change]})
+    assert _create(opened)[0] == status
