@@ -182,7 +182,8 @@ def observe(patience: Patience, seen: Observation) -> Patience:
         # them, or the next stall would begin with seconds that this one has counted already.
         if stall.cause is Cause.UPSTREAM and patience.lost_seconds < ALLOWANCE_SECONDS:
             return replace(patience, window=(seen,))
-    if cause:
+    is_pause = cause is Cause.SLOW_LINE and not _speed(window[0], seen)
+    if cause and not is_pause:
         patience = _count_stall(patience, cause)
     return patience
 
@@ -269,6 +270,7 @@ def _slow_line_cause(patience: Patience, speed: float) -> Cause | None:
     many nodes make one as cost the hub about 3 % of a copy if it stays slow for everyone.
 
     The detours of the nodes ahead cause pauses in the line, so a pause does not end such a stall.
+    It does not count either, because the line may have found a faster head.
     """
     seen = patience.window[-1]
     affordable = seen.missing_bytes > speed * _SECONDS_PER_MEASURING_NODE * seen.position
