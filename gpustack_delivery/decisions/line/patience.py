@@ -171,21 +171,35 @@ def observe(patience: Patience, seen: Observation) -> Patience:
     if seen.now - window[0].now < WINDOW_SECONDS:
         return replace(patience, relies_on_source=seen.has_source)
     patience = replace(patience, source_speed=max(patience.source_speed, _source_speed(patience)))
-    patience = _forget_slow_hub(patience)
+    return _update_stall(_forget_slow_hub(patience))
+
+
+def _update_stall(patience: Patience) -> Patience:
+    """Begin, extend or end a stall according to the last `WINDOW_SECONDS`."""
+    seen = patience.window[-1]
     cause = _cause(patience)
     patience = replace(patience, relies_on_source=cause not in {Cause.NO_SOURCE, Cause.SOURCE})
-    recovers = cause is None or (cause is Cause.SLOW_LINE and not _is_slow_line(patience.stall))
+    is_paused = _speed(patience.window[0], seen) == 0
     stall = patience.stall
-    if stall and recovers:
+    if stall and not _goes_on(stall, cause, is_paused=is_paused):
         patience = _end_stall(patience)
         # News of a repair further up arrives before its bytes. The line gets a new window to show
         # them, or the next stall would begin with seconds that this one has counted already.
         if stall.cause is Cause.UPSTREAM and patience.lost_seconds < ALLOWANCE_SECONDS:
             return replace(patience, window=(seen,))
-    is_pause = cause is Cause.SLOW_LINE and not _speed(window[0], seen)
-    if cause and not is_pause:
-        patience = _count_stall(patience, cause)
-    return patience
+    if cause is None or (cause is Cause.SLOW_LINE and is_paused):
+        return patience
+    return _count_stall(patience, cause)
+
+
+def _goes_on(stall: Stall, cause: Cause | None, *, is_paused: bool) -> bool:
+    """Return whether the cause that is seen now, if there is one, continues an earlier stall."""
+    if cause is None:
+        return False
+    if cause is Cause.SLOW_LINE:
+        return _is_slow_line(stall)
+    # A slow line that stops for another cause has a new fault, which needs its own confirmation.
+    return not (_is_slow_line(stall) and is_paused)
 
 
 def report(patience: Patience, *, source_stalled: bool | None) -> bool | None:

@@ -69,3 +69,22 @@ def test_a_new_source_is_not_blamed_for_what_the_previous_one_offered():
 
 def test_a_source_that_keeps_passing_on_half_is_blamed_in_the_end():
     assert _causes(range(0, 90, 6), range(0, 180, 12)) == {Cause.SOURCE}
+
+
+def test_an_outage_of_a_slow_hub_needs_a_confirmation_of_its_own():
+    """The hub answered while the line was slow, which must not justify a detour once it is down."""
+    patience = Patience()
+    for now in range(40):
+        received = min(now, 8) * 5 * 10**6
+        seen = Observation(
+            now,
+            began_at=0,
+            received_bytes=received,
+            missing_bytes=1000 * SIZE - received,
+            has_source=True,
+            source_stalled=now >= 12,
+            position=5,
+            confirmed_at=min(now, 4),
+        )
+        patience = observe(patience, seen)
+        assert patience.detour is None
