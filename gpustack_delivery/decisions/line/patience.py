@@ -4,10 +4,11 @@
 reads from the hub, whatever the rules of `choice` are waiting for.** The count looks only at the
 bytes that arrive, so it does not matter how the peers fail, or how many of them do.
 
-A *stall* is a time in which peers do not deliver, and `_cause` says when that is so. A slow hub or
-a long line is no stall: a node that has everything its source offers relies on that source, which
-reports whether the line above it is stalled. All nodes behind a broken link therefore count at the
-same time. The node next to that link acts first, which usually ends the stall for the others.
+A *stall* is a time in which peers do not deliver, and `_cause` says when that is so. A long line is
+no stall, and neither is a slow hub unless it crawls: a node that has everything its source offers
+relies on that source, which reports whether the line above it is stalled. All nodes behind a broken
+link therefore count at the same time. The node next to that link acts first, which usually ends the
+stall for the others.
 
 A node leaves its peers only once it has *confirmed* that the API server and the hub respond, and a
 stall stops counting while they do not. An outage of either stalls every node, and is no reason for
@@ -179,27 +180,27 @@ def _update_stall(patience: Patience) -> Patience:
     seen = patience.window[-1]
     cause = _cause(patience)
     patience = replace(patience, relies_on_source=cause not in {Cause.NO_SOURCE, Cause.SOURCE})
-    is_paused = _speed(patience.window[0], seen) == 0
     stall = patience.stall
-    if stall and not _goes_on(stall, cause, is_paused=is_paused):
+    if stall and not _goes_on(stall, cause):
         patience = _end_stall(patience)
         # News of a repair further up arrives before its bytes. The line gets a new window to show
         # them, or the next stall would begin with seconds that this one has counted already.
         if stall.cause is Cause.UPSTREAM and patience.lost_seconds < ALLOWANCE_SECONDS:
             return replace(patience, window=(seen,))
+    elif stall and _is_slow_line(stall) and cause is not Cause.SLOW_LINE:
+        # The slow hub may have failed since, so the new fault needs its own confirmation.
+        patience = replace(patience, stall=replace(stall, noticed_at=seen.now))
+    is_paused = _speed(patience.window[0], seen) == 0
     if cause is None or (cause is Cause.SLOW_LINE and is_paused):
         return patience
     return _count_stall(patience, cause)
 
 
-def _goes_on(stall: Stall, cause: Cause | None, *, is_paused: bool) -> bool:
+def _goes_on(stall: Stall, cause: Cause | None) -> bool:
     """Return whether the cause that is seen now, if there is one, continues an earlier stall."""
-    if cause is None:
-        return False
     if cause is Cause.SLOW_LINE:
         return _is_slow_line(stall)
-    # A slow line that stops for another cause has a new fault, which needs its own confirmation.
-    return not (_is_slow_line(stall) and is_paused)
+    return cause is not None
 
 
 def report(patience: Patience, *, source_stalled: bool | None) -> bool | None:

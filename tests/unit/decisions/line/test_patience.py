@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+from math import inf
+
+import pytest
+
 from gpustack_delivery.decisions.line.patience import Cause, Observation, Patience, observe
 
 SIZE = 100_000_000
@@ -71,20 +75,35 @@ def test_a_source_that_keeps_passing_on_half_is_blamed_in_the_end():
     assert _causes(range(0, 90, 6), range(0, 180, 12)) == {Cause.SOURCE}
 
 
-def test_an_outage_of_a_slow_hub_needs_a_confirmation_of_its_own():
-    """The hub answered while the line was slow, which must not justify a detour once it is down."""
+def _detour_after_a_slow_line(*, stops_at, reported_at, hub_fails_at=inf):
+    """Return when a node leaves a line that was slow and then stopped, or None if it stays."""
     patience = Patience()
     for now in range(40):
-        received = min(now, 8) * 5 * 10**6
+        received = min(now, stops_at) * 5 * 10**6
         seen = Observation(
             now,
             began_at=0,
             received_bytes=received,
             missing_bytes=1000 * SIZE - received,
             has_source=True,
-            source_stalled=now >= 12,
+            source_stalled=now >= reported_at,
             position=5,
-            confirmed_at=min(now, 4),
+            confirmed_at=min(now, hub_fails_at),
         )
         patience = observe(patience, seen)
-        assert patience.detour is None
+        if patience.detour:
+            return now
+    return None
+
+
+@pytest.mark.parametrize("reported_at", range(7, 14))
+def test_an_outage_of_a_slow_hub_needs_a_confirmation_of_its_own(reported_at):
+    """The hub answered while the line was slow, which must not justify a detour once it is down.
+
+    Far down a line, the report of the outage arrives before the bytes stop.
+    """
+    assert _detour_after_a_slow_line(stops_at=8, reported_at=reported_at, hub_fails_at=4) is None
+
+
+def test_the_time_in_a_slow_line_counts_if_the_line_then_stops():
+    assert _detour_after_a_slow_line(stops_at=12, reported_at=15) == 15
