@@ -106,7 +106,7 @@ LIMITS: Final = {
     "32 nodes of which six die, 140 GB": (CloudFleet(32, 140, deaths=6), Outcome(0.45, 0.45, 1.2)),
     "32 uneven and late nodes of which three die, 140 GB": (
         CloudFleet(32, 140, uneven=True, start_seconds=120, deaths=3),
-        Outcome(0.9, 1.1, 2),
+        Outcome(0.9, 1.1, 1.3),
     ),
     "24 nodes in three zones, 65 GB": (CloudFleet(24, 65, zones=3), Outcome(0.41, 0.41, 1.05, 3.5)),
     "24 nodes in three zones of which five are ready, 65 GB": (
