@@ -68,7 +68,8 @@ def derives_targets_from_unrelated_deployments(deployments: Any, _name: str) -> 
 
 @breaks("MP-POD-01")
 def replaces_running_warm_up_pods(patch: Patch) -> None:
-    patch.setattr(WarmUpPod, "is_live", property(lambda _: False))
+    """Deliberate bug: replace each node's first warm-up Pod while it still runs."""
+    patch.setattr(WarmUpPod, "is_live", property(lambda pod: pod.attempt > 1))
     patch.setattr(prefetching, "backoff_seconds", lambda _: 0.0)
 
 
