@@ -3,16 +3,21 @@
 from __future__ import annotations
 
 import hashlib
+import shutil
 import time
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 from conformance.demo.screen import Screen
+from gpustack_delivery.vocabulary.settings import HIGH_WATERMARK, LOW_WATERMARK
 from tests.cluster import nodes
 from tests.cluster.cluster import NAMESPACE, Cluster, install, resolved
 from tests.cluster.gpu_nodes import label_gpu_nodes
 from tests.cluster.images import build
 from tests.cluster.pods import hashes, pod, warnings
+
+_RAISED_WATERMARK: Final = 93
+"""The most that the plugin allows here: five points below the usage at which our kubelets evict."""
 
 
 class ClusterDemo:
@@ -40,6 +45,7 @@ class ClusterDemo:
         began = time.monotonic()
         install(cluster, checkout, images)
         screen.say(f"every node reports its store after {_since(began)}")
+        make_room(cluster, screen)
         self._show("get", "pods", "-n", NAMESPACE, "-o", "wide")
 
         screen.heading("ModelArtifact demo/model names demo/model at main")
@@ -98,6 +104,20 @@ class ClusterDemo:
             parts = (f"{count >> 20} MiB from {source}s" for source, count in counts)
             found.append(f"{node} received {', '.join(parts)}")
         return found
+
+
+def make_room(cluster: Cluster, screen: Screen) -> None:
+    """Raise the high watermark if the user's own files leave the caches little room below it."""
+    disk = shutil.disk_usage(cluster.config.folder)
+    # Like the plugin, and unlike `df`, this counts the blocks that are reserved for root.
+    used_percent = 100 * (1 - disk.free / disk.total)
+    if used_percent <= int(LOW_WATERMARK.default):
+        return
+    cluster.set_setting(HIGH_WATERMARK.name, str(_RAISED_WATERMARK))
+    screen.say(
+        f"the caches share your disk, which is {used_percent:.0f}% full, "
+        f"so the Setting {HIGH_WATERMARK.name} is now {_RAISED_WATERMARK}"
+    )
 
 
 def _since(began: float) -> str:
