@@ -16,6 +16,7 @@ The cluster is then removed, because even an idle one takes CPU from the other m
 
 from __future__ import annotations
 
+import hashlib
 import json
 import os
 import platform
@@ -36,7 +37,6 @@ from tests.cluster.config import CONTROL_PLANE, Config
 from tests.gate.inputs import Snapshot, clean_commit
 from tests.gate.parts import BY_NAME
 from tests.performance import buckets, gil
-from tests.performance.bench import sha256_bytes_per_second
 from tests.performance.contenders import CONTENDERS
 from tools import chart, figures
 
@@ -179,9 +179,20 @@ def _machine() -> str:
     gib = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") / (1 << 30)
     return (
         f"{os.cpu_count()} cores of {model} with {gib:.0f} GiB, "
-        f"SHA-256 at {sha256_bytes_per_second() / 1e6:,.0f} MB/s a core, "
+        f"SHA-256 at {_sha256_bytes_per_second() / 1e6:,.0f} MB/s a core, "
         f"Python {platform.python_version()} and {' '.join(ssl.OPENSSL_VERSION.split()[:2])}"
     )
+
+
+def _sha256_bytes_per_second() -> float:
+    """Measure one core's SHA-256 speed, which is up to ten times lower without SHA extensions."""
+    content = b"x" * (32 << 20)
+    seconds = []
+    for _ in range(3):
+        began = time.perf_counter()
+        hashlib.sha256(content)
+        seconds.append(time.perf_counter() - began)
+    return len(content) / min(seconds)
 
 
 if __name__ == "__main__":

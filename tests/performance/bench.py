@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import hashlib
 import math
 import random
 import tempfile
-import time
 from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import Executor
 from contextlib import contextmanager
@@ -98,16 +96,6 @@ class Bench:
             rounds[number] = one_round()
             repetitions += 1
         return {side: [each[side] for each in rounds] for side in sides}
-
-
-def sha256_bytes_per_second() -> float:
-    """Measure one core's SHA-256 speed, which is up to ten times lower without SHA extensions."""
-    content, seconds = b"x" * (32 << 20), []
-    for _ in range(3):
-        began = time.perf_counter()
-        hashlib.sha256(content)
-        seconds.append(time.perf_counter() - began)
-    return len(content) / min(seconds)
 
 
 def _outlier(peers: Mapping[str, list[float]], least: float) -> tuple[int, str] | None:

@@ -7,6 +7,7 @@ from the same server, and start with an empty destination.
 
 from __future__ import annotations
 
+import hashlib
 import json
 import os
 import resource
@@ -22,6 +23,17 @@ from urllib.parse import quote
 
 from tests.performance import free_memory
 from tests.performance.rows import ARIA2, CURL, PIPELINE, SNAPSHOT
+
+_HASHED_BYTES: Final = 128 << 20
+# A Metalink states the size, for which aria2 would otherwise ask a server. The URL is not opened.
+_METALINK: Final = """<metalink xmlns="urn:ietf:params:xml:ns:metalink">
+  <file name="sample">
+    <size>{size}</size>
+    <hash type="sha-256">{sha256}</hash>
+    <url>http://127.0.0.1:0/sample</url>
+  </file>
+</metalink>
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,6 +111,19 @@ def aria2_command(source: HubRepository, destination: Path, *, verify: bool) -> 
     if source.ca_file is not None:
         command.append(f"--ca-certificate={source.ca_file}")
     return [*command, "-d", str(destination)]
+
+
+def aria2_hashed_bytes_per_second(folder: Path) -> float:
+    """Measure how fast aria2 verifies a file, which it does up to four times slower than Python."""
+    content = bytes(_HASHED_BYTES)
+    (folder / "sample").write_bytes(content)
+    sha256 = hashlib.sha256(content).hexdigest()
+    metalink = folder / "sample.meta4"
+    metalink.write_text(_METALINK.format(size=len(content), sha256=sha256), "ascii")
+    command = ["aria2c", "-q", "--check-integrity", "--hash-check-only", f"--dir={folder}"]
+    command.append(f"--metalink-file={metalink}")
+    seconds = min(timed(command).seconds for _ in range(3))
+    return len(content) / seconds
 
 
 def snapshot(source: HubRepository, destination: Path, inside: Sequence[str] = ()) -> DeliveryRun:

@@ -21,8 +21,12 @@ from emulator.hubs.wrong_answers import HubDelay, UnconditionalFault
 from gpustack_delivery.download.locations import SMALL_FILE_BYTES
 from spec_tests.waiting import eventually, pause
 from tests.performance import slow_sync
-from tests.performance.bench import OURS, Bench, sha256_bytes_per_second
-from tests.performance.contenders import aria2_command, timed_download
+from tests.performance.bench import OURS, Bench
+from tests.performance.contenders import (
+    aria2_command,
+    aria2_hashed_bytes_per_second,
+    timed_download,
+)
 from tests.performance.downloads import empty
 from tests.performance.rows import PEAK, MeasuredRow, Row
 from tests.performance.scenarios import Scenario, serve_scenario
@@ -125,7 +129,8 @@ def delivery(hub: FarHub, bench: Bench) -> list[MeasuredRow]:
 
         least = model.source.size_bytes / (hub.connections * hub.mib_per_second * MIB)
         # aria2 hashes on one core after its download, which may take longer than the links.
-        usual = least + model.source.size_bytes / sha256_bytes_per_second()
+        with bench.scratch() as samples:
+            usual = least + model.source.size_bytes / aria2_hashed_bytes_per_second(samples)
         seconds = bench.compare(hub.name, {OURS: ours, "aria2c": theirs}, links_seconds=usual)
     large = model.source.size_bytes / hub.count > SMALL_FILE_BYTES
     most_mib = PEAK.at_most if hub.connections <= _DEFAULT_CONCURRENCY else None

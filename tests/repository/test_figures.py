@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import json
 from pathlib import Path
+from subprocess import CalledProcessError
 from unittest.mock import Mock
 
 import pytest
 
+from tests.performance import contenders
 from tests.performance.__main__ import MEASUREMENTS
 from tests.performance.bench import OURS, Bench, Disturbed
 from tests.performance.rows import Row
@@ -42,6 +44,17 @@ def test_a_round_in_which_we_were_slow_is_not_repeated() -> None:
 def test_a_comparison_fails_if_the_other_tool_stays_far_slower_than_its_links() -> None:
     with pytest.raises(Disturbed, match=r"peer took 36\.0 s where 6\.4 s are possible"):
         compare([8] * 6, [36] * 6, links_seconds=6.4)
+
+
+@pytest.mark.needs("aria2c")
+def test_aria2s_speed_of_hashing_is_measured_with_aria2_itself(tmp_path, monkeypatch) -> None:
+    """Python's speed made an undisturbed aria2 look disturbed on a CPU without SHA extensions."""
+    monkeypatch.setattr(contenders, "_HASHED_BYTES", 1 << 20)
+    assert contenders.aria2_hashed_bytes_per_second(tmp_path) > 0
+
+    monkeypatch.setattr(contenders, "_METALINK", contenders._METALINK.replace("{sha256}", "0" * 64))
+    with pytest.raises(CalledProcessError):
+        contenders.aria2_hashed_bytes_per_second(tmp_path)
 
 
 def test_every_measurement_has_one_table() -> None:
