@@ -12,7 +12,20 @@ from typing import Final
 
 _MANUAL: Final = ("!docs/*", "!*.md")
 _FLOORS: Final = "!tests/code_coverage/expected.toml"
-_READ_BY_FEW: Final = ("!.github/*", "!action.yml", "!conformance/go/*", "!*/test_*.py", _FLOORS)
+# The few parts that read these files name them, so that a repair of one does not repeat all parts.
+_READ_BY_FEW: Final = (
+    "!.github/*",
+    "!action.yml",
+    "!conformance/go/*",
+    "!*/test_*.py",
+    "!tests/engines/*",
+    "!tests/mutants/*",
+    "!tests/performance/*",
+    "!tests/soak/*",
+    "!tests/tutorial/*",
+    "!tools/*",
+    _FLOORS,
+)
 EVERYTHING: Final = ("*",)
 ALL_BUT_THE_MANUAL: Final = ("*", *_MANUAL)
 _NO_PLUGIN_OR_WORKER: Final = tuple(
@@ -81,6 +94,7 @@ KIND: Final = (
 )
 _CLUSTER_TESTS: Final = code("tests/cluster/*", "spec_tests/*")
 _CLUSTER_PAGES: Final = ("docs/short-lived-logins.md",)
+_SOAK: Final = ("tests/soak/*", "tests/performance/*")
 _MEASURED: Final = "COVERAGE_PARTS=.gate/%/output"
 
 TEST: Final = ("check", "quick", "spec", "user")
@@ -113,7 +127,12 @@ GATE: Final = (
         needs=("kernel-mounts", "apt-get"),
         not_hosted="it builds its guest on Debian; the runners' own clusters have cgroup v2",
     ),
-    Part("tutorial", code(), follows=("docs/tutorial.md",), needs=("root", "huggingface.co")),
+    Part(
+        "tutorial",
+        code("tests/tutorial/*"),
+        follows=("docs/tutorial.md",),
+        needs=("root", "huggingface.co"),
+    ),
     # It comes after the other clusters, since only one can run at a time.
     Part(
         "cluster-life",
@@ -128,14 +147,14 @@ GATE: Final = (
         needs=("kernel-mounts", "go", "ptrace", "commit"),
         background=True,
     ),
-    Part("lowest", code("tests/unit/*", "tests/repository/*")),
+    Part("lowest", code("tests/*", "tools/*", _FLOORS)),
     Part("newest", ALL_BUT_THE_MANUAL),
     Part("huggingface", code("tests/unit/demo/*")),
     Part("engines", code("tests/engines/*"), needs=("kernel-mounts", "huggingface.co")),
-    Part("mutants", code("spec_tests/*")),
-    Part("soak-full", code("tests/soak/*", "tests/unit/*"), needs=("kernel-mounts",)),
+    Part("mutants", code("tests/mutants/*", "spec_tests/*")),
+    Part("soak-full", code(*_SOAK, "tests/unit/*"), needs=("kernel-mounts",)),
     Part("walk", code()),
-    Part("upgrades", code("tests/soak/*"), needs=("kernel-mounts", "git")),
+    Part("upgrades", code(*_SOAK), needs=("kernel-mounts", "git")),
     Part("promises", code("spec_tests/*", *_NO_PLUGIN_OR_WORKER), needs=("kernel-mounts",)),
     # `slow` has run the smaller fleets.
     Part(
@@ -151,7 +170,7 @@ GATE: Final = (
     ),
     Part(
         "figures",
-        code(),
+        code("tests/performance/*", "tools/*"),
         "cluster-down kind-down figures CLUSTER_NAME=gate FIGURES={output}/performance.json",
         needs=("kernel-mounts", "iptables", "aria2c", "commit"),
         not_hosted="a benchmark needs a machine that nobody else uses",

@@ -88,10 +88,27 @@ def test_the_hosted_jobs_run_each_hosted_part_once():
     assert sorted(run) == sorted(part.name for part in GATE if not part.not_hosted)
 
 
-def test_no_input_imports_a_file_of_tests_that_is_not_an_input():
-    files = {source.module: source for source in sources(*PACKAGES)}
-    for source in files.values():
-        imported = [files[module] for module, _ in imports(source) if ".test_" in module]
+@pytest.mark.parametrize(
+    ("file", "readers"),
+    [
+        ("tests/engines/job.py", {"engines"}),
+        ("tests/mutants/legal.py", {"mutants"}),
+        ("tests/performance/far.py", {"figures", "soak-full", "upgrades"}),
+        ("tests/soak/steps.py", {"soak-full", "upgrades"}),
+        ("tests/tutorial/follow.py", {"tutorial"}),
+        ("tools/measure.py", {"figures"}),
+    ],
+)
+def test_a_repair_of_one_long_check_repeats_only_the_parts_that_use_it(file, readers):
+    repeated = {part.name for part in GATE if is_input(file, part.inputs)}
+    general = {"check", "quick", "slow", "coverage", "lowest", "newest", "store-results", "manual"}
+    assert repeated - general == readers
+
+
+def test_no_input_imports_a_file_of_tests_or_tools_that_is_not_an_input():
+    files = {source.module: source for source in sources("spec_tests", "tests", "tools")}
+    for source in sources(*PACKAGES):
+        imported = [files[module] for module, _ in imports(source) if module in files]
         for part in GATE:
             if is_input(_name(source), part.inputs):
                 left_out = [
