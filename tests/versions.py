@@ -20,11 +20,12 @@ from typing import Final
 
 from tests import progress
 from tests.gate import omissions
+from tests.gate.parts import LOWEST_FOLDERS
 
 ROOT: Final = Path(__file__).resolve().parents[1]
 REQUIREMENTS: Final = ROOT / "requirements"
 # HTTP, TLS, hashes and Kubernetes' client. The demo has gRPC, metrics and the emulator.
-TESTS: Final = [f"tests/unit/{name}" for name in ("host", "net", "sources", "kube")]
+TESTS: Final = [f"tests/unit/{name}" for name in LOWEST_FOLDERS]
 _NOT_HERE: Final = "--ignore=tests/unit/sources/real"  # their servers are beside .venv only
 _NEWEST_KNOWN: Final = (3, 14)
 """The newest Python that the manual names. A later one must not stop a release by appearing."""

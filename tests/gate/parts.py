@@ -94,8 +94,10 @@ KIND: Final = (
 )
 _CLUSTER_TESTS: Final = code("tests/cluster/*", "spec_tests/*")
 _CLUSTER_PAGES: Final = ("docs/short-lived-logins.md",)
-_SOAK: Final = ("tests/soak/*", "tests/performance/*")
 _MEASURED: Final = "COVERAGE_PARTS=.gate/%/output"
+
+LOWEST_FOLDERS: Final = ("host", "net", "sources", "kube")
+"""The folders of tests/unit that `make lowest` runs."""
 
 TEST: Final = ("check", "quick", "spec", "user")
 """The targets of `make test`."""
@@ -147,14 +149,14 @@ GATE: Final = (
         needs=("kernel-mounts", "go", "ptrace", "commit"),
         background=True,
     ),
-    Part("lowest", code("tests/*", "tools/*", _FLOORS)),
+    Part("lowest", code(*(f"tests/unit/{name}/*" for name in LOWEST_FOLDERS))),
     Part("newest", ALL_BUT_THE_MANUAL),
     Part("huggingface", code("tests/unit/demo/*")),
     Part("engines", code("tests/engines/*"), needs=("kernel-mounts", "huggingface.co")),
     Part("mutants", code("tests/mutants/*", "spec_tests/*")),
-    Part("soak-full", code(*_SOAK, "tests/unit/*"), needs=("kernel-mounts",)),
+    Part("soak-full", code("tests/soak/*", "!*/test_*.py"), needs=("kernel-mounts",)),
     Part("walk", code()),
-    Part("upgrades", code(*_SOAK), needs=("kernel-mounts", "git")),
+    Part("upgrades", code("tests/soak/*", "tests/performance/*"), needs=("kernel-mounts", "git")),
     Part("promises", code("spec_tests/*", *_NO_PLUGIN_OR_WORKER), needs=("kernel-mounts",)),
     # `slow` has run the smaller fleets.
     Part(

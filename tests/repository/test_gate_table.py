@@ -93,7 +93,7 @@ def test_the_hosted_jobs_run_each_hosted_part_once():
     [
         ("tests/engines/job.py", {"engines"}),
         ("tests/mutants/legal.py", {"mutants"}),
-        ("tests/performance/far.py", {"figures", "soak-full", "upgrades"}),
+        ("tests/performance/far.py", {"figures", "upgrades"}),
         ("tests/soak/steps.py", {"soak-full", "upgrades"}),
         ("tests/tutorial/follow.py", {"tutorial"}),
         ("tools/measure.py", {"figures"}),
@@ -101,7 +101,7 @@ def test_the_hosted_jobs_run_each_hosted_part_once():
 )
 def test_a_repair_of_one_long_check_repeats_only_the_parts_that_use_it(file, readers):
     repeated = {part.name for part in GATE if is_input(file, part.inputs)}
-    general = {"check", "quick", "slow", "coverage", "lowest", "newest", "store-results", "manual"}
+    general = {"check", "quick", "slow", "coverage", "newest", "store-results", "manual"}
     assert repeated - general == readers
 
 
