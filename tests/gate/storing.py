@@ -1,12 +1,14 @@
 """Copies the conformance reports and benchmark results of `make gate` into docs/.
 
-Run it as `python -m tests.gate.storing`.
+Run it as `python -m tests.gate.storing`. The figures need a machine that nobody else uses, so they
+are often made at another time than the reports. Each is stored as soon as its parts have passed.
 """
 
 from __future__ import annotations
 
 import shutil
 import sys
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
@@ -18,22 +20,39 @@ from tests.cluster.releases import LATEST_VERSION
 from tests.gate import results
 from tests.gate.inputs import Snapshot
 from tests.gate.parts import BY_NAME, KIND
-from tests.gate.results import output_folder
+from tests.gate.results import Result, output_folder
 from tests.gate.runner import say
 
 _DOCS: Final = Path("docs")
 
 
 def main() -> None:
-    """Merge the kind runs' reports and copy all results to docs/, unless already released."""
+    """Copy the reports and the figures that are ready to docs/, unless the version is released."""
     snapshot = Snapshot()
     parts = [BY_NAME[name] for name in BY_NAME["store-results"].after]
     found = {part.name: results.load(part, snapshot.hash_of(part)) for part in parts}
-    if left := [name for name, result in found.items() if not result.passed]:
-        sys.exit(f"nothing was stored: first run `make gate PARTS='{' '.join(left)}'`")
+    left = [name for name, result in found.items() if not result.passed]
+    advice = f"run `make gate PARTS='{' '.join(left)}'`"
+    has_figures = "figures" not in left
+    # The reports are shown together, so a new one must not stand beside an older one.
+    has_reports = all(name == "figures" for name in left)
+    if not has_figures and not has_reports:
+        sys.exit(f"nothing was stored: first {advice}")
     if SUITE_VERSION == LATEST_VERSION:
         say(f"Nothing was stored, because {SUITE_VERSION} is released and keeps its own results.")
         return
+    if has_reports:
+        _store_reports(found)
+    else:
+        say(f"Only the figures were stored. For the reports, {advice}.")
+    if has_figures:
+        shutil.copy(output_folder(BY_NAME["figures"]) / "performance.json", _DOCS)
+    else:
+        say(f"Only the reports were stored. For the figures, {advice}.")
+
+
+def _store_reports(found: Mapping[str, Result]) -> None:
+    """Merge the reports of the runs on kind, and copy all four reports to docs/."""
     on_kind = results.FOLDER / "kind-report"
     merge(
         [output_folder(part) for part in KIND],
@@ -51,7 +70,6 @@ def main() -> None:
     }
     for name, folder in reports.items():
         shutil.copyfile(folder / "report.json", _DOCS / submitted.FOLDER / f"{name}.json")
-    shutil.copy(output_folder(BY_NAME["figures"]) / "performance.json", _DOCS)
 
 
 if __name__ == "__main__":

@@ -169,10 +169,11 @@ for module in list(sys.modules.values()):
         assert [name for name in product if not is_input(name, part.inputs)] == []
 
 
-@pytest.mark.slow
-@pytest.mark.needs("git")
-def test_kinds_parts_are_stored_as_one_report_that_names_the_repeated_part(tmp_path, monkeypatch):
+@pytest.fixture
+def docs(tmp_path, monkeypatch):
+    """Enter an unreleased checkout that has every part's output, and return its empty docs/."""
     monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(storing, "LATEST_VERSION", "0.0.1")
     subprocess.run(["git", "init", "--quiet"], check=True)  # noqa: S607 - on PATH
     (tmp_path / ".gitignore").write_text(".gate/\n")
     (tmp_path / "docs" / submitted.FOLDER).mkdir(parents=True)
@@ -191,22 +192,61 @@ def test_kinds_parts_are_stored_as_one_report_that_names_the_repeated_part(tmp_p
         report(results.output_folder(BY_NAME["go-example"]) / program, rules)
     results.output_folder(BY_NAME["figures"]).mkdir(parents=True)
     (results.output_folder(BY_NAME["figures"]) / "performance.json").write_text("figures")
+    return tmp_path / "docs"
+
+
+def pass_parts(*, without=(), repeated=()):
+    """Record a pass for the parts that `store-results` reads."""
+    for name in BY_NAME["store-results"].after:
+        if name not in without:
+            passed = results.Result(results.Outcome.PASSED, starts=2 if name in repeated else 1)
+            results.store(BY_NAME[name], Snapshot().hash_of(BY_NAME[name]), passed)
+
+
+def stored_files(docs):
+    return sorted(file.name for file in docs.rglob("*.json"))
+
+
+@pytest.mark.slow
+@pytest.mark.needs("git")
+def test_kinds_parts_are_stored_as_one_report_that_names_the_repeated_part(docs):
+    pass_parts(repeated=["kind-waits"])
+    storing.main()
+    merged = json.loads((docs / submitted.FOLDER / "gpustack-delivery-cluster.json").read_text())
+    assert merged["run"]["repeated"] == ["kind-waits"]
+    assert merged["summary"]["passed"] == len(load().rules)
+    assert merged[origin.CHECKSUM] == origin.checksum(merged)
+    assert len(submitted.read(docs)) == 4
+    assert (docs / "performance.json").read_text() == "figures"
+
+
+@pytest.mark.slow
+@pytest.mark.needs("git")
+def test_the_reports_are_stored_without_waiting_for_the_figures(docs, capsys):
+    pass_parts(without=["figures"])
+    storing.main()
+    assert len(submitted.read(docs)) == 4
+    assert "performance.json" not in stored_files(docs)
+    assert "make gate PARTS='figures'" in capsys.readouterr().out
+
+
+@pytest.mark.slow
+@pytest.mark.needs("git")
+def test_no_report_is_stored_until_all_of_them_have_passed(docs, capsys):
     with pytest.raises(SystemExit, match="nothing was stored"):
         storing.main()
+    assert stored_files(docs) == []
 
-    for name in BY_NAME["store-results"].after:
-        passed = results.Result(results.Outcome.PASSED, starts=2 if name == "kind-waits" else 1)
-        results.store(BY_NAME[name], Snapshot().hash_of(BY_NAME[name]), passed)
-    stored = tmp_path / "docs" / submitted.FOLDER
+    pass_parts(without=["kind-worker"])
+    storing.main()
+    assert stored_files(docs) == ["performance.json"]
+    assert "make gate PARTS='kind-worker'" in capsys.readouterr().out
+
+
+@pytest.mark.slow
+@pytest.mark.needs("git")
+def test_a_released_version_keeps_its_stored_results(docs, monkeypatch):
+    pass_parts()
     monkeypatch.setattr(storing, "LATEST_VERSION", origin.SUITE_VERSION)
     storing.main()
-    assert list(stored.iterdir()) == []
-
-    monkeypatch.setattr(storing, "LATEST_VERSION", "0.0.1")
-    storing.main()
-    merged = json.loads((stored / "gpustack-delivery-cluster.json").read_text())
-    assert merged["run"]["repeated"] == ["kind-waits"]
-    assert merged["summary"]["passed"] == len(rules)
-    assert merged[origin.CHECKSUM] == origin.checksum(merged)
-    assert len(submitted.read(tmp_path / "docs")) == 4
-    assert (tmp_path / "docs/performance.json").read_text() == "figures"
+    assert stored_files(docs) == []
