@@ -25,7 +25,7 @@ RUN /opt/pip/bin/pip wheel --no-cache-dir --no-deps --no-build-isolation --wheel
 # Nothing is added to the base: mounts are system calls, hashes are libcrypto's, and the CA certificates, `sleep` and
 # glibc that this needs are all there.
 FROM ${PYTHON}
-LABEL org.opencontainers.image.version=0.4.0
+LABEL org.opencontainers.image.version=0.5.0
 COPY --from=build /opt/gpustack-delivery /opt/gpustack-delivery
 ENV PATH=/opt/gpustack-delivery/bin:$PATH
 # The worker's user; the chart runs the plugin as root, which mounting needs.
