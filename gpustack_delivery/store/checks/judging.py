@@ -27,6 +27,10 @@ class State(Enum):
     DAMAGED = auto()
     UNKNOWN = auto()
 
+    def __bool__(self) -> NoReturn:
+        # `if report.state` would hold for a damaged tree too.
+        raise TypeError("a State has no truth value: compare it with `State.INTACT`")
+
 
 @dataclass(frozen=True, slots=True)
 class Judgement:

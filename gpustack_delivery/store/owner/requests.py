@@ -7,7 +7,7 @@ replied. A request with an unknown name or field comes from another release, and
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Annotated
+from typing import Annotated, NoReturn
 
 import msgspec
 
@@ -109,6 +109,10 @@ class Reply(msgspec.Struct, frozen=True):
     verdicts: tuple[Verdict, ...] = ()
     error: str = ""
     temporary: bool = False
+
+    def __bool__(self) -> NoReturn:
+        # `if ask(Confirm(digest))` would hold for a tree that cannot be mounted too.
+        raise TypeError("a Reply has no truth value: read `mountable` or `verdicts`")
 
 
 Ask = Callable[[Request], Reply]

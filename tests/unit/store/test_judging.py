@@ -6,13 +6,25 @@ from unittest.mock import Mock
 import pytest
 
 from gpustack_delivery.errors import HostFault
+from gpustack_delivery.store.checks.comparing import Defect
 from gpustack_delivery.store.checks.judging import Judgement, State, judge
+from gpustack_delivery.store.checks.verifying import TreeReport
+from gpustack_delivery.store.owner.requests import Reply
 
 
-@pytest.mark.parametrize("state", State)
-def test_a_judgement_cannot_be_used_as_a_condition(state):
+@pytest.mark.parametrize(
+    "result",
+    [
+        *State,
+        *map(Judgement, State),
+        TreeReport("sha256:0", Mock(), damages=[Defect("a", "its hash is wrong")]),
+        Reply(mountable=False),
+    ],
+    ids=lambda result: type(result).__name__,
+)
+def test_the_result_of_a_check_cannot_be_used_as_a_condition(result):
     with pytest.raises(TypeError, match="no truth value"):
-        bool(Judgement(state))
+        bool(result)
 
 
 def test_damage_with_an_empty_reason_is_still_damage():
