@@ -60,6 +60,16 @@ class Report:
         return str(self.document["target"]["kind"])
 
     @property
+    def clock(self) -> str:
+        """Return a sentence on how the run shortened long waits, or "" if it used real time."""
+        target = self.document["target"]
+        if "clock" in target:
+            return "The suite skipped the time in which the Go programs were idle."
+        if "clock" in target["features"]:
+            return "The programs followed the suite's simulated clock."
+        return ""
+
+    @property
     def suite(self) -> str:
         """Return the version and the commit of the suite that made the report."""
         return suite_name(self.document)
@@ -140,7 +150,8 @@ class Combined:
         if words["not claimed"]:
             noun = f"claimed {noun}"
         headline = f"{words['met']} of {claimed} {noun} met"
-        if self.has_several:
+        # A level that has failed on one target is not met, even if another target meets it.
+        if self.has_several and not words["not met"]:
             headline += " on at least one target"
         for word in ("not met", "incomplete", "not claimed"):
             if words[word]:

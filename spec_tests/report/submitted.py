@@ -154,6 +154,7 @@ def _page(report: SubmittedReport, combined: Combined, registry: RuleCatalogue) 
     """Return a report as a Markdown page that links each rule to docs/rules."""
     document = report.document
     run = document.get("run", {})
+    parsed = report.parsed()
     lines = [
         f"# {report.name}",
         "",
@@ -166,12 +167,15 @@ def _page(report: SubmittedReport, combined: Combined, registry: RuleCatalogue) 
         "",
         "## This run",
         "",
+        f"- Result on this target: {parsed.headline}",
         f"- Made: {report.made}",
         f"- Specification: {_plain(document['suite']['specification'])}",
         f"- Features: {_plain(', '.join(document['target']['features'])) or 'none'}",
         f"- [HTML]({report.stem}-report.html), [the tests and the evidence]({report.stem}.json)",
-        *_cluster(document["target"].get("cluster")),
     ]
+    if parsed.clock:
+        lines.append(f"- Clock: {parsed.clock}")
+    lines += _cluster(document["target"].get("cluster"))
     for heading, reasons in by_omission(document["rules"]).items():
         lines += ["", f"| rules | {heading.lower()} |", "| --: | --- |"]
         lines += [f"| {len(rules)} | {_plain(reason)} |" for reason, rules in reasons]
@@ -208,7 +212,9 @@ def _line(*cells: str) -> str:
 def _cluster(cluster: Mapping[str, Any] | None) -> Iterator[str]:
     if cluster:
         yield f"- Cluster: {_plain(cluster['platform'])}"
-        yield from ("", "| node | runtime | GPU labels and resources |", "| --- | --- | --- |")
+        yield ""
+        yield _line("node", "runtime", "declared GPU labels and resources (no test uses a GPU)")
+        yield _line("---", "---", "---")
         for node in cluster["nodes"]:
             accelerators = ", ".join(node["accelerators"]) or "none"
             yield _line(_plain(node["name"]), _plain(node["runtime"]), _plain(accelerators))

@@ -18,7 +18,7 @@ GAPS: Final = {"unsupported", "not-run", "passed-in-part"}
 """The outcomes of a test that was left out or cut short."""
 OMISSIONS: Final = {
     "this-run": "Tests that this run left out",
-    "emulator-only": "Tests that no real cluster can run",
+    "emulator-only": "Tests or steps that no real cluster can run",
     "not-applicable": "Tests that do not apply",
 }
 """The heading for each kind of omitted test, by the kind's name in report.json."""

@@ -105,6 +105,30 @@ def test_a_stored_report_opens_with_all_targets_and_keeps_its_own_verdicts():
     assert headlines(pages[submitted.COMPARISON]) == [together]
     for name in on_cluster.html, on_cluster.page, submitted.COMPARISON:
         assert "“cluster”, 2 of 2 passed on another." in pages[name]
+    assert ", cluster: 9 of 10 levels met, 1 incomplete</title>" in page
+    assert "- Result on this target: 9 of 10 levels met, 1 incomplete\n" in pages[on_cluster.page]
+
+
+@pytest.mark.parametrize(
+    ("target", "said"),
+    [
+        ({"features": []}, []),
+        ({"features": ["clock"]}, ["simulated clock"]),
+        ({"features": [], "clock": "go"}, ["skipped the time"]),
+    ],
+)
+def test_a_report_says_if_its_programs_did_not_run_in_real_time(target, said):
+    data = document({})
+    data["target"] |= target
+    stored = submitted.SubmittedReport("a", data)
+    pages = submitted.pages([stored], REGISTRY)
+    for name in stored.html, stored.page:
+        assert re.findall("simulated clock|skipped the time", pages[name]) == said
+
+
+def test_a_level_that_failed_on_one_target_is_not_said_to_be_met_on_none():
+    (combined,) = combine([report(document({})), report(document({"NS-AUT-05": FAILED}))])
+    assert combined.headline == "9 of 10 levels met, 1 not met"
 
 
 @pytest.mark.parametrize("outcome", ["failed", "expected-failure", "suite-error"])
@@ -238,7 +262,7 @@ def test_tests_that_need_the_emulator_are_listed_apart_from_other_omitted_tests(
     assert gaps == [
         "Tests that this run left out:",
         "  NS-AUT-04: it takes too long",
-        "Tests that no real cluster can run:",
+        "Tests or steps that no real cluster can run:",
         "  NS-AUT-05: it stops kubelet, which only the emulator allows",
     ]
     assert re.search(r"can run</h3>\n.*it stops kubelet", as_html(report(data), ""))

@@ -139,7 +139,8 @@ class RealCluster:
             raise Unsupported("the test has to restart the worker, which needs --privileged")
         if options.kubernetes not in {usual.kubernetes, self._version}:
             raise Unsupported(
-                f"the test needs Kubernetes {options.kubernetes}; the cluster runs {self._version}"
+                f"the test needs exactly Kubernetes {options.kubernetes}; "
+                f"the cluster runs {self._version}"
             )
         if self.part == PLUGIN:
             return self._plugin_world(options)
