@@ -6,11 +6,8 @@ change only the Settings and the NodeModelStores, which the worker restores.
 
 from __future__ import annotations
 
-import json
-import socket
-from collections.abc import Callable, Collection, Iterator, Mapping
-from contextlib import ExitStack, closing, contextmanager, suppress
-from http.client import HTTPConnection, HTTPException
+from collections.abc import Callable, Collection, Mapping
+from contextlib import AbstractContextManager, ExitStack
 from types import SimpleNamespace
 from typing import Any, Final
 from urllib.parse import urlencode
@@ -22,6 +19,7 @@ from emulator.state import HEARTBEAT_SECONDS
 from spec_tests import contract
 from spec_tests.observe import UserClient, fetch, impersonation_headers
 from spec_tests.targets import Unsupported
+from spec_tests.targets.cluster.watching import Events, watch_from
 from spec_tests.waiting import eventually, pause
 
 _GONE_SECONDS: Final = 120
@@ -262,23 +260,10 @@ class KubernetesClient:
             if error.code not in {404, 409}:
                 raise
 
-    @contextmanager
-    def watch(self, api_version: str, kind: str) -> Iterator[Iterator[tuple[str, Json]]]:
-        """Give the events of a kind, until the block ends."""
-        connection = HTTPConnection(self.url.removeprefix("http://"))
-        connection.request("GET", f"{self._path(api_version, kind, '')}?watch=1")
-        wire = connection.sock
-        response = connection.getresponse()
-
-        def events() -> Iterator[tuple[str, Json]]:
-            with closing(connection), suppress(OSError, HTTPException):
-                yield from ((event["type"], event["object"]) for event in map(json.loads, response))
-
-        try:
-            yield events()
-        finally:
-            with suppress(OSError):
-                wire.shutdown(socket.SHUT_RDWR)
+    def watch(self, api_version: str, kind: str) -> AbstractContextManager[Events]:
+        """Give the existing objects of a kind and then their changes, until the block ends."""
+        path = self._path(api_version, kind, "")
+        return watch_from(self.url, path, self.read(path))
 
     def account_token(
         self, account: tuple[str, str], *, pod: str, audiences: tuple[str, ...], seconds: int
