@@ -14,6 +14,9 @@ from spec_tests import contract
 from spec_tests.observe import UserClient
 from spec_tests.targets import Unsupported
 
+_WEBHOOK_ERRORS: Final = ("admission webhook ", "Internal error occurred: failed calling webhook ")
+"""The prefixes of the API server's messages for a webhook's denial or failure."""
+
 _RBAC: Final = "rbac.authorization.k8s.io"
 _CONFLICTS: Final = 10
 
@@ -100,12 +103,25 @@ class AccessWorld:
                 self.api.create({**binding, "metadata": metadata})
 
 
+def is_from_a_webhook(error: ApiError) -> bool:
+    """Return whether an error is a webhook's denial or failure."""
+    return error.message.startswith(_WEBHOOK_ERRORS)
+
+
+def raise_if_outage(error: ApiError) -> None:
+    """Raise an error again if the API server did not judge the write, so that it is no refusal."""
+    unjudged = error.code >= 500 or error.code in {401, 429}
+    if unjudged and not is_from_a_webhook(error):
+        raise error
+
+
 @contextmanager
 def expect_refusal(what: str, saying: str = "") -> Iterator[None]:
     """Expect admission to refuse the write in the block, which `what` describes."""
     try:
         yield
     except ApiError as error:
+        raise_if_outage(error)
         message = str(error.message)
     else:
         raise AssertionError(f"{what} must be refused, but was admitted")

@@ -26,6 +26,7 @@ import pytest
 
 from emulator.errors import ApiError
 from spec_tests import judging
+from spec_tests.access import is_from_a_webhook
 from spec_tests.assertions import describe, expectation, first_line
 from spec_tests.contract_versions import replaced_rules
 from spec_tests.levels import LEVELS, level_of, not_claimed, requires
@@ -44,9 +45,6 @@ from spec_tests.targets.manifest import load as load_manifest
 from spec_tests.targets.rights import Rights
 
 _BLOCK_RESULTS: Final = pytest.StashKey[judging.BlockResults]()
-
-_WEBHOOK_ERRORS: Final = ("admission webhook ", "Internal error occurred: failed calling webhook ")
-"""The prefixes of the API server's messages for a webhook's denial or failure."""
 
 _LEFT_OUT: Final = TestOutcome.UNSUPPORTED.value
 _NOT_FAILED: Final = {TestOutcome.PASSED.value, TestOutcome.PASSED_IN_PART.value, _LEFT_OUT}
@@ -472,7 +470,7 @@ def _outcome(item: pytest.Item, error: BaseException) -> tuple[str, str]:
 def _is_implementation_error(error: BaseException) -> bool:
     """Return whether an error is a failed assertion or comes from a webhook under test."""
     if isinstance(error, ApiError):
-        return error.message.startswith(_WEBHOOK_ERRORS)
+        return is_from_a_webhook(error)
     return isinstance(error, (AssertionError, pytest.fail.Exception))
 
 

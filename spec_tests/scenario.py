@@ -48,6 +48,8 @@ class World(AccessWorld):
     """One cluster with a hub, nodes and their plugins."""
 
     node_class = SpecNode
+    searches_files = True
+    """Whether `leaks` can read the plugins' files."""
     consumer_specs: Mapping[str, Json] = MappingProxyType({})
     """The manifest's specs for ModelDeployments and Instances, where they differ from ours."""
     replaced_rules: Mapping[str, str] = MappingProxyType({})

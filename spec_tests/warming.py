@@ -14,6 +14,7 @@ import pytest
 from emulator.contracts import DeleteOptions, Json
 from emulator.errors import ApiError
 from spec_tests import contract
+from spec_tests.access import raise_if_outage
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World, Worlds
 from spec_tests.strict_dict import StrictDict
@@ -182,6 +183,7 @@ class PrefetchWorld:
         """Call a function, expect an API error, and return its message."""
         with pytest.raises(ApiError) as refusal:
             act(*given, **named)
+        raise_if_outage(refusal.value)
         return str(refusal.value.message)
 
     def register(self, node: str) -> None:

@@ -10,7 +10,7 @@ import pytest
 from emulator.contracts import Json
 from emulator.errors import ApiError
 from spec_tests import contract
-from spec_tests.access import expect_refusal
+from spec_tests.access import expect_refusal, raise_if_outage
 from spec_tests.judging import judging
 from spec_tests.scenario import World
 from spec_tests.strict_dict import only
@@ -157,7 +157,8 @@ def test_an_unchanged_spec_skips_validation(world: World) -> None:
     world.advance(2)  # an API server learns of it by a watch
     try:
         create(world, hub_spec(repository="no such--repository"))
-    except ApiError:
+    except ApiError as error:
+        raise_if_outage(error)
         raise Inapplicable("the syntax is not checked by a validating webhook") from None
     for guard in guards:
         world.api.create(guard | {"metadata": {"name": guard["metadata"]["name"]}})

@@ -9,6 +9,7 @@ import pytest
 
 from emulator.errors import ApiError
 from spec_tests import contract
+from spec_tests.access import raise_if_outage
 from spec_tests.judging import judging
 from spec_tests.scenario import World, Worlds
 from spec_tests.targets import Inapplicable, Missing, ProgramExited, Unsupported
@@ -205,14 +206,16 @@ def test_invalid_watermarks_of_a_store_reach_no_node(world: World) -> None:
     """
     before = spec(world)["watermarks"]
     for high, low in ((70, 70), (96, 50), (60, 0)):
-        with suppress(ApiError):
+        try:
             warming = PrefetchWorld(world)
             warming.store(watermarks={"highPercent": high, "lowPercent": low})
-            world.stay_idle(60)
-            assert spec(world)["watermarks"] == before, (
-                f"spec.watermarks under a store of {high}/{low}%"
-            )
-            warming.delete("ModelStore", "pool")
+        except ApiError as error:
+            raise_if_outage(error)
+            continue
+        world.stay_idle(60)
+        found = spec(world)["watermarks"]
+        assert found == before, f"spec.watermarks under a store of {high}/{low}%"
+        warming.delete("ModelStore", "pool")
 
 
 @pytest.mark.rule("NS-RES-03")

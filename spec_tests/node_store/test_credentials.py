@@ -12,7 +12,7 @@ from emulator.hubs.wrong_answers import HubDelay, Redirect, Status
 from spec_tests.authorities import trust
 from spec_tests.conditions import failed, ready, stalled
 from spec_tests.contract import ExpectedFile, ExpectedTree, one_file
-from spec_tests.judging import judging
+from spec_tests.judging import judging, shortened
 from spec_tests.node_steps import ask, ended, unmount
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World
@@ -39,6 +39,8 @@ def test_a_credential_never_appears_in_a_response(world: World) -> None:
     answers = [world.node.publish(call)]
     stalled(world)
     answers.append(world.node.publish(call))
+    if not world.searches_files:
+        shortened("it could not search the plugin's files for the token, which needs --privileged")
     with judging("NS-DL-22"):  # a file may be gone again when the attempt ends
         written = world.leaks().get("NS-DL-22")
         if written:

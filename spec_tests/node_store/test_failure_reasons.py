@@ -9,6 +9,7 @@ import pytest
 from emulator.errors import ApiError
 from emulator.hubs.broken_bodies import Close, HubHangup
 from emulator.hubs.wrong_answers import Redirect, Status
+from spec_tests.access import raise_if_outage
 from spec_tests.conditions import failed, invalid_request
 from spec_tests.contract import one_file
 from spec_tests.judging import judging
@@ -118,7 +119,8 @@ def test_an_unusable_url_is_an_invalid_request(world: World, field: str) -> None
     artifact = world.artifact()
     try:
         world.reconfigure(lambda spec: spec["hub"].update({field: "http://"}))
-    except ApiError:
+    except ApiError as error:
+        raise_if_outage(error)
         raise Inapplicable("the CRD refuses such a URL") from None
     assert invalid_request(world, artifact), (
         f"a mount with {field}='http://' must fail as InvalidRequest; {world.node.summary()}"

@@ -10,6 +10,7 @@ import pytest
 from emulator.certificates import Authority
 from emulator.errors import ApiError
 from spec_tests import contract
+from spec_tests.access import raise_if_outage
 from spec_tests.authorities import trust
 from spec_tests.conditions import invalid_request
 from spec_tests.judging import WITH_ADDITION, judging
@@ -124,7 +125,8 @@ def test_the_plugin_checks_the_spec_itself(world: World) -> None:
     for section, key, value in INVALID_FIELDS:
         try:
             patch({"spec": {section: {key: value}}})
-        except ApiError:
+        except ApiError as error:
+            raise_if_outage(error)
             continue
         expect_ready(world, INVALID, f"spec.{section}.{key} was set to {value!r}")
         patch({"spec": {section: {key: valid[section].get(key)}}})

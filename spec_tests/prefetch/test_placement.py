@@ -18,7 +18,7 @@ import pytest
 from emulator.errors import ApiError
 from emulator.gpu import GPU_LABELS
 from spec_tests import contract
-from spec_tests.access import expect_refusal
+from spec_tests.access import expect_refusal, raise_if_outage
 from spec_tests.judging import ADDITION, judging
 from spec_tests.pods import Artifact
 from spec_tests.scenario import Worlds
@@ -330,6 +330,7 @@ def refusal(
     try:
         warming.prefetch(artifact, namespace=namespace, placement=placement)
     except ApiError as error:
+        raise_if_outage(error)
         if "failed calling webhook" in error.message:
             raise
         return error.message

@@ -74,10 +74,12 @@ class KubernetesClient:
         return ProxyUserClient(self.url, user, extra)
 
     def text(self, path: str) -> str:
-        """GET a plain text, such as a Pod's log, and retry 5xx errors while kubelet restarts."""
+        """GET a plain text, such as a Pod's log, and retry while kubelet restarts or is busy."""
         for _ in range(_KUBELET_SECONDS):
             status, body = fetch(f"{self.url}{path}")
-            if status < 500:
+            if status in {401, 403}:
+                break
+            if status < 500 and status != 429:
                 return body.decode("utf-8", "replace")
             pause(1)
         # If the error were returned as the log, a search for leaked secrets would wrongly pass.

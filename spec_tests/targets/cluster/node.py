@@ -19,7 +19,7 @@ from emulator.contracts import Json
 from spec_tests import contract
 from spec_tests.contract import ExpectedTree
 from spec_tests.nodes import SpecNode
-from spec_tests.observe import CsiResult, MetricsPage, PublishCall
+from spec_tests.observe import CsiResult, MetricsPage, PublishCall, fetch
 from spec_tests.pods import VOLUME, Artifact, Pod, pod_manifest
 from spec_tests.targets import EmulatorOnly, Unsupported
 from spec_tests.waiting import eventually, pause
@@ -63,6 +63,24 @@ class NodePath(PurePosixPath):
         raise Unsupported(NO_NODE_ACCESS)
 
 
+class ClusterPod(Pod):
+    """A Pod that runs the suite's image on a real node."""
+
+    def phase(self) -> str:
+        """Return the Pod's phase.
+
+        Raises:
+            Unsupported: its image cannot be pulled. A test that went on waiting for the Pod would
+                blame the plugin.
+        """
+        pod = self._world.api.get("v1", "Pod", self.name, namespace=self.namespace)
+        status = pod.get("status", {})
+        for each in status.get("containerStatuses", ()):
+            if each["state"].get("waiting", {}).get("reason") == "ImagePullBackOff":
+                raise Unsupported(f"the node cannot pull the image of the test's Pod, {IMAGE}")
+        return str(status.get("phase", ""))
+
+
 class ClusterNode(SpecNode):
     """A node whose plugin is run by the DaemonSet."""
 
@@ -80,8 +98,11 @@ class ClusterNode(SpecNode):
         self._pods: dict[tuple[str, str], tuple[PublishCall, Pod]] = {}
         self._counted_before: Mapping[Any, float] = {}
         if world.options.plugins:
-            with suppress(Unsupported):  # only the tests that read metrics need them
-                self._counted_before = self._counters()
+            # Only the tests that read metrics need the plugin to have any, or to be reachable.
+            with suppress(Unsupported):
+                status, _ = fetch(f"{self.url}/metrics")
+                if status != 404:
+                    self._counted_before = self._counters()
 
     def start_plugin(self) -> None:
         """Wait until the DaemonSet has started a new plugin."""

@@ -11,7 +11,6 @@ import os
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, nullcontext
 from dataclasses import replace
-from datetime import UTC, datetime
 from itertools import cycle
 from pathlib import Path
 from typing import Any, Final
@@ -34,6 +33,7 @@ from spec_tests.targets.cluster.hub import ClusterHub
 from spec_tests.targets.cluster.installed import Installed, is_observed, ports, within_minutes
 from spec_tests.targets.cluster.kubectl import PROXY, KubectlProxy, address_towards_server
 from spec_tests.targets.cluster.kubernetes_api import KubernetesClient
+from spec_tests.targets.cluster.logs import ClusterLog
 from spec_tests.targets.cluster.node import NEEDS_EMULATOR, Unavailable
 from spec_tests.targets.cluster.overlapping import OverlappingWorld
 from spec_tests.targets.cluster.plan import PLUGIN, SLOTS, WAITS, Lane, Planned
@@ -259,6 +259,7 @@ class ClusterBackend:
         """Scale the worker to zero. Raises Unsupported."""
         if not self._privileged:
             raise Unsupported("the test has to stop the worker, which needs --privileged")
+        self.log.keep()
         self.installed.stop_worker()
 
     def start_worker(self) -> None:
@@ -304,12 +305,14 @@ class ClusterBackend:
         """Delete a node's plugin, and return when it has ended."""
         (pod,) = (pod for pod in self._plugins() if pod["spec"]["nodeName"] == node)
         metadata = pod["metadata"]
+        self.log.keep()
         self._client.delete_pod(metadata["namespace"], metadata["name"], grace_seconds)
 
     def stop_plugin(self, node: str) -> None:
         """End a node's plugin, and keep the DaemonSet from starting another. Raises Unsupported."""
         if not self._privileged:
             raise Unsupported("the test has to keep a plugin stopped, which needs --privileged")
+        self.log.keep()
         self._stopped_plugins.add(node)
         self.installed.keep_plugins_off(self._stopped_plugins)
 
@@ -416,31 +419,3 @@ def preference(node: Json) -> tuple[bool, bool, str]:
         name.endswith("/gpu") for name in resources
     )
     return not accelerated, _is_control_plane(node), node["metadata"]["name"]
-
-
-class ClusterLog:
-    """The logs of the implementation's Pods since the world was built."""
-
-    def __init__(self, client: KubernetesClient) -> None:
-        self._client = client
-        self._since = datetime.fromtimestamp(SystemClock().now(), UTC).strftime(
-            "%Y-%m-%dT%H:%M:%SZ"
-        )
-
-    @property
-    def lines(self) -> list[str]:
-        """Return all lines."""
-        return self.text.splitlines()
-
-    @property
-    def text(self) -> str:
-        """Return the logs as one string."""
-        space = contract.OPERATOR_NAMESPACE
-        logs = []
-        for pod in self._client.list("v1", "Pod", namespace=space):
-            # A Pod on a node without a machine has no container statuses, and no kubelet to ask.
-            for container_ in pod["status"].get("containerStatuses", ()):
-                name = f"{pod['metadata']['name']}/log?container={container_['name']}"
-                path = f"/api/v1/namespaces/{space}/pods/{name}&sinceTime={self._since}"
-                logs.append(self._client.text(path))
-        return "\n".join(logs)

@@ -24,7 +24,7 @@ from spec_tests.targets import Unsupported
 from spec_tests.targets.cluster.fake_nodes import ClusterFakeNodes
 from spec_tests.targets.cluster.hub import ClusterModelScope
 from spec_tests.targets.cluster.installed import within_minutes
-from spec_tests.targets.cluster.node import ClusterNode, Unavailable, container
+from spec_tests.targets.cluster.node import ClusterNode, ClusterPod, Unavailable, container
 from spec_tests.targets.cluster.settings_stand_in import reconfigure
 from spec_tests.waiting import eventually
 from spec_tests.witness import Witness
@@ -56,6 +56,7 @@ class MarkedFile(ExpectedFile):
 class ClusterWorld(World):
     """A world on a real cluster, whose worker and plugins run already."""
 
+    searches_files = False
     _fake_plugin_address = "127.0.0.1"
     """The IP of fake plugin Pods, because a worker may expect a ready Pod to have one."""
 
@@ -244,7 +245,7 @@ class ClusterWorld(World):
         self.namespace(manifest["metadata"]["namespace"])
         manifest["spec"]["containers"][0].update(container())
         manifest["spec"]["terminationGracePeriodSeconds"] = 1
-        return Pod(self, node, manifest)
+        return ClusterPod(self, node, manifest)
 
     def remove_pod(self, namespace: str, name: str) -> None:
         """Delete a Pod and wait until it is gone."""

@@ -1,0 +1,46 @@
+"""Reads the logs of the installed programs, which the suite searches for leaked secrets."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+
+from emulator.clock import SystemClock
+from spec_tests import contract
+from spec_tests.targets.cluster.kubernetes_api import KubernetesClient
+
+
+class ClusterLog:
+    """The logs of the implementation's Pods since the world was built."""
+
+    def __init__(self, client: KubernetesClient) -> None:
+        self._client = client
+        now = datetime.fromtimestamp(SystemClock().now(), UTC)
+        self._since = now.strftime("%Y-%m-%dT%H:%M:%SZ")
+        self._kept: dict[str, str] = {}
+
+    @property
+    def lines(self) -> list[str]:
+        """Return all lines."""
+        return self.text.splitlines()
+
+    @property
+    def text(self) -> str:
+        """Return the logs as one string."""
+        logs = self._kept | self._read()
+        return "\n".join(logs.values())
+
+    def keep(self) -> None:
+        """Save the logs before a Pod is deleted, because kubelet deletes its log with it."""
+        self._kept |= self._read()
+
+    def _read(self) -> dict[str, str]:
+        """Return the log of each existing container, by its path at the API server."""
+        space = contract.OPERATOR_NAMESPACE
+        logs = {}
+        for pod in self._client.list("v1", "Pod", namespace=space):
+            # A Pod on a node without a machine has no container statuses, and no kubelet to ask.
+            for container in pod["status"].get("containerStatuses", ()):
+                name = f"{pod['metadata']['name']}/log?container={container['name']}"
+                path = f"/api/v1/namespaces/{space}/pods/{name}&sinceTime={self._since}"
+                logs[path] = self._client.text(path)
+        return logs

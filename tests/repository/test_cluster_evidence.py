@@ -1,0 +1,144 @@
+"""On a real cluster, the suite gives no verdict from evidence that the cluster has withheld."""
+
+import json
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from unittest.mock import Mock
+
+import pytest
+
+from emulator.errors import ApiError
+from spec_tests.access import expect_refusal
+from spec_tests.targets import Unsupported
+from spec_tests.targets.cluster.kubernetes_api import KubernetesClient
+from spec_tests.targets.cluster.logs import ClusterLog
+from spec_tests.targets.cluster.node import ClusterNode, ClusterPod
+
+LISTED = {"metadata": {"name": "a", "resourceVersion": "5"}}
+CHANGED = {"metadata": {"name": "a", "resourceVersion": "8"}}
+DOCUMENTS = {
+    "/api/v1": {"resources": [{"name": "nodes", "kind": "Node", "namespaced": False}]},
+    "/api/v1/nodes": {"metadata": {"resourceVersion": "7"}, "items": [LISTED]},
+}
+# What Kubernetes 1.34 on etcd 3.4.16 answers to a watch without a version, while its cache lags.
+TIMEOUT = {"type": "ERROR", "object": {"kind": "Status", "metadata": {}, "reason": "Timeout"}}
+
+
+@contextmanager
+def api_server(event, *, status=200, stays_open=True):
+    """Give a client of a server that answers with `event`, unless it is asked for a list."""
+    finished = threading.Event()
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_GET(self):
+            if self.path in DOCUMENTS:
+                self.answer(200, DOCUMENTS[self.path])
+            elif self.path.endswith("?watch=1"):
+                self.answer(200, TIMEOUT)
+            else:
+                self.answer(status, event)
+                if stays_open and self.path.endswith("resourceVersion=7"):
+                    finished.wait()
+
+        def answer(self, code, document):
+            self.send_response(code)
+            self.end_headers()
+            self.wfile.write(json.dumps(document).encode() + b"\n")
+
+    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server, ThreadPoolExecutor(1) as pool:
+        pool.submit(server.serve_forever, poll_interval=0.01)
+        try:
+            yield KubernetesClient(f"http://127.0.0.1:{server.server_port}")
+        finally:
+            finished.set()
+            server.shutdown()
+
+
+def test_a_watch_gives_the_existing_objects_and_then_their_changes():
+    with api_server({"type": "MODIFIED", "object": CHANGED}) as client:
+        with client.watch("v1", "Node") as events:
+            assert next(events) == ("ADDED", LISTED)
+            assert next(events) == ("MODIFIED", CHANGED)
+        assert list(events) == []
+
+
+@pytest.mark.parametrize(
+    ("event", "options", "reason"),
+    [
+        (TIMEOUT, {}, "with an error: Timeout"),
+        ({"kind": "Status"}, {"status": 429}, "HTTP 429"),
+        ({"type": "MODIFIED", "object": CHANGED}, {"stays_open": False}, "closed .* early"),
+    ],
+)
+def test_a_watch_that_ends_early_leaves_its_test_untried(event, options, reason):
+    with (
+        api_server(event, **options) as client,
+        client.watch("v1", "Node") as events,
+        pytest.raises(Unsupported, match=reason),
+    ):
+        list(events)
+
+
+@pytest.mark.parametrize("status", [401, 403])
+def test_the_refusal_to_show_a_log_is_not_taken_for_the_log(status):
+    with (
+        api_server({"kind": "Status"}, status=status) as client,
+        pytest.raises(RuntimeError, match=f"answered with {status}"),
+    ):
+        client.text("/api/v1/namespaces/a/pods/b/log")
+
+
+def test_the_log_of_a_deleted_pod_is_kept_and_no_log_appears_twice():
+    def pod(name):
+        return {"metadata": {"name": name}, "status": {"containerStatuses": [{"name": "main"}]}}
+
+    client = Mock()
+    client.text.side_effect = lambda path: path.split("/")[-2]
+    client.list.return_value = [pod("old-worker"), pod("plugin")]
+    log = ClusterLog(client)
+    log.keep()
+    client.list.return_value = [pod("plugin"), pod("new-worker")]
+    assert log.lines == ["old-worker", "plugin", "new-worker"]
+
+
+def test_a_plugin_without_metrics_fails_only_the_tests_that_read_them():
+    world = Mock()
+    with api_server({}, status=404) as client:
+        world.backend.plugin_url.return_value = client.url
+        node = ClusterNode(world, "node-a")
+        with pytest.raises(AssertionError, match="/metrics answered 404"):
+            node.metrics()
+
+
+def test_a_pod_whose_image_cannot_be_pulled_leaves_its_test_untried():
+    waiting = {"reason": "ContainerCreating"}
+    status = {"phase": "Pending", "containerStatuses": [{"state": {"waiting": waiting}}]}
+    world = Mock()
+    world.api.get.return_value = {"status": status}
+    pod = ClusterPod(world, Mock(), {"metadata": {"name": "a", "namespace": "b"}})
+    assert pod.phase() == "Pending"
+    waiting["reason"] = "ImagePullBackOff"
+    with pytest.raises(Unsupported, match="cannot pull"):
+        pod.phase()
+
+
+@pytest.mark.parametrize(
+    ("code", "message", "counts"),
+    [
+        (422, "spec.source: Invalid value", True),
+        (500, 'admission webhook "a" denied the request', True),
+        (500, "etcdserver: request timed out", False),
+        (504, "Timeout: request did not complete within requested timeout", False),
+        (429, "Too many requests, please try again later.", False),
+        (401, "Unauthorized", False),
+    ],
+)
+def test_an_outage_of_the_api_server_does_not_count_as_a_refusal(code, message, counts):
+    counted = False
+    with suppress(ApiError):
+        with expect_refusal("an invalid artifact"):
+            raise ApiError({"code": code, "message": message})
+        counted = True
+    assert counted == counts
