@@ -143,7 +143,7 @@ modelManager:
     requests: {cpu: 100m, memory: 320Mi}
   # Critical, because Pods with models need the plugin to start and to terminate.
   priorityClassName: system-node-critical
-  # Nodes that run the plugin.
+  # Nodes that run the plugin. Drain a node before you exclude it, or its Pods with models cannot terminate.
   nodeSelector:
     kubernetes.io/os: linux
   # Run on all nodes, including tainted accelerator nodes.
