@@ -5,6 +5,7 @@ from __future__ import annotations
 import zlib
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
+from dataclasses import dataclass
 from functools import cached_property
 from typing import Any, Final
 
@@ -108,26 +109,42 @@ def is_from_a_webhook(error: ApiError) -> bool:
     return error.message.startswith(_WEBHOOK_ERRORS)
 
 
-def raise_if_outage(error: ApiError) -> None:
-    """Raise an error again if the API server did not judge the write, so that it is no refusal."""
-    unjudged = error.code >= 500 or error.code in {401, 429}
-    if unjudged and not is_from_a_webhook(error):
-        raise error
+@dataclass(slots=True)
+class Admission:
+    """Whether a write was refused, and with which message."""
+
+    refused: bool = False
+    message: str = ""
 
 
 @contextmanager
-def expect_refusal(what: str, saying: str = "") -> Iterator[None]:
-    """Expect admission to refuse the write in the block, which `what` describes."""
+def may_be_refused(what: str = "the write") -> Iterator[Admission]:
+    """Catch a refusal of the write in the block, and record it in the result.
+
+    An outage of the API server or of a webhook is raised instead. Nobody has judged the write
+    then, so a test must not take the error for a refusal.
+    """
+    admission = Admission()
     try:
-        yield
+        yield admission
     except ApiError as error:
-        raise_if_outage(error)
-        message = str(error.message)
-    else:
+        if "failed calling webhook" in error.message:
+            raise AssertionError(f"the webhook gave no answer to {what}: {error.message}") from None
+        is_outage = error.code >= 500 or error.code in {401, 429}
+        if is_outage and not is_from_a_webhook(error):
+            raise
+        admission.refused = True
+        admission.message = error.message
+
+
+@contextmanager
+def expect_refusal(what: str, saying: str = "") -> Iterator[Admission]:
+    """Expect admission to refuse the write in the block, which `what` describes."""
+    with may_be_refused(what) as admission:
+        yield admission
+    if not admission.refused:
         raise AssertionError(f"{what} must be refused, but was admitted")
-    assert "failed calling webhook" not in message, (
-        f"{what} must be refused, but the webhook gave no answer: {message}"
-    )
+    message = admission.message
     assert saying in message, f"{what} must be refused with {saying!r}, but got {message!r}"
 
 

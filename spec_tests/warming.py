@@ -9,12 +9,10 @@ from decimal import Decimal
 from functools import partial
 from typing import Any, Final
 
-import pytest
-
 from emulator.contracts import DeleteOptions, Json
 from emulator.errors import ApiError
 from spec_tests import contract
-from spec_tests.access import raise_if_outage
+from spec_tests.access import expect_refusal
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World, Worlds
 from spec_tests.strict_dict import StrictDict
@@ -180,11 +178,10 @@ class PrefetchWorld:
         self.did(f"the warm-up Pod of {node_of(pod)} was deleted")
 
     def refused(self, act: Callable[..., object], *given: Any, **named: Any) -> str:
-        """Call a function, expect an API error, and return its message."""
-        with pytest.raises(ApiError) as refusal:
+        """Call a function, expect admission to refuse its write, and return the message."""
+        with expect_refusal("the write") as admission:
             act(*given, **named)
-        raise_if_outage(refusal.value)
-        return str(refusal.value.message)
+        return admission.message
 
     def register(self, node: str) -> None:
         """List the driver on a node's CSINode, as its plugin's registration would."""

@@ -8,9 +8,8 @@ from typing import Any, Final
 import pytest
 
 from emulator.contracts import Json
-from emulator.errors import ApiError
 from spec_tests import contract
-from spec_tests.access import expect_refusal, raise_if_outage
+from spec_tests.access import expect_refusal, may_be_refused
 from spec_tests.judging import judging
 from spec_tests.scenario import World
 from spec_tests.strict_dict import only
@@ -155,11 +154,10 @@ def test_an_unchanged_spec_skips_validation(world: World) -> None:
     for guard in guards:
         world.api.delete(version, kind, guard["metadata"]["name"])
     world.advance(2)  # an API server learns of it by a watch
-    try:
+    with may_be_refused() as admission:
         create(world, hub_spec(repository="no such--repository"))
-    except ApiError as error:
-        raise_if_outage(error)
-        raise Inapplicable("the syntax is not checked by a validating webhook") from None
+    if admission.refused:
+        raise Inapplicable("the syntax is not checked by a validating webhook")
     for guard in guards:
         world.api.create(guard | {"metadata": {"name": guard["metadata"]["name"]}})
     world.advance(1)

@@ -7,8 +7,8 @@ from typing import Any, Final
 
 import pytest
 
-from emulator.errors import ApiError
 from spec_tests import contract
+from spec_tests.access import may_be_refused
 from spec_tests.contract import one_file
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World, Worlds
@@ -150,9 +150,9 @@ def test_a_consumer_blocks_artifact_deletion(world: World) -> None:
     world.expect(
         "the terminating artifacts after the last Instance was deleted", held, ["deployed"]
     )
-    try:
+    with may_be_refused() as admission:
         warming.change("ModelDeployment", "second", model={"artifactRef": {"name": spare.name}})
-    except ApiError:  # The full operator freezes this reference.
+    if admission.refused:  # The full operator freezes this reference.
         warming.delete("ModelDeployment", "second")
     world.expect("the terminating artifacts after the last consumer named another one", held, [])
 

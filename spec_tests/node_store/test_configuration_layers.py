@@ -7,9 +7,8 @@ from typing import Any, Final
 
 import pytest
 
-from emulator.errors import ApiError
 from spec_tests import contract
-from spec_tests.access import raise_if_outage
+from spec_tests.access import may_be_refused
 from spec_tests.judging import judging
 from spec_tests.scenario import World, Worlds
 from spec_tests.targets import Inapplicable, Missing, ProgramExited, Unsupported
@@ -206,11 +205,10 @@ def test_invalid_watermarks_of_a_store_reach_no_node(world: World) -> None:
     """
     before = spec(world)["watermarks"]
     for high, low in ((70, 70), (96, 50), (60, 0)):
-        try:
+        with may_be_refused() as admission:
             warming = PrefetchWorld(world)
             warming.store(watermarks={"highPercent": high, "lowPercent": low})
-        except ApiError as error:
-            raise_if_outage(error)
+        if admission.refused:
             continue
         world.stay_idle(60)
         found = spec(world)["watermarks"]

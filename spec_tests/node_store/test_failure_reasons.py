@@ -6,10 +6,9 @@ from typing import Final
 
 import pytest
 
-from emulator.errors import ApiError
 from emulator.hubs.broken_bodies import Close, HubHangup
 from emulator.hubs.wrong_answers import Redirect, Status
-from spec_tests.access import raise_if_outage
+from spec_tests.access import may_be_refused
 from spec_tests.conditions import failed, invalid_request
 from spec_tests.contract import one_file
 from spec_tests.judging import judging
@@ -117,11 +116,10 @@ def test_an_unusable_url_is_an_invalid_request(world: World, field: str) -> None
     not as an outage.
     """
     artifact = world.artifact()
-    try:
+    with may_be_refused() as admission:
         world.reconfigure(lambda spec: spec["hub"].update({field: "http://"}))
-    except ApiError as error:
-        raise_if_outage(error)
-        raise Inapplicable("the CRD refuses such a URL") from None
+    if admission.refused:
+        raise Inapplicable("the CRD refuses such a URL")
     assert invalid_request(world, artifact), (
         f"a mount with {field}='http://' must fail as InvalidRequest; {world.node.summary()}"
     )

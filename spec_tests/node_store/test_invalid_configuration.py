@@ -8,9 +8,8 @@ from typing import Final
 import pytest
 
 from emulator.certificates import Authority
-from emulator.errors import ApiError
 from spec_tests import contract
-from spec_tests.access import raise_if_outage
+from spec_tests.access import may_be_refused
 from spec_tests.authorities import trust
 from spec_tests.conditions import invalid_request
 from spec_tests.judging import WITH_ADDITION, judging
@@ -123,10 +122,9 @@ def test_the_plugin_checks_the_spec_itself(world: World) -> None:
     valid = world.node.store()["spec"]
     patch = partial(world.api.patch, contract.API, "NodeModelStore", world.node.name)
     for section, key, value in INVALID_FIELDS:
-        try:
+        with may_be_refused() as admission:
             patch({"spec": {section: {key: value}}})
-        except ApiError as error:
-            raise_if_outage(error)
+        if admission.refused:
             continue
         expect_ready(world, INVALID, f"spec.{section}.{key} was set to {value!r}")
         patch({"spec": {section: {key: valid[section].get(key)}}})

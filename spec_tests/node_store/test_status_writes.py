@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from datetime import datetime
 from itertools import pairwise
 from typing import Any
 
@@ -62,6 +63,19 @@ def without_progress(status: Json) -> Json:
     return {**status, "models": models, "capacity": {**status["capacity"], "storedBytes": 0}}
 
 
+def written_at(world: World, store: Json) -> float:
+    """Return when the status in a watch's event was written.
+
+    The API server's own record is preferred, because a busy cluster delivers some events late.
+    """
+    times = [
+        datetime.fromisoformat(entry["time"]).timestamp()
+        for entry in store["metadata"].get("managedFields") or ()
+        if entry.get("subresource") == "status" and entry.get("time")
+    ]
+    return max(times, default=world.now())
+
+
 @pytest.mark.rule("NS-RES-16", "NS-RES-17")
 @pytest.mark.parametrize(
     ("seconds", "names"),
@@ -79,7 +93,9 @@ def test_progress_is_written_on_thresholds(world: World, seconds: int, names: li
 
     def follow(events: Any) -> list[tuple[float, Json]]:
         ours = (store for _, store in events if store["metadata"].get("name") == world.node.name)
-        return [(world.now(), store["status"]) for store in ours if store.get("status")]
+        return [
+            (written_at(world, store), store["status"]) for store in ours if store.get("status")
+        ]
 
     with ThreadPoolExecutor(1) as pool, world.api.watch(contract.API, "NodeModelStore") as events:
         following = pool.submit(follow, events)

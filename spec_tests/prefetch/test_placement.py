@@ -15,10 +15,9 @@ from typing import Any, Final
 
 import pytest
 
-from emulator.errors import ApiError
 from emulator.gpu import GPU_LABELS
 from spec_tests import contract
-from spec_tests.access import expect_refusal, raise_if_outage
+from spec_tests.access import expect_refusal, may_be_refused
 from spec_tests.judging import ADDITION, judging
 from spec_tests.pods import Artifact
 from spec_tests.scenario import Worlds
@@ -68,14 +67,10 @@ def add_instance_types(warming: PrefetchWorld) -> None:
 @contextmanager
 def if_admitted() -> Iterator[None]:
     """Leave the test out if a write is refused. The contract has no schema for these kinds."""
-    try:
+    with may_be_refused() as admission:
         yield
-    except ApiError as error:
-        if error.code >= 500:
-            raise
-        raise Inapplicable(
-            "the implementation refuses the suite's InstanceTypes or roles"
-        ) from None
+    if admission.refused:
+        raise Inapplicable("the implementation refuses the suite's InstanceTypes or roles")
 
 
 def require_flavors(warming: PrefetchWorld, artifact: Artifact) -> None:
@@ -236,9 +231,9 @@ def test_placement_defaults_to_the_deployments(warming: PrefetchWorld, artifact:
     warming.change("ModelPrefetch", "warm", artifactRef={"name": other.name})
     wait_for_targets(warming, other, NVIDIA)
     warming.change("ModelPrefetch", "warm", artifactRef={"name": artifact.name})
-    try:
+    with may_be_refused() as admission:
         warming.change("ModelDeployment", "second", model={"artifactRef": {"name": other.name}})
-    except ApiError:  # The full operator freezes this reference.
+    if admission.refused:  # The full operator freezes this reference.
         warming.delete("ModelDeployment", "second")
     wait_for_targets(warming, artifact, NVIDIA)
     with if_admitted():
@@ -327,14 +322,9 @@ def refusal(
     warming.binding(quota=int(copies * artifact.tree.size_bytes), namespace=namespace)
     if placement is None:
         add_deployments(warming, artifact)
-    try:
+    with may_be_refused() as admission:
         warming.prefetch(artifact, namespace=namespace, placement=placement)
-    except ApiError as error:
-        raise_if_outage(error)
-        if "failed calling webhook" in error.message:
-            raise
-        return error.message
-    return ""
+    return admission.message
 
 
 def add_deployments(warming: PrefetchWorld, artifact: Artifact) -> None:

@@ -10,7 +10,9 @@ from unittest.mock import Mock
 import pytest
 
 from emulator.errors import ApiError
-from spec_tests.access import expect_refusal
+from spec_tests.access import expect_refusal, may_be_refused
+from spec_tests.node_store.test_status_writes import written_at
+from spec_tests.observe import MetricsPage
 from spec_tests.targets import Unsupported
 from spec_tests.targets.cluster.kubernetes_api import KubernetesClient
 from spec_tests.targets.cluster.logs import ClusterLog
@@ -27,7 +29,7 @@ TIMEOUT = {"type": "ERROR", "object": {"kind": "Status", "metadata": {}, "reason
 
 
 @contextmanager
-def api_server(event, *, status=200, stays_open=True):
+def api_server(event, *, status=200, stays_open=True, sent_bytes=None):
     """Give a client of a server that answers with `event`, unless it is asked for a list."""
     finished = threading.Event()
 
@@ -38,14 +40,15 @@ def api_server(event, *, status=200, stays_open=True):
             elif self.path.endswith("?watch=1"):
                 self.answer(200, TIMEOUT)
             else:
-                self.answer(status, event)
+                self.answer(status, event, sent_bytes)
                 if stays_open and self.path.endswith("resourceVersion=7"):
                     finished.wait()
 
-        def answer(self, code, document):
+        def answer(self, code, document, limit=None):
             self.send_response(code)
             self.end_headers()
-            self.wfile.write(json.dumps(document).encode() + b"\n")
+            line = json.dumps(document).encode() + b"\n"
+            self.wfile.write(line[:limit])
 
     with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server, ThreadPoolExecutor(1) as pool:
         pool.submit(server.serve_forever, poll_interval=0.01)
@@ -70,6 +73,7 @@ def test_a_watch_gives_the_existing_objects_and_then_their_changes():
         (TIMEOUT, {}, "with an error: Timeout"),
         ({"kind": "Status"}, {"status": 429}, "HTTP 429"),
         ({"type": "MODIFIED", "object": CHANGED}, {"stays_open": False}, "closed .* early"),
+        ({"type": "MODIFIED"}, {"stays_open": False, "sent_bytes": 9}, "closed .* early"),
     ],
 )
 def test_a_watch_that_ends_early_leaves_its_test_untried(event, options, reason):
@@ -101,6 +105,38 @@ def test_the_log_of_a_deleted_pod_is_kept_and_no_log_appears_twice():
     log.keep()
     client.list.return_value = [pod("plugin"), pod("new-worker")]
     assert log.lines == ["old-worker", "plugin", "new-worker"]
+
+
+def test_a_kept_log_outlasts_an_answer_that_no_longer_contains_it():
+    client = Mock()
+    status = {"containerStatuses": [{"name": "main"}]}
+    client.list.return_value = [{"metadata": {"name": "plugin"}, "status": status}]
+    client.text.side_effect = ["started", "started\na token", "the Pod was not found"]
+    log = ClusterLog(client)
+    log.keep()
+    log.keep()
+    assert log.lines == ["started", "a token", "the Pod was not found"]
+
+
+def test_a_status_write_is_timed_by_the_api_server_and_not_by_its_late_event():
+    world = Mock()
+    world.now.return_value = 100
+    managers = [
+        {"subresource": "status", "time": "1970-01-01T00:00:30Z"},
+        {"time": "1970-01-01T00:00:50Z"},
+    ]
+    assert written_at(world, {"metadata": {"managedFields": managers}}) == 30
+    assert written_at(world, {"metadata": {}}) == 100
+
+
+def test_counters_without_a_first_reading_leave_their_test_untried(monkeypatch):
+    world = Mock()
+    with api_server({}, status=503) as client:
+        world.backend.plugin_url.return_value = client.url
+        node = ClusterNode(world, "node-a")
+    monkeypatch.setattr("spec_tests.nodes.read_metrics", lambda _: MetricsPage({}))
+    with pytest.raises(Unsupported, match="when the test began"):
+        node.metrics()
 
 
 def test_a_plugin_without_metrics_fails_only_the_tests_that_read_them():
@@ -142,3 +178,9 @@ def test_an_outage_of_the_api_server_does_not_count_as_a_refusal(code, message, 
             raise ApiError({"code": code, "message": message})
         counted = True
     assert counted == counts
+
+
+def test_an_unreachable_webhook_does_not_count_as_a_refusal():
+    message = 'Internal error occurred: failed calling webhook "a": EOF'
+    with pytest.raises(AssertionError, match="gave no answer"), may_be_refused():
+        raise ApiError({"code": 500, "message": message})

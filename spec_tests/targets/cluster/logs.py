@@ -16,7 +16,7 @@ class ClusterLog:
         self._client = client
         now = datetime.fromtimestamp(SystemClock().now(), UTC)
         self._since = now.strftime("%Y-%m-%dT%H:%M:%SZ")
-        self._kept: dict[str, str] = {}
+        self._kept: dict[str, list[str]] = {}
 
     @property
     def lines(self) -> list[str]:
@@ -26,12 +26,15 @@ class ClusterLog:
     @property
     def text(self) -> str:
         """Return the logs as one string."""
-        logs = self._kept | self._read()
-        return "\n".join(logs.values())
+        self.keep()
+        return "\n".join(text for texts in self._kept.values() for text in texts)
 
     def keep(self) -> None:
         """Save the logs before a Pod is deleted, because kubelet deletes its log with it."""
-        self._kept |= self._read()
+        for path, text in self._read().items():
+            # A log is also answered with other text: after a rotation, a restart or a deletion.
+            lost = [old for old in self._kept.get(path, ()) if not text.startswith(old)]
+            self._kept[path] = [*lost, text]
 
     def _read(self) -> dict[str, str]:
         """Return the log of each existing container, by its path at the API server."""

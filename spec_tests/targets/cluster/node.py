@@ -19,7 +19,7 @@ from emulator.contracts import Json
 from spec_tests import contract
 from spec_tests.contract import ExpectedTree
 from spec_tests.nodes import SpecNode
-from spec_tests.observe import CsiResult, MetricsPage, PublishCall, fetch
+from spec_tests.observe import CsiResult, MetricsPage, PublishCall
 from spec_tests.pods import VOLUME, Artifact, Pod, pod_manifest
 from spec_tests.targets import EmulatorOnly, Unsupported
 from spec_tests.waiting import eventually, pause
@@ -96,13 +96,11 @@ class ClusterNode(SpecNode):
         self.name = name
         self._event_counts: dict[str, int] = {}
         self._pods: dict[tuple[str, str], tuple[PublishCall, Pod]] = {}
-        self._counted_before: Mapping[Any, float] = {}
+        self._counted_before: Mapping[Any, float] | None = None
         if world.options.plugins:
             # Only the tests that read metrics need the plugin to have any, or to be reachable.
-            with suppress(Unsupported):
-                status, _ = fetch(f"{self.url}/metrics")
-                if status != 404:
-                    self._counted_before = self._counters()
+            with suppress(Unsupported, AssertionError):
+                self._counted_before = self._counters()
 
     def start_plugin(self) -> None:
         """Wait until the DaemonSet has started a new plugin."""
@@ -129,12 +127,11 @@ class ClusterNode(SpecNode):
 
     def metrics(self) -> MetricsPage:
         """Read the plugin's metrics, with counters relative to the start of the test."""
-        return MetricsPage(
-            {
-                key: value - self._counted_before.get(key, 0.0)
-                for key, value in super().metrics().samples.items()
-            }
-        )
+        samples = super().metrics().samples
+        before = self._counted_before
+        if before is None:
+            raise Unsupported("the plugin's counters could not be read when the test began")
+        return MetricsPage({key: value - before.get(key, 0.0) for key, value in samples.items()})
 
     def _counters(self) -> Mapping[Any, float]:
         return {

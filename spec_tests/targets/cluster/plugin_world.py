@@ -29,7 +29,7 @@ from spec_tests.targets.cluster.fake_nodes import ClusterFakeNodes
 from spec_tests.targets.cluster.installed import RBAC, Installed, ports, within_minutes
 from spec_tests.targets.cluster.kubernetes_api import KubernetesClient, ProxyUserClient
 from spec_tests.targets.cluster.machine import OTHER_NAME, PluginPod, PodMachine, plugin_pod
-from spec_tests.targets.cluster.node import IMAGE, NEEDS_EMULATOR, Unavailable
+from spec_tests.targets.cluster.node import IMAGE, NEEDS_EMULATOR, ClusterPod, Unavailable
 from spec_tests.targets.cluster.plan import Lane
 from spec_tests.targets.real_time import RealTime
 from spec_tests.waiting import pause
@@ -317,7 +317,7 @@ class PluginWorld(World):
         within_minutes(lambda: self.api.list("v1", "ServiceAccount", namespace=space), "an account")
         manifest["spec"]["containers"][0].update(image=IMAGE, command=["sleep", "infinity"])
         manifest["spec"] |= {"terminationGracePeriodSeconds": 1}
-        return Pod(self, node, manifest)
+        return ClusterPod(self, node, manifest)
 
     def evidence(self) -> list[tuple[str, str]]:
         """Return the world's state for a failure report, without other tests' namespaces."""

@@ -55,6 +55,8 @@ def _changes(response: HTTPResponse) -> Events:
         raise Unsupported(f"the API server refused the test's watch with HTTP {response.status}")
     with suppress(OSError, HTTPException):
         for line in response:
+            if not line.endswith(b"\n"):
+                return  # The connection ended in the middle of an event.
             event = json.loads(line)
             if event["type"] == "ERROR":
                 reason = event["object"].get("reason", "no reason")
