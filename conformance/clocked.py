@@ -23,7 +23,7 @@ PROGRAMS: Final = {
 
 
 def main(arguments: list[str]) -> int:
-    """Run a program until it is told to stop, and return its exit status."""
+    """Run one of the product's programs on a clock served at a socket; return its exit status."""
     parser = Parser(prog="clocked.py", description="Run it on a served clock.")
     parser.add_argument("socket", type=Path, help="where the clock is served")
     parser.add_argument("program", choices=PROGRAMS)

@@ -74,7 +74,10 @@ class _SharedTimes:
 
     @classmethod
     def make(cls, file: Path, elapsed: float) -> Self:
-        """Create the file. Raises OSError."""
+        """Create and map the shared file, with the time `elapsed` and no deadline.
+
+        Raises OSError.
+        """
         file.touch(mode=0o600)
         file.write_bytes(cls._DOUBLES.pack(elapsed, math.inf))
         return cls(file)

@@ -92,7 +92,7 @@ def runnable(tasks: str, *, exclude: Collection[int] = frozenset()) -> bool:
 
 
 def _state(task: str) -> bytes:
-    """Return the letter of a thread's state."""
+    """Return a thread's state from its /proc folder, such as R for runnable; X if it is gone."""
     try:
         descriptor = os.open(f"{task}/stat", os.O_RDONLY)
     except OSError:

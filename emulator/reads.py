@@ -120,7 +120,10 @@ class Reads:
 def _contents(
     collection: ObjectCollection, target: Target, page: _ListStart, current: int
 ) -> tuple[Sequence[str], dict[str, Json]]:
-    """Return the keys from the page's start on, and the objects, as of the page's version."""
+    """Return the sorted keys that a paginated list has yet to scan, and the objects by key.
+
+    Both are as of the list's resourceVersion. Raises ApiError 410 if that is too old.
+    """
     if page.version is None or page.version == current:
         span = collection.span(target.namespace, page.start)
         return [collection.keys[index] for index in span], collection.objects

@@ -74,7 +74,7 @@ class State:
         return time(self.clock.now() + seconds)
 
     def uid(self, of: str = "") -> str:
-        """Return a new uid. With a seed, the sequence of uids for each `of` is reproducible."""
+        """Return a new uid. With a random seed, each key `of` has its own repeatable sequence."""
         return str(uuid.UUID(int=self._random_for(f"uid {of}").getrandbits(128), version=4))
 
     def suffix(self, of: str) -> str:

@@ -68,12 +68,15 @@ def main() -> int:
 
 
 def edits(kind: str) -> dict[str, Edit]:
-    """Return the `faults` or the `variants`, by name."""
+    """Return the edits to the Go sources in faults.toml or variants.toml, by name."""
     return tomllib.loads((FOLDER / f"{kind}.toml").read_text("utf-8"))
 
 
 def edited(edit: Edit) -> dict[str, str]:
-    """Return the files that an edit changes, by name. Raises ValueError if it no longer fits."""
+    """Return the new text of each source file that an edit changes, by file name.
+
+    Raises ValueError unless each text to replace occurs exactly once.
+    """
     files: dict[str, str] = {}
     for change in (edit, *edit.get("also", ())):
         name = change["file"]
@@ -113,7 +116,10 @@ def _overlay(folder: Path, files: Mapping[str, str]) -> Path:
 
 
 def _meets_its_levels(manifest: Path, folder: Path) -> bool:
-    """Test a program with the manual's command, and keep its report."""
+    """Run the conformance suite; return whether the program meets the levels that it claims.
+
+    The report is kept below `folder`.
+    """
     reports = folder / f"go-{manifest.stem}"
     program = Path(sys.executable).with_name("gpustack-delivery")
     command = [str(program), "conformance", manifest.name, "--report", str(reports)]
@@ -129,7 +135,7 @@ def _meets_its_levels(manifest: Path, folder: Path) -> bool:
 
 
 def _verdict(manifest: Path, name: str, edit: Edit) -> str:
-    """Test an edited program by the edit's rule; print and return that rule's verdict."""
+    """Run the tests of the rule that a source edit names; print and return the rule's verdict."""
     folder, files = manifest.parent, rule_sources.tests(_ROOT)[edit["rule"]]
     # The suite's trial start stays on, because a program that cannot start would fail any rule.
     argv = ["--target=processes", "--manifest", str(manifest)]

@@ -14,7 +14,7 @@ import time
 
 
 class Clock:
-    """Seconds since 1970, and a wait; with a path, on the clock that the suite moves."""
+    """The system clock or, given a socket's path, the manual clock that the suite advances."""
 
     def __init__(self, path: str) -> None:
         self.changed = threading.Event()

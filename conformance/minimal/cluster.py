@@ -59,7 +59,7 @@ class Api:
 
 
 def report_forever(api: Api, node: str, cache: Cache, mounted: Callable[[], set[str]]) -> None:
-    """Write the status if it differs, after every change and once a second."""
+    """Keep the node's NodeModelStore status current, checking on each change and once a second."""
     while True:
         try:
             store = api.request("GET", f"nodemodelstores/{node}")

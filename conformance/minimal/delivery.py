@@ -21,7 +21,7 @@ Entry = tuple[str, int, str]  # digest, size and path of a file, as in the canon
 
 
 class Failure(Exception):
-    """The reason of the contract, and a message that names no tenant."""
+    """A failed delivery. Its args are a reason from the contract and a message naming no tenant."""
 
 
 @dataclass
@@ -39,7 +39,10 @@ class Attempt:
 
 @dataclass
 class Cache:
-    """A node's cache, its attempts by digest, and the promise that it breaks."""
+    """A node's model cache and its latest download attempt for each digest.
+
+    `broken` names a guarantee to violate on purpose, to prove that the suite notices.
+    """
 
     root: Path
     clock: Clock
@@ -48,13 +51,16 @@ class Cache:
     lock: threading.Lock = field(default_factory=threading.Lock)
 
     def tree(self, digest: str) -> Path | None:
-        """Return the tree of a digest if it is whole, which the marker beside it says."""
+        """Return the folder of a cached model, or None unless a marker file says it is complete."""
         folder = self.root / "trees" / digest.removeprefix("sha256:")
         marked = (folder / "digest").is_file() or self.broken == "marker"
         return folder / "tree" if marked and (folder / "tree").is_dir() else None
 
     def start_or_join(self, digest: str, source: Source) -> Attempt:
-        """Start an attempt, or return the one that is running or backing off."""
+        """Start downloading a model, unless an attempt is running, backing off or has succeeded.
+
+        Returns the new or the existing attempt.
+        """
         with self.lock:
             last = self.attempts.get(digest, Attempt("Failed"))
             waits = last.retry_at > self.clock.now()
@@ -91,7 +97,7 @@ class Source:
 
 
 def run(cache: Cache, digest: str, source: Source, attempt: Attempt) -> None:
-    """Deliver a digest, and note how it ended."""
+    """Download and publish a model; record success, or the failure and retry time, in `attempt`."""
     name = digest.removeprefix("sha256:")
     partial = cache.root / "partial" / f"{name}.{id(attempt)}"
     if cache.broken == "publication":  # write straight into the published tree

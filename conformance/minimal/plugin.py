@@ -51,7 +51,7 @@ class Node:
     broken: str
 
     def mounts(self) -> dict[str, str]:
-        """Return the digest behind every target, as the kernel's table has it."""
+        """Return the digest of the model mounted at each target path, from the mount table."""
         found = {}
         for line in Path("/proc/self/mountinfo").read_text("utf-8").splitlines():
             root, target = line.split()[3:5]

@@ -26,7 +26,10 @@ _ROOT: Final = _HERE.parent.parent
 
 
 def main() -> int:
-    """Check the named promises and variants, or all; return 1 if a verdict is wrong."""
+    """Check that the suite fails deliberately broken plugins and passes valid variants.
+
+    Returns 1 if a verdict is wrong.
+    """
     promises, variants = (
         tomllib.loads((_HERE / f"{name}.toml").read_text("utf-8"))
         for name in ("promises", "variants")

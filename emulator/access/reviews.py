@@ -40,7 +40,7 @@ class Reviews:
         self._tracker = tracker
 
     def virtuals(self) -> dict[tuple[str, str], Virtual]:
-        """Return the handler of each resource, by (group, plural)."""
+        """Return the handlers of the review resources, which are not stored, by (group, plural)."""
         return {
             (AUTHENTICATION, "tokenreviews"): self.token,
             (AUTHENTICATION, "selfsubjectreviews"): self.self_subject,

@@ -169,7 +169,7 @@ class Policies:
 
 
 def _exclusions(selection: Json, name: str) -> list[Json]:
-    """Return the `excludeResourceRules` that are not limited to objects of other names."""
+    """Return the `excludeResourceRules` whose `resourceNames` are empty or include `name`."""
     rules = selection.get("excludeResourceRules") or ()
     return [rule for rule in rules if name in (rule.get("resourceNames") or [name])]
 

@@ -67,7 +67,7 @@ class AvailabilityController:
             self._thread.join()
 
     def served(self, name: str) -> list[Json]:
-        """Return the resources from an APIService's last successful check."""
+        """Return the resources that an APIService's server listed at its last successful probe."""
         return self._served.get(name, [])
 
     def _on_change(self, change: Change) -> None:

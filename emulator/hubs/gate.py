@@ -35,7 +35,7 @@ class Gate:
             self._condition.notify_all()
 
     def wake(self) -> None:
-        """Make all waiters recheck `cancelled`."""
+        """Wake the threads in `wait`, so that each checks whether it has been cancelled."""
         with self._condition:
             self._condition.notify_all()
 

@@ -131,7 +131,7 @@ class RequestLog:
         return sum(entry.sent_bytes for entry in self.entries(path, host=host))
 
     def peak(self, path: str = "*", *, host: str = "*") -> int:
-        """Return the highest number of concurrent requests at the arrival of a matching one."""
+        """Return the most requests in flight when any request matching the patterns arrived."""
         return max((entry.in_flight for entry in self.entries(path, host=host)), default=0)
 
     def clear(self) -> None:

@@ -17,7 +17,7 @@ Lookup = Callable[[tuple[str, str], str, str], Json | None]
 
 @dataclass(frozen=True, slots=True)
 class AdmissionContext:
-    """The context of built-in admission: object lookup and random suffixes."""
+    """What built-in admission plugins use to look up objects and to draw random name suffixes."""
 
     lookup: Lookup
     suffix: Callable[[], str]

@@ -31,7 +31,7 @@ class KindRegistry:
             return tuple(self._kinds.values())
 
     def replace(self, group: str, plural: str, kinds: Iterable[Custom]) -> None:
-        """Serve exactly these versions of a CRD."""
+        """Replace all served versions of a CRD with `kinds`, which has one entry per version."""
         with self._lock:
             stale = [key for key in self._kinds if key[0] == group and key[2] == plural]
             for key in stale:

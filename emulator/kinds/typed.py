@@ -137,7 +137,10 @@ def _value(type_: str, value: Any, at: tuple[str, str], field_errors: list[str])
 
 
 def _map(element: str, value: Json, at: tuple[str, str], field_errors: list[str]) -> Json:
-    """Decode the values of a map. A key is part of an error's path only if they are objects."""
+    """Decode each value of a map as the type `element`.
+
+    An error's field path includes the map key only if `element` is an object type.
+    """
     class_name, path = at
     holds_objects = element[0].isupper()
     cleaned = {}

@@ -70,7 +70,7 @@ class Volume:
             return self._state is VolumeState.ABSENT and not self._calling
 
     def want(self, pod: Json, volume: Json, failed: Callable[[str], None]) -> None:
-        """Request setup; `failed` gets the error of each failed attempt."""
+        """Have the volume set up in the background; `failed` gets each failed attempt's error."""
         with self._condition:
             self._wanted = (pod, volume, failed)
             self._work()
@@ -90,7 +90,7 @@ class Volume:
             thread.join()
 
     def _work(self) -> None:
-        """Wake the thread, or start one. The condition is held."""
+        """Wake or start the volume's setup and teardown thread. The caller holds `_condition`."""
         self._condition.notify_all()
         if self._thread is None and not self._stopped:
             name = f"volume:{self.paths.pod_uid}/{self.paths.volume}"

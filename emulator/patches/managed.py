@@ -111,7 +111,7 @@ def _entry(who: FieldOwner, entry: ManagedEntry) -> Json:
 def conflicts(
     managed: Managed, writer: FieldOwner | None, change: Comparison
 ) -> dict[FieldOwner, FieldSet]:
-    """Return the fields of other managers that a change sets."""
+    """Return, for each manager but `writer`, its fields that a change adds or modifies."""
     touched = change.modified.union(change.added)
     found = {
         who: entry.owned.intersection(touched) for who, entry in managed.items() if who != writer

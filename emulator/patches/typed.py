@@ -114,7 +114,7 @@ def _compare(before: Any, after: Any, shape: MergeShape, path: Path, result: Com
 
 
 def _differing(before: Json, after: Json, shape: MergeShape) -> dict[str, MergeShape]:
-    """Return the members of two maps that differ, and their shapes; none unless both are maps."""
+    """Return the merge rules of each member that differs between two maps; {} for non-maps."""
     if shape.form(before) != MAP or shape.form(after) != MAP:
         return {}
     names = [
