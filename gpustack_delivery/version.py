@@ -23,7 +23,7 @@ def build_version() -> str:
 
 
 def commit_suffix(package: Path, release: str) -> str:
-    """Return the suffix of the version for the package in a folder; "" for a release."""
+    """Return the version suffix for a package's folder: `+gCOMMIT`, `+unknown`, "" if released."""
     if (package / STAMP).exists():
         return _read(package / STAMP)
     git = package.parent / ".git"

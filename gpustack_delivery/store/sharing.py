@@ -184,7 +184,7 @@ def used_space(folder: Path, most_entries: int | None = None) -> UsedSpace:
 
 
 def _first_block(file: os.DirEntry[str]) -> int:
-    """Return the offset of a file's first block, or else its inode, negated to avoid collisions."""
+    """Return the disk offset of a file's first block or, if unknown, its negated inode number."""
     descriptor = open_nofollow(Path(file.path))
     try:
         return kernel.first_extent(descriptor) or -file.inode()

@@ -85,7 +85,7 @@ def suits_new_tree(info: os.stat_result) -> bool:
 
 
 def unrecorded_source(record: Mapping[str, object]) -> str:
-    """Return the source to assume for a failure record that names none.
+    """Infer which source a failed download used, for an old failure record that names none.
 
     The result is "peers" if the message shows that only peers were tried. Otherwise it is "", which
     makes the failure apply to every source.
@@ -96,7 +96,7 @@ def unrecorded_source(record: Mapping[str, object]) -> str:
 
 
 def unrecorded_audience(marker: Json) -> Audience:
-    """Infer the audience of a tree whose marker was written before that field existed."""
+    """Infer which namespaces may mount a tree by digest, if its old metadata does not say."""
     if marker.get("attempt") == 0 and "source" not in marker:  # an import; downloads count from 1
         return EVERYONE
     # A tree from a peer may be a copy of an import, which every namespace may mount, so its

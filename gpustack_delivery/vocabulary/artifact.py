@@ -257,12 +257,12 @@ def signed_condition(signers: Sequence[str]) -> Condition:
 
 
 def signer_label(name: str, fingerprint: str) -> str:
-    """Return a signer as `status.signers` lists it."""
+    """Return a signer's entry for `status.signers`: `NAME (FINGERPRINT)`."""
     return f"{name} ({fingerprint})"
 
 
 def signer_name(label: str) -> str:
-    """Return the name in a `signer_label`."""
+    """Return the name from a signer's label, `NAME (FINGERPRINT)`."""
     return label.partition(" ")[0]
 
 

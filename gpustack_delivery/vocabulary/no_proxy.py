@@ -26,13 +26,13 @@ _WILD_ADDRESS: Final = re.compile(r"((?:\d{1,3}\.){1,3})\*(?:\.\*)*")
 
 
 def read_hosts(text: str) -> tuple[str, ...]:
-    """Return the normalized entries; an invalid one becomes ""."""
+    """Split a no-proxy list into normalized entries; an invalid entry becomes ""."""
     parts = _SEPARATORS.split(_QUOTES.sub("", normalize("NFKC", text)).lower())
     return tuple(_read(part) for part in parts if part.strip("[]"))
 
 
 def split_port(entry: str) -> tuple[str, str]:
-    """Return the host of an entry and its port, "" for any."""
+    """Split a no-proxy entry into host and port; the port is "" if the entry names none."""
     if entry.startswith("["):
         host, _, rest = entry[1:].partition("]")
         return host, rest.removeprefix(":")

@@ -181,7 +181,7 @@ def read_misspelled(secret: Mapping[str, Any] | None) -> dict[str, str]:
 
 
 def read_unknown_seeds(variables: Iterable[str]) -> dict[str, Setting | None]:
-    """Map unknown variables that look like seeds to the nearest Setting, if any."""
+    """Map each environment variable that seems misspelled to the most similar Setting, or None."""
     named = {setting.name: setting for setting in SETTINGS}
     seeds = {setting.seed_variable for setting in SETTINGS}
     found: dict[str, Setting | None] = {}

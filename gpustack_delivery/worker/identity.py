@@ -60,7 +60,7 @@ def _review(kind: str) -> dict[str, Any]:
 
 
 def _username(status: Mapping[str, Any] | None) -> str:
-    """Return the username in either review's status; a rejected token has none."""
+    """Return the username in a SelfSubjectReview's or TokenReview's status, or ""."""
     status = status or {}
     user = status.get("userInfo") or status.get("user") or {}
     return str(user.get("username", ""))

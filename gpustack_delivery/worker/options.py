@@ -51,7 +51,7 @@ class WorkerOptions:
         certificate_directory: serve the certificate mounted here instead.
         replica: this replica's identity in the leader election.
         lease_seconds: how long the Lease lasts without a renewal before another replica takes it.
-        environment: where the Settings' seeds are read from.
+        environment: the environment variables, which supply Settings that the Secret lacks.
         own_token: reads the worker's own bearer token, for an API server without SelfSubjectReview.
         certificate_seconds: how often the certificates and the CA bundles are checked.
     """

@@ -20,7 +20,7 @@ _QUEUE: Final = "kueue.x-k8s.io/queue-name"
 
 
 def add_pod_arguments(parser: argparse.ArgumentParser) -> None:
-    """Declare the flags."""
+    """Add the flags that set the labels, annotations and pull Secrets of warm-up Pods."""
     add = parser.add_argument
     for what, value in (("label", _LABEL), ("annotation", _ANNOTATION)):
         add(
@@ -42,7 +42,7 @@ def add_pod_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def additions(args: argparse.Namespace) -> PodAdditions:
-    """Return the labels, annotations and pull Secrets of the parsed flags."""
+    """Return the labels, annotations and pull Secrets that the flags add to warm-up Pods."""
     return PodAdditions(
         dict(args.warm_up_pod_label),
         dict(args.warm_up_pod_annotation),

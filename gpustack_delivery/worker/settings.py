@@ -205,7 +205,7 @@ class Settings(BackgroundThread):
         return self._stopping or self._unsaved
 
     def _load(self) -> None:
-        """Read the Settings' backup, then watch their Secret, so no controller runs without it."""
+        """Load the Settings' backup before watching their Secret, so controllers see both."""
         self._kept = read_kept(self._kube, self._configuration)
         if not self._kept.exists:
             self._recover_from_nodes()

@@ -40,7 +40,7 @@ QWEN_FILTERED: Final = "sha256:79233f49816c89aac83af752d1701837f4fbeba3248d75c84
 
 
 def listing(lines: str) -> list[dict[str, Any]]:
-    """Return a tree page of the hub for lines of path, size and digest, in reverse order."""
+    """Convert `PATH SIZE DIGEST` lines to a Hugging Face file listing, in reverse order."""
     entries = []
     for line in lines.splitlines():
         path, size, digest = line.rsplit(" ", 2)
@@ -175,7 +175,7 @@ def with_file(path: str) -> Callable[[Any], Any]:
 
 
 def all_invalid(world: World, changes: Mapping[str, Callable[[Any], Any]]) -> None:
-    """Expect InvalidManifest for each change of a listing."""
+    """Apply each change to the hub's file listing, and expect InvalidManifest on a new artifact."""
     for number, (case, change) in enumerate(changes.items()):
         world.hub.faults.clear()
         world.hub.faults.add(Rewrite(change), at="tree")

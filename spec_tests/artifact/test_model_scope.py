@@ -31,7 +31,7 @@ GIT: Final = "/acme/tiny.git/info/refs"
 
 @pytest.fixture
 def scope(world: World) -> ModelScopeWorld:
-    """Give the world's ModelScope."""
+    """Give access to the test world's ModelScope hub."""
     return ModelScopeWorld(world)
 
 
@@ -249,12 +249,12 @@ def test_patterns_select_files_on_model_scope(scope: ModelScopeWorld) -> None:
 
 
 def envelope(code: int) -> Rewrite:
-    """Return a fault: an HTTP 200 response whose envelope reports an error."""
+    """Return a hub fault that answers HTTP 200 with a ModelScope error code in the JSON body."""
     return Rewrite(lambda _: {"Code": code, "Message": "no", "Data": None, "Success": False})
 
 
 def api_error(status: int, code: int) -> Status:
-    """Return a fault: a response with a status and an envelope."""
+    """Return a hub fault that answers with an HTTP status and a ModelScope error code."""
     return Status(status, f'{{"Code": {code}, "Message": "no", "Data": null}}')
 
 

@@ -59,7 +59,7 @@ def get(world: World, name: str = "a") -> Json:
 
 
 def hub_spec(**fields: Any) -> Json:
-    """Return a spec of a Hugging Face source with other fields."""
+    """Return an artifact's spec with a Hugging Face source, in which `fields` override defaults."""
     return {"source": {"huggingFace": {**HUB["huggingFace"], **fields}}}
 
 

@@ -150,7 +150,7 @@ def test_the_interval_is_a_day_unless_set(worlds: Worlds) -> None:
 
 
 def checks_a_day_after_its_status(resolved: PrivateArtifact) -> bool:
-    """Date lastValidatedTime back, and return whether the check comes a day after it.
+    """Backdate lastValidatedTime, and return whether revalidation comes a day after that time.
 
     A worker need not schedule by that field. If it does, the test need not simulate a whole day.
     """

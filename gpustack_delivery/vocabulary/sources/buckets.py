@@ -92,7 +92,7 @@ def address_problems(member: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
 
 
 def locate_file(endpoint: str, url: str) -> tuple[Folder, str] | None:
-    """Return the folder and the name of `s3://BUCKET/KEY`, None if that is not its form."""
+    """Split an `s3://BUCKET/KEY` URL into folder and file name; return None if it is invalid."""
     bucket, _, key = url.removeprefix("s3://").partition("/")
     if not (url.startswith("s3://") and key) or any(Folder(endpoint, bucket, key).faults()):
         return None

@@ -23,7 +23,7 @@ _DOCKER_HUB: Final = re.compile(r"^(?:index|registry-1)\.docker\.io")
 
 
 def read_address(member: Mapping[str, Any]) -> tuple[str, str | None]:
-    """Return a reference's registry and path, and its digest or else its tag."""
+    """Split a source's OCI reference into `REGISTRY/PATH` and its digest, or else tag, or None."""
     name, at, digest = member.get("reference", "").partition("@")
     above, slash, last = name.rpartition("/")
     last, colon, tag = last.partition(":")

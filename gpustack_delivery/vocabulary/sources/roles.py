@@ -39,7 +39,7 @@ class RoleRequest:
         return f"{self.service_account} {self.endpoint} {self.role}"
 
     def has_endpoint_of(self, other: str) -> bool:
-        """Return whether another request, as text, is for the same endpoint."""
+        """Return whether `other`, the `str()` of a RoleRequest, names the same S3 endpoint."""
         return other.split(" ")[1:2] == [self.endpoint]
 
 
@@ -76,7 +76,7 @@ class RoleSecret:
         return cls(uid, request)
 
     def patch(self, keys: Token, expires_at: float, renew_at: float) -> Json:
-        """Return the merge patch that stores keys; its UID makes it fail on a recreated Secret."""
+        """Return a merge patch that puts S3 keys into this Secret; it fails on a recreated one."""
         texts = dict(zip(KEY_NAMES, (part.reveal() for part in keys.parts()), strict=True))
         texts[EXPIRY_KEY] = format_time(expires_at)
         notes = {_ISSUED_FOR: str(self.request), _RENEW_AT: format_time(renew_at)}

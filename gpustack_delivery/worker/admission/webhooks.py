@@ -244,7 +244,7 @@ class Webhooks:
 def _start_completion(
     volume: IncompleteVolume, namespace: str, lookups: LookupGroup
 ) -> PendingResult[list[Json] | Denial]:
-    """Start reading a volume's artifact; the result is a patch that fills it in, or a denial."""
+    """Start reading a volume's artifact, to get a patch that completes the volume, or a denial."""
     denial = name_denial(volume)
     if denial:
         return lambda: denial

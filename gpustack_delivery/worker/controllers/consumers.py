@@ -237,7 +237,7 @@ def _first_problem(templates: Sequence[Json]) -> str:
 
 
 def _resolution(artifact: ModelArtifact) -> tuple[bool, str]:
-    """Return whether an artifact may be mounted, and why not."""
+    """Return whether an artifact is resolved, and the message of its Resolved condition."""
     resolved = find(artifact.status.conditions, RESOLVED)
     message = resolved.message if resolved else ""
     return artifact.status.is_resolved, message

@@ -119,7 +119,7 @@ class Stores(Reconciler):
         return [other for other in found if other is not None]
 
     def _nodes(self, members: Iterable[str]) -> dict[str, PoolNode]:
-        """Return a pool's nodes from the informers."""
+        """Return each named node's labels, its NodeModelStore and whether it has the plugin."""
         informers = self._informers
         nodes = {}
         for name in members:

@@ -91,7 +91,7 @@ def _document(
 
 
 def _referenced_schemas(root: Any, schemas: Mapping[str, Any], prefix: str) -> Json:
-    """Return the schemas that something refers to, directly or through others."""
+    """Return the OpenAPI schemas that `root` refers to, directly or through other schemas."""
     found: Json = {}
     pending = list(_references(root, prefix))
     while pending:
@@ -123,7 +123,7 @@ def _path_item(
 ) -> Json:
     """Return a CRD's OpenAPI path item with only the operations that the public API serves.
 
-    The result is empty if the path is not one of the resource `before`.
+    The result is empty if the path does not belong to `before`, the CRD's stored resource.
     """
     kept: Json = {}
     if path in _paths_of(before):

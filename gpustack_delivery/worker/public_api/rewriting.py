@@ -93,7 +93,7 @@ def stored_patch(raw: bytes, content_type: str) -> Any:
 
 
 def delete_options(raw: bytes, content_type: str) -> bytes:
-    """Return DeleteOptions that any group version accepts.
+    """Re-encode a DELETE request's body as `v1` DeleteOptions, which every API group accepts.
 
     Raises:
         StatusError: the body is not DeleteOptions in JSON or YAML.

@@ -78,7 +78,7 @@ class SettingsSecret:
 class Edit:
     """A request to change a Setting; `version` is the resourceVersion that it expects, or "".
 
-    A value of None resets the Setting to its seed or default.
+    A value of None resets the Setting to its environment variable's value, or else its default.
     """
 
     name: str
@@ -128,7 +128,7 @@ class SettingsStore:
         return SettingsSecret(stored, kept, version, own_version)
 
     def objects(self, current: SettingsSecret) -> dict[str, Json]:
-        """Return every Setting as an object, by name."""
+        """Return every Setting as the JSON object that the public API serves, by name."""
         now = in_force(current.stored, current.kept, self._environment)
         values = dict(now.values)
         stored = current.stored.values

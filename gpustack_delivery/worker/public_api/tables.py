@@ -156,7 +156,10 @@ def _artifact(body: Mapping[str, Any]) -> list[Any]:
 
 
 def _signed_by(status: Mapping[str, Any]) -> str:
-    """Return the signers as a suffix for the Source cell, since the contract fixes the columns."""
+    """Return ", signed by NAMES" for an artifact's Source column, or "" if it has no signers.
+
+    The contract fixes the columns, so signers cannot have their own.
+    """
     names = " and ".join(signer_name(label) for label in read_signers(status))
     return f", signed by {names}" if names else ""
 

@@ -85,7 +85,7 @@ class RequestTarget:
 
     @property
     def action(self) -> RequestedAccess:
-        """Return the attributes to authorize.
+        """Return the RBAC attributes (verb, resource, name) to authorize this request by.
 
         Rule: VW-AUT-01.
         """

@@ -30,7 +30,7 @@ _log = logging.getLogger(__name__)
 
 
 class UpstreamWatch:
-    """The watch of the stored API version behind a client's watch; can reopen until it times out.
+    """The worker's watch on the API server that feeds a client's watch; it can be reopened.
 
     Args:
         forwarded: the first request, without a query.
@@ -58,7 +58,9 @@ class UpstreamWatch:
         return self._request(self._target.query_without(*self._hidden))
 
     def reopen(self, version: str) -> ForwardedReply | None:
-        """Resume after a resourceVersion ("" for the client's); None once the watch timed out.
+        """Resume the watch after resourceVersion `version`; return None once it has timed out.
+
+        With "", the watch starts where the client's original request did.
 
         Raises:
             ApiFault: the request failed.
@@ -151,7 +153,10 @@ class PublicWatchBody:
                 reply.close()
 
     def _track_version(self, version: str) -> None:
-        """Keep the highest resourceVersion, since initial events are ordered by name."""
+        """Remember the highest resourceVersion seen, from which a reopened watch resumes.
+
+        It need not be the last one seen, since initial events are ordered by name.
+        """
         if _number(version) >= _number(self._version):
             self._version = version or self._version
 
