@@ -39,10 +39,7 @@ class Attempt:
 
 @dataclass
 class Cache:
-    """A node's model cache and its latest download attempt for each digest.
-
-    `broken` names a guarantee to violate on purpose, to prove that the suite notices.
-    """
+    """A node's models and download attempts. `broken` names a guarantee to violate on purpose."""
 
     root: Path
     clock: Clock
@@ -57,10 +54,7 @@ class Cache:
         return folder / "tree" if marked and (folder / "tree").is_dir() else None
 
     def start_or_join(self, digest: str, source: Source) -> Attempt:
-        """Start downloading a model, unless an attempt is running, backing off or has succeeded.
-
-        Returns the new or the existing attempt.
-        """
+        """Start a model's download, or return the attempt that runs, backs off or succeeded."""
         with self.lock:
             last = self.attempts.get(digest, Attempt("Failed"))
             waits = last.retry_at > self.clock.now()
