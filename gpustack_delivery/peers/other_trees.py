@@ -55,7 +55,7 @@ class OtherTrees:
         self._trees: dict[str, HeldTree] = {}
 
     def find(self) -> set[str]:
-        """Return the paths of the missing files that other trees list."""
+        """Find this download's missing files in peers' other models, and return their paths."""
         wanted = defaultdict(list)
         for entry in self._ingest.missing():
             if entry.size_bytes > SAMPLE_BYTES:  # a smaller file costs no more than its proof
@@ -76,7 +76,7 @@ class OtherTrees:
         return {entry.path for entry in self._found}
 
     def prove(self, sample: Sample) -> None:
-        """Create sources for those files that were found and to which access can be proved."""
+        """Add peers as sources for the files from `find` that the hub also lets this node read."""
         proofs = AccessProofs(sample)
         proved = set()
 

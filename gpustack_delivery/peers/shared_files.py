@@ -9,7 +9,10 @@ from gpustack_delivery.store.ingest import Ingest
 
 
 class SharedFiles:
-    """Divides a download's files into shares for helpers. Only the attempt's thread may call it."""
+    """Splits a download's files into numbered groups (shares) for peers to fetch from the hub.
+
+    Only the attempt's thread may call it.
+    """
 
     def __init__(self, ingest: Ingest) -> None:
         entries = ingest.manifest.entries
@@ -19,30 +22,33 @@ class SharedFiles:
         self._paths: dict[frozenset[int], frozenset[str]] = {}
 
     def missing(self) -> list[int]:
-        """Return how many bytes of each share the node lacks."""
+        """Return how many bytes this node lacks of each share (group of files), by share number."""
         missing = [0] * SHARES
         for entry, offset in self._ingest.missing().items():
             missing[self._share_of[entry.path]] += entry.size_bytes - offset
         return missing
 
     def lease(self, share: int | None) -> Lease | None:
-        """Return a head's request that a helper download this share, or None without a share."""
+        """Build a request that a peer fetch a group of files from the hub; None for no `share`."""
         if share is None:
             return None
         return Lease(share, self.missing()[share])
 
     def withheld_by(self, lease: Lease) -> frozenset[str]:
-        """Return the files that a helper must not request from the hub now."""
+        """Return the paths that this node must not fetch from the hub while it helps a peer.
+
+        These are the files that `lease` does not ask for, or all files if `may_fetch` says no.
+        """
         if may_fetch(lease, self.missing(), self._ingest.manifest.size_bytes):
             return self.all_but(lease.share)
         return self.paths(range(SHARES))
 
     def all_but(self, share: int) -> frozenset[str]:
-        """Return the files of all other shares."""
+        """Return the paths of the download's files, except those in the group numbered `share`."""
         return self.paths(other for other in range(SHARES) if other != share)
 
     def paths(self, shares: Iterable[int]) -> frozenset[str]:
-        """Return the files of some shares. The result is cached, since every poll needs it."""
+        """Return the paths in these numbered groups of files; cached, as every poll needs them."""
         key = frozenset(shares)
         if key not in self._paths:
             self._paths[key] = frozenset(p for p, share in self._share_of.items() if share in key)

@@ -201,10 +201,10 @@ class BucketFolder:
     def listing(
         self, takes: Callable[[str], bool], patterns: Patterns
     ) -> tuple[dict[str, StoredObject], dict[str, Omission]]:
-        """Return the selected objects, and the folder markers that a mount would lack.
+        """Return the objects that `takes` selects, and the folders that a mount cannot reproduce.
 
-        A mount lacks empty folders, and the data in a marker. Markers that the patterns exclude
-        are not returned.
+        Those are empty folders, and folders whose marker object (`name/`) holds data. Folders that
+        the patterns exclude are not returned.
 
         Raises:
             HubFault: the listing is refused, unreadable or too long.

@@ -136,7 +136,7 @@ class IncomingFile:
         return self._hasher.hexdigest()
 
     def is_ahead_of_hash(self, start: int) -> bool:
-        """Return whether the piece at `start` is next, but enough pieces already await hashing."""
+        """Return whether the piece at offset `start` comes next but the hash queue is full."""
         with self._lock:
             if start != self._received:
                 return False

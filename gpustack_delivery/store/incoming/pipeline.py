@@ -98,7 +98,7 @@ class Pipeline(IngestProgress, ABC):
         return self._files[entry.path]
 
     def _keep(self, file: IncomingFile, start: int, buffer: memoryview, size_bytes: int) -> None:
-        """Hand a filled buffer to its file, and start appending if the piece is next."""
+        """Queue received bytes for a file, and start writing them if they are next in order."""
         buffers = self._workers.buffers
         if not size_bytes:
             buffers.give_back(buffer)

@@ -45,7 +45,7 @@ class RequiredMount:
     host_root: Path = Path("/")
 
     def check(self, root: Path) -> None:
-        """Check that the cache root is on the filesystem that is mounted there now.
+        """Check that the cache root is on the filesystem now mounted at the required mount point.
 
         Raises:
             DiskMissing: no filesystem is mounted there.

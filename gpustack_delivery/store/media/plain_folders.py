@@ -231,7 +231,10 @@ class _PresentFiles:
 
 
 def _take_over(top: Path, manifest: Manifest, filler: Filler) -> None:
-    """Rename to `top` an unfinished tree that the same `pull` began at another commit, if any."""
+    """Reuse an unfinished download of another commit by renaming its folder to `top`.
+
+    Only an idle download that the same `pull` request began qualifies. There may be none.
+    """
     for note in glob(top.parent, f"{_HEX}/{filler.note}", skip_forbidden=True):
         earlier = note.parent
         tree = note.parent / "tree"

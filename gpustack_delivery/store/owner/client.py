@@ -73,7 +73,7 @@ class OwnerClient:
         raise HostFault(problem)
 
     def adopt_imports(self) -> None:
-        """Have an earlier release's imports published, so that the command finds these models."""
+        """Publish the models that an older release's `import` left unpublished; log a failure."""
         try:
             if earlier_imports(self.root):
                 self.ask(AdoptImports())

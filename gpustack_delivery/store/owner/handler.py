@@ -51,7 +51,7 @@ class Handler:
                 self.changed()
 
     def _content(self) -> object:
-        """Return a value that differs once anything has been published or removed."""
+        """Return a snapshot of the cache's trees and folders, to detect additions and removals."""
         root = self.cache.root
         folders = (root.published, root.partial, root.trash)
         return self.cache.trees.markers(), [subfolders(folder) for folder in folders]
