@@ -77,7 +77,7 @@ class DeliveryError(Exception):
         self.cause = message if isinstance(message, Cause) else None
 
     def because(self, cause: Cause | None) -> Self:
-        """Name the cause, which selects the remedy, and return the error."""
+        """Set the error's `cause`, which selects the advice shown to users; return the error."""
         self.cause = cause
         return self
 
@@ -175,7 +175,10 @@ class HubFault(Fault):
     """The text for a node's status, which every tenant may read; the message may name files."""
 
     def in_public(self, words: str = "") -> HubFault:
-        """Set `public` to a text that names no file, by default the message; return the fault."""
+        """Set the message that other tenants may see, and return the fault.
+
+        `words` must name no file. The default is the fault's own message.
+        """
         self.public = words or str(self)
         return self
 

@@ -240,9 +240,9 @@ _PLAUSIBILITY_CHECKS: Final[Mapping[settings.Setting, Callable[[str], str]]] = {
 
 
 def effective(stored: Mapping[str, str], environment: Mapping[str, str]) -> dict[str, str]:
-    """Return every Setting's value as text: the stored one, else its seed, else the default.
+    """Return each Setting as text: its stored value, else its environment variable, or default.
 
-    A seed variable that is set but empty counts as unset. `vocabulary.settings` has the defaults.
+    A variable that is set but empty counts as unset. `vocabulary.settings` has the defaults.
 
     Rules: OP-SET-01, OP-SET-02.
     """
@@ -283,7 +283,7 @@ def implausible_values(values: Mapping[str, str]) -> dict[str, str]:
 
 
 def edited(stored: Mapping[str, str], name: str, value: str | None) -> dict[str, str]:
-    """Return the stored values after an edit; None resets a Setting to its seed or default."""
+    """Return the stored Settings with one set to `value`, or removed if `value` is None."""
     others = {key: text for key, text in stored.items() if key != name}
     if value is None:
         return others
@@ -314,7 +314,9 @@ def edit_problem(
 
 
 def check_seeds(environment: Mapping[str, str]) -> None:
-    """Validate the seeds in the environment; the worker does not start with an invalid one.
+    """Validate the seeds, the environment variables that give Settings their initial values.
+
+    The worker does not start with an invalid one.
 
     Rule: OP-SET-02.
 
@@ -331,7 +333,7 @@ def check_seeds(environment: Mapping[str, str]) -> None:
 
 
 def unknown_seeds(variables: Iterable[str]) -> list[str]:
-    """Return a warning for each unknown variable that looks like a seed."""
+    """Return a warning for each environment variable that looks like a Setting's but is not."""
     warnings = []
     for variable, nearest in settings.read_unknown_seeds(variables).items():
         warning = f"the variable {variable} seeds no Setting and is ignored"

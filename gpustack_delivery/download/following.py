@@ -73,7 +73,7 @@ def is_behind(stats: SourceStats, plan: FilePlan, now: float) -> bool:
     """Return whether one connection cannot keep up with a file that a peer is still downloading.
 
     A peer that reads ahead announces its bytes in bursts. A connection that keeps up on average
-    therefore gets more time, since further ones would only pass those bursts down the line.
+    therefore gets more time, since further ones would only pass the bursts on to other peers.
     """
     since, offered_bytes = plan.first_offer or (now, 0)
     speed = stats.bytes_per_second

@@ -150,7 +150,7 @@ class _Reuse:
                 self.unshared.append((entry, copy))
 
     def share(self, entries: list[ManifestEntry], copies: list[Copy], proofs: AccessProofs) -> None:
-        """Link files of identical content from other trees, if one hub sample proves access.
+        """Link identical files from other cached trees, if a range from the hub proves access.
 
         A file that cannot be hard-linked or reflinked is queued for copying.
         """

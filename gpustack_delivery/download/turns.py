@@ -158,8 +158,8 @@ class Turns:
     def _extended_turns(self, now: float) -> list[StreamRequest]:
         """Return the requests that may outlast `TURN_SECONDS` because their first byte is slow.
 
-        They are not aborted just to take turns. If the node has several streams, one is always left
-        unprotected, for short turns.
+        They are not aborted just to take turns. If several requests are running, at least one is
+        left out, so that its stream stays available for short turns.
         """
         held = [(user, one) for user in self._queue for one in user.held]
         extended = [

@@ -86,7 +86,7 @@ class Watchdog(BackgroundThread):
                 _log.warning("the watchdog will try again: %s detail=%s", fault, fault.detail)
 
     def _lasts(self, work: object) -> bool:
-        """Wait for one interval, and return whether the same work is still running."""
+        """Wait one probe interval; return whether the `watching` block of `work` still runs."""
 
         def ended() -> bool:
             return self._stopping or self._work is not work

@@ -72,7 +72,7 @@ class Outage:
 
     @property
     def ended(self) -> bool:
-        """Return whether the latest request was answered."""
+        """Return whether there is no outage: no request is failing or waiting for a response."""
         return self._since == inf
 
     def attempt(self) -> None:

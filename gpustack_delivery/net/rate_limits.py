@@ -48,7 +48,7 @@ def requested_pause(headers: Mapping[str, str], now: float) -> float:
 
 
 def _windows(headers: Mapping[str, str]) -> Iterator[tuple[str, str]]:
-    """Yield the remaining requests and the reset time of each window.
+    """Yield the remaining requests and the reset time of each rate limit in the headers.
 
     Accepts `"api";r=0;t=9`, the older `limit=5, remaining=0, reset=9`, and separate headers.
     """

@@ -36,7 +36,7 @@ class Bearer:
         return True
 
     def out_of_bounds(self, url: str) -> str:
-        """Return no message, because no redirect is refused."""
+        """Return "" as the reason to refuse a redirect to `url`, because all are allowed."""
         return ""
 
 

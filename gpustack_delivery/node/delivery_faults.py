@@ -25,7 +25,7 @@ HUB_FAILURES: Final = frozenset(
 
 
 class Withheld(AttemptFault):
-    """Peers have the tree, but its audience does not include this artifact's namespace."""
+    """Peers have the model's files, but this artifact's namespace is not allowed to get them."""
 
     def __init__(self) -> None:
         super().__init__(FailureReason.ACCESS_DENIED, REFUSAL)

@@ -26,7 +26,9 @@ class TreeGate:
     configuration: Configuration
 
     def admits(self, grant: MountGrant, audience: Audience) -> bool:
-        """Say whether an artifact may mount or fetch a cached tree that has this audience.
+        """Say whether an artifact may mount or fetch a cached tree.
+
+        `audience` records who is entitled to the tree.
 
         Without a valid spec, the Setting that trusts an `expectedDigest` alone counts as off.
         """
