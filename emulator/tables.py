@@ -17,7 +17,7 @@ _SHAPES = ("Table", "PartialObjectMetadata", "PartialObjectMetadataList")
 
 @dataclass(frozen=True, slots=True)
 class ResponseFormat:
-    """The negotiated media type and conversion ("" for none)."""
+    """A response's media type, and the kind to convert it to, such as Table ("" for none)."""
 
     media: str = JSON
     shape: str = ""
@@ -57,7 +57,7 @@ def not_acceptable() -> Exception:
 
 
 def listed(resource: Resource, result: ListResult) -> Json:
-    """Return a page as a List object."""
+    """Return one page of a list request's results as a List object, such as a PodList."""
     metadata = _page_metadata(result)
     if resource.custom:
         metadata.setdefault("continue", "")
@@ -103,7 +103,10 @@ class TableBuilder:
     """Builds the Table responses that `kubectl get` prints, for one kind and request."""
 
     def __init__(self, kind: Kind, now: float, include: str) -> None:
-        """Take the seconds since the epoch and the includeObject parameter. Raises ApiError 400."""
+        """Prepare a kind's columns. Raises ApiError 400 if `include` is invalid.
+
+        `include` is the request's includeObject parameter, and `now` is seconds since the epoch.
+        """
         if include not in ("", "Metadata", "Object", "None"):
             raise bad_request(
                 f"Unable to convert to Table as requested: includeObject: Invalid value: "

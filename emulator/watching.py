@@ -217,7 +217,10 @@ class WatchBody:
         shape: Callable[[Json], Json] | None,
         encode: Callable[[str, Json], bytes] = encoded_event,
     ) -> None:
-        """`shape` converts each object. Without it, watches share the encoded events."""
+        """Wrap an open watch; `shape` converts each event's object before it is encoded.
+
+        Without `shape`, watches share the encoded events.
+        """
         self._stream = stream
         self._events = iter(stream)
         self._shape = shape

@@ -138,9 +138,9 @@ def _write_tables(
 
 
 def _out_of_service(kube: Kube, stores: Iterable[NodeModelStore]) -> set[str]:
-    """Return the nodes whose models do not count, because the node or its plugin is not ready.
+    """Return the nodes whose models are unavailable, as the node or its plugin is not ready.
 
-    Evidence that the caller may not list is ignored.
+    Nodes, CSINodes and plugin Pods are each consulted only if the caller may list them.
     """
     objects = ClusterObjects(kube)
     registered = down = plugins = None
@@ -196,7 +196,7 @@ def _may_use_a_model(pod: Json) -> bool:
 
 
 def _with_intended_volumes(pod: Json, others: OtherVolumes) -> Json:
-    """Return a copy of a Pod with a model volume added for each one that it wrote wrongly.
+    """Return a copy of a Pod with a valid model volume added for each wrongly declared one.
 
     The Pod is then listed under the artifact that it was meant to use.
     """

@@ -360,7 +360,7 @@ class _Download:
         self._delay = ""
 
     def discarded(self, source: ByteSource | None, size_bytes: int) -> None:
-        """Do nothing: the progress is read from the ingest, which no longer counts these bytes."""
+        """Ignore a report of discarded bytes, which the displayed progress already excludes."""
 
     def delayed(self, why: str, until: float) -> None:
         self._delay = why

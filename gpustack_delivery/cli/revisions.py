@@ -117,7 +117,7 @@ def add_pattern_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def hub_kind(args: argparse.Namespace) -> HubKind:
-    """Return the hub of `--hub`."""
+    """Return the model hub that `--hub` names, by default Hugging Face."""
     if args.hub:
         return _HUBS[args.hub]
     return HubKind.HUGGING_FACE

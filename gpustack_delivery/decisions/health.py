@@ -258,7 +258,7 @@ def _end_of_grace(evidence: NodeEvidence, outage: str, now: float) -> float:
 
 
 def _ready_by(pod: PluginPod, now: float) -> float:
-    """Return when an unready Pod has to be ready. A new one has longer than one that has failed."""
+    """Return when the grace period of an unready plugin Pod ends; a new Pod gets more time."""
     failed = (pod.readiness_changed_at or now) + UNREADY_SECONDS
     return max(failed, (pod.created_at or 0.0) + RESTART_SECONDS)
 

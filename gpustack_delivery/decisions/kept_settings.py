@@ -124,7 +124,10 @@ class KeptSettings:
         return {name: text for name, text in self.values.items() if name in self.lost}
 
     def ended(self, later: KeptSettings, environment: Mapping[str, str]) -> list[str]:
-        """Return the Settings that have returned to their seed or default in the `later` copy."""
+        """Return the Settings that are reset between this saved copy and the `later` one.
+
+        A reset Setting takes its value from the worker's environment, or else has its default.
+        """
         if not self.exists:
             return []
         was = effective(self.values, environment)
@@ -136,8 +139,8 @@ class KeptSettings:
     def returned(self, later: KeptSettings) -> dict[str, str]:
         """Return the Settings that have a value again in the `later` copy, each with its origin.
 
-        These are lost Settings that the Secret now stores, and protections that a seed has switched
-        on.
+        These are Settings that had vanished from the Secret and are back in it, and `PROTECTIONS`,
+        such as the signature policy, that the worker's environment now sets.
         """
         origins = {}
         if self.exists:

@@ -96,7 +96,10 @@ def check_settings(
 
 
 def _variables(kube: Kube, worker: Json) -> dict[str, str]:
-    """Return the worker's environment, with the seeds that come from a ConfigMap or a Secret."""
+    """Return the environment variables of the worker's Deployment.
+
+    ConfigMap and Secret references are resolved only for variables that supply a Setting's value.
+    """
     namespace = worker["metadata"]["namespace"]
     variables: dict[str, Json] = {}
     for container in worker["spec"]["template"]["spec"]["containers"]:
@@ -219,7 +222,7 @@ def _fails(objects: ClusterObjects, name: str) -> bool:
 def _end_commands(
     worker: Json, variables: Mapping[str, str], name: str, create_secret: list[Command]
 ) -> list[Command]:
-    """Return the commands that reset a Setting to its seed or default.
+    """Return the commands that reset a Setting to the worker's environment value or its default.
 
     Settings that are validated together, such as the two watermarks, are reset together.
     """

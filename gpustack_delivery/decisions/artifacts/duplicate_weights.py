@@ -293,7 +293,7 @@ def _in_artifact(kind: str, patterns: Iterable[str]) -> str:
 
 
 def _fit(patterns: Sequence[str]) -> bool:
-    """Return whether an artifact accepts these patterns, and a warning can show them whole."""
+    """Return whether file patterns are few and short enough for an artifact and for a warning."""
     return (
         len(patterns) <= _MAX_PATTERNS
         and all(len(pattern) <= _MAX_PATTERN_LENGTH for pattern in patterns)

@@ -40,15 +40,19 @@ def is_fallback(status: ArtifactStatus) -> bool:
 
 
 def idle_pause(status: ArtifactStatus, now: float, interval_seconds: float) -> float:
-    """Return the pause after an unanswered request: a quarter of the fallback's age.
+    """Return the seconds to wait before an artifact's unreachable hub is asked again.
 
-    The pause is at most the revalidation interval, but never less than `QUIET_SECONDS`.
+    That is a quarter of the time since the artifact fell back to `spec.expectedDigest`. It is at
+    most the revalidation interval, but never less than `QUIET_SECONDS`.
     """
     return max(QUIET_SECONDS, min(_age(status, now) // 4, interval_seconds))
 
 
 def due(status: ArtifactStatus, planned: float, asked_at: float) -> float:
-    """Return the time of the next request: the planned one, or sooner if a node has failed."""
+    """Return when to ask the hub again about an artifact that fell back to its expected digest.
+
+    That is `planned`, or sooner if the hub is unreachable and a node's download has failed.
+    """
     if not (_counts(status).failed and _is_hub_unreachable(status)):
         return planned
     pause = max(_SHORTEST_SECONDS, min(_age(status, asked_at) / 10, _LONGEST_NEEDED_SECONDS))

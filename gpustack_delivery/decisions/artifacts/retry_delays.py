@@ -20,7 +20,9 @@ REFUSED_SECONDS: Final = 600.0
 
 
 def retry_delay(failure: StepFailure, lasted_seconds: float = 0.0) -> float:
-    """Return a tenth of the failure's age, or its own pause if longer, within 1 to 10 minutes.
+    """Return the seconds until a failed resolution step is retried, between 1 and 10 minutes.
+
+    The delay is a tenth of `lasted_seconds`, or the failure's `pause_seconds` if that is longer.
 
     Rule: AR-REV-03.
     """

@@ -50,7 +50,7 @@ def _describe_each(patterns: Patterns, paths: Sequence[str]) -> Iterator[str]:
 
 
 def _describe(pattern: str, paths: Sequence[str], listed: Sequence[str]) -> str:
-    """Return a warning about one pattern, or ""."""
+    """Return a warning if a pattern matches no path or misses a file at the root, or else ""."""
     if _matches_any(pattern, paths):
         return _describe_missed_root(pattern, paths, listed)
     some = paths[:_MAX_PATHS]
@@ -78,7 +78,7 @@ def _describe_missed_root(pattern: str, paths: Sequence[str], listed: Sequence[s
 
 
 def _corrections(pattern: str) -> Iterator[Sequence[str]]:
-    """Yield corrections for the syntax of other tools, the closest first."""
+    """Yield what a pattern in another tool's syntax may have meant, the closest guess first."""
     plain = normalize("NFKC", pattern).strip().strip(_QUOTES).strip().replace("\\", "/")
     plain = re.sub(r"^(\.?/)+", "", plain)
     if not plain:

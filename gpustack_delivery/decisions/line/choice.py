@@ -98,7 +98,7 @@ def choose(state: LineState, view: View) -> LineState:
 
 
 def _in_line(state: LineState, view: View) -> LineState:
-    """Choose the node to follow, or become a head if there is none."""
+    """Choose a downloading peer to read from, or else use finished peers or the hub."""
     leader = _leader(state, view)
     if leader is None:
         return _as_head(state, view)
@@ -110,7 +110,7 @@ def _in_line(state: LineState, view: View) -> LineState:
 
 
 def _on_detour(state: LineState, view: View, detour: Detour) -> LineState:
-    """Read from the hub, and give the previous peers a cooldown once they prove to be at fault."""
+    """Switch to the hub after a stall, and avoid the previous peers for a while if at fault."""
     state = replace(state, abandoned=state.sources.nodes or state.abandoned)
     if detour.faster and detour.cause is Cause.SOURCE:
         passed = state.passed.plus(state.abandoned, view.now, BOTTLENECK_COOLDOWN_SECONDS)
@@ -139,7 +139,7 @@ def _is_in_own_line(other: Neighbour, state: LineState, view: View) -> bool:
 
 
 def _has_waited_enough(state: LineState, view: View) -> bool:
-    """Return whether a stuck node may now become a head. Nodes further back wait longer.
+    """Return whether a stuck node may stop waiting for its peers; later nodes wait longer.
 
     The nodes of a stuck line thus turn to the hub one after the other, and not all at once. Only
     the first two wait equally long.
@@ -277,7 +277,7 @@ def _goes_by_order(state: LineState, view: View) -> bool:
 
 
 def _displaces(other: Neighbour, view: View) -> bool:
-    """Return whether this node should stop being a head because of another node.
+    """Return whether this node should give up its place as head (first in a chain) to `other`.
 
     This node yields to a head that has passed it over and keeps up. It also yields to a node that
     is clearly ahead, if that node is a head or has new bytes. Of two level heads, the one with the
@@ -315,7 +315,10 @@ def _as_head(state: LineState, view: View) -> LineState:
 
 
 def _end_wait(state: LineState, view: View) -> LineState:
-    """Make a waiting node a head, and pass over the stuck nodes that would displace it at once."""
+    """Stop waiting for stuck peers, and read from finished peers or the hub instead.
+
+    The peers that this node would at once follow again are skipped for a while.
+    """
     stuck = (other.node for other in _others(state, view) if _displaces(other, view))
     passed = state.passed.plus(stuck, view.now, BOTTLENECK_COOLDOWN_SECONDS)
     return _as_head(replace(state, passed=passed), view)
@@ -332,9 +335,10 @@ def _at_hub(state: LineState, view: View) -> LineState:
 
 
 def _others(state: LineState, view: View) -> Iterator[Neighbour]:
-    """Yield the reports of the downloading nodes that this one might follow.
+    """Yield the reports of the downloading nodes that this one might read from.
 
-    A helper further down the line always has new bytes, but following it would close a cycle.
+    A later node that fetches some files from the hub for the first node is left out. It always has
+    new bytes, but reading from it would close a cycle.
     """
     for node in view.others:
         other = visible(state, view, node)

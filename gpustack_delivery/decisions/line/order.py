@@ -26,12 +26,12 @@ class Place(NamedTuple):
 
 
 def rank(digest: str, node: str) -> bytes:
-    """Return the hash that orders a node in a digest's line. All releases must agree on it."""
+    """Return the hash that orders the nodes downloading a digest; all releases must agree on it."""
     return hashlib.sha256(f"{digest} {node}".encode()).digest()
 
 
 def place(digest: str, node: str, zone: str) -> Place:
-    """Return a node's place in a digest's line. The zone is "" if it has none."""
+    """Return a node's sort key among those downloading a digest; `zone` is "" if it has none."""
     return Place(not zone, rank(digest, zone), rank(digest, node))
 
 

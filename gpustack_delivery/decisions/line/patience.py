@@ -197,7 +197,7 @@ def _update_stall(patience: Patience) -> Patience:
 
 
 def _goes_on(stall: Stall, cause: Cause | None) -> bool:
-    """Return whether the cause that is seen now, if there is one, continues an earlier stall."""
+    """Return whether a download's stall continues, given the `cause` that is observed now."""
     if cause is Cause.SLOW_LINE:
         return _is_slow_line(stall)
     return cause is not None
@@ -281,11 +281,11 @@ def _is_a_dip(patience: Patience, speed: float) -> bool:
 def _slow_line_cause(patience: Patience, speed: float) -> Cause | None:
     """Return `SLOW_LINE` if a slow node whose source is not to blame should try the hub.
 
-    Either the hub is slow, or the nodes ahead all have bad links to it. Only a detour can tell. As
-    many nodes make one as cost the hub about 3 % of a copy if it stays slow for everyone.
+    Either the hub is slow, or the nodes ahead all have bad links to it. Only trying the hub can
+    tell. So few nodes try that it costs the hub about 3 % of a copy if it stays slow for everyone.
 
-    The detours of the nodes ahead cause pauses in the line, so a pause does not end such a stall.
-    It does not count either, because the line may have found a faster head.
+    The flow pauses while the nodes ahead try the hub, so a pause does not end such a stall. Nor is
+    it counted as lost time, because one of those nodes may have found a faster connection.
     """
     seen = patience.window[-1]
     affordable = seen.missing_bytes > speed * _SECONDS_PER_MEASURING_NODE * seen.position
@@ -309,7 +309,7 @@ def _least_speed(patience: Patience) -> float:
 
 
 def _is_crowded(patience: Patience) -> bool:
-    """Return whether the failure of some peers may have left too many readers to the others."""
+    """Return whether the remaining peers seem overloaded with readers after a peer has failed."""
     first = patience.window[0]
     seen = patience.window[-1]
     if not seen.peer_failed or seen.missing_bytes <= first.unoffered_bytes:
@@ -400,7 +400,10 @@ def _end_stall(patience: Patience) -> Patience:
 
 
 def _measure_hub(patience: Patience, detour: Detour, seen: Observation) -> Patience:
-    """Continue a detour, unless its time is up or the hub is not clearly faster than the peers."""
+    """Measure the hub's speed during a detour, in which the node reads only from the hub.
+
+    The detour ends when its time is up, or if the hub is not clearly faster than the peers.
+    """
     if detour.first is None:
         if seen.received_bytes > patience.window[-1].received_bytes:
             detour = replace(detour, first=seen)
@@ -424,7 +427,10 @@ def _measure_hub(patience: Patience, detour: Detour, seen: Observation) -> Patie
 
 
 def _excuse_peers(patience: Patience, seen: Observation, speed: float) -> Patience:
-    """End a detour at a hub that is no better than the peers, which both allow about `speed`."""
+    """Return the state for going back to the peers after the hub has proved not clearly faster.
+
+    `speed` is the higher of the hub's and the peers' bytes per second.
+    """
     age = seen.now - seen.began_at
     if speed < FASTER * CRAWL_BYTES_PER_SECOND:
         # So slow a hub excuses crawling peers. It is measured again, at ever longer intervals.
@@ -435,7 +441,7 @@ def _excuse_peers(patience: Patience, seen: Observation, speed: float) -> Patien
 
 
 def _paused(window: tuple[Observation, ...], now: float) -> tuple[Observation, ...]:
-    """Move a window forward in time, as if the time since its last observation had not passed."""
+    """Shift observations so that the last is at `now`, as if no time had passed since then."""
     return tuple(replace(seen, now=seen.now + now - window[-1].now) for seen in window)
 
 

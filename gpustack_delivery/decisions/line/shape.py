@@ -79,6 +79,9 @@ def branch(state: LineState, view: View, position: int, length: int) -> LineStat
 
 
 def _is_too_long(length: int, first: ByteCounts, latest: ByteCounts, view: View) -> bool:
-    """Return whether a line's delays exceed the whole download at its head's speed."""
+    """Return whether relaying through `length` nodes takes longer than the download itself.
+
+    `first` and `latest` are samples of the first node's progress, which give the download's speed.
+    """
     speed = (latest.theirs - first.theirs) / (latest.at - first.at)
     return view.size_bytes <= speed * length * HOP_SECONDS

@@ -46,16 +46,20 @@ _MOST_DISMISSED: Final = 2  # after that, the limit is probably the head's own l
 
 @dataclass(frozen=True, slots=True)
 class Lease:
-    """A head's request to download a share, with how many bytes of it the head still lacks."""
+    """A peer's request that this node fetch one share (group of files) from the hub for it.
+
+    `missing_bytes` is how much of that share the requesting peer still lacks.
+    """
 
     share: int
     missing_bytes: int
 
 
 def may_fetch(lease: Lease, missing: Sequence[int], size_bytes: int) -> bool:
-    """Return whether a helper may download more, or is too far ahead of what its head has read.
+    """Return whether this node may fetch more of the files that a peer has delegated to it.
 
-    `missing` is how many bytes of each share the helper lacks.
+    It may not while it is too far ahead of what that peer has read. `missing` is how many bytes of
+    each share (group of files) this node lacks.
     """
     longest_lead = min(max(size_bytes * LEVEL_PART, SMALLEST_SHARE_BYTES), _LONGEST_LEAD_BYTES)
     if lease.share not in range(SHARES):
@@ -77,7 +81,10 @@ def split(sizes: Sequence[int]) -> list[int]:
 
 
 def share_out(state: LineState, view: View) -> LineState:
-    """Dismiss and appoint a head's helpers. Call this after `choice.choose`."""
+    """Decide which peers (helpers) fetch which shares of the files from the hub for this node.
+
+    Call this after `choice.choose`.
+    """
     # Helpers would fetch from the hub what this node takes from other trees. And if the
     # others cannot look this node up, they have a head of their own.
     if not state.sources.hub or view.detour or view.other_tree_nodes or view.unlisted:
@@ -97,7 +104,7 @@ def share_out(state: LineState, view: View) -> LineState:
 
 
 def _has_failed(helper: Neighbour | None, sharing: Sharing) -> bool:
-    """Return whether a helper is gone or too slow.
+    """Return whether a peer that fetches files from the hub for this node is gone or too slow.
 
     What it has read ahead counts in its favour. On slow connections those bytes become readable in
     bursts many seconds apart, and the hub would have to send them again.
@@ -109,9 +116,9 @@ def _has_failed(helper: Neighbour | None, sharing: Sharing) -> bool:
 
 
 def _pause_once(state: LineState, view: View, sharing: Sharing) -> Sharing:
-    """Take all shares back from the helpers if the end of the line lags far behind.
+    """Stop delegating files to peers if the last node in the download chain lags far behind.
 
-    This happens once, in a long download, so that the head can measure its speed without helpers.
+    This happens once, in a long download, so that this node can measure its speed without help.
     """
     seconds = view.now - state.sharing.reviewed_at
     if sharing.shared_speed or not sharing.helpers or seconds < PERIOD_SECONDS / 2:
@@ -141,14 +148,14 @@ def _pause_once(state: LineState, view: View, sharing: Sharing) -> Sharing:
 
 
 def _is_paused(sharing: Sharing) -> bool:
-    """Return whether a head that took its shares back stays alone, as it is not clearly slower."""
+    """Return whether this node has stopped delegating files and is not clearly slower alone."""
     if not sharing.shared_speed:
         return False
     return not 0 < sharing.own_speed < sharing.shared_speed / CLEARLY_FASTER
 
 
 def _count_arrears(sharing: Sharing, now: float, missing: Sequence[int]) -> Sharing:
-    """Update the head's own speed, and by how many bytes each helper is behind schedule."""
+    """Update this node's speed from the hub, and how many bytes each helping peer is behind."""
     before = sharing.missing
     seconds = now - sharing.reviewed_at
     sharing = replace(sharing, reviewed_at=now, missing=missing)
@@ -173,7 +180,7 @@ def _count_arrears(sharing: Sharing, now: float, missing: Sequence[int]) -> Shar
 
 
 def _spare_shares(state: LineState, sharing: Sharing, missing: Sequence[int]) -> list[int]:
-    """Return the shares that are worth giving away. The head keeps the largest one.
+    """Return the shares (groups of files) worth delegating to peers; never the largest one.
 
     Where all nodes share one link to the hub, helpers gain nothing, and their unfinished requests
     delay the line. That shows only in a small tree, so the head measures its own speed before it
@@ -193,7 +200,7 @@ def _spare_shares(state: LineState, sharing: Sharing, missing: Sequence[int]) ->
 
 
 def _candidates(state: LineState, view: View, sharing: Sharing) -> Iterator[str]:
-    """Yield the nodes that could become helpers: they are idle, and keep up with the head.
+    """Yield the idle peers that keep up with this node and could fetch from the hub for it.
 
     A head's search begins at the end of the line, where the uplinks have room for a second reader.
     Another head's helpers are not idle, unless this node has passed that head over. It then takes

@@ -105,7 +105,7 @@ def _has_new_count(state: LineState, view: View) -> bool:
 
 
 def _can_step_back(view: View, speed: float) -> bool:
-    """Return whether the download will outlast a move to the end of the line."""
+    """Return whether enough of the download remains to move this node behind all its peers."""
     return view.size_bytes - view.held_bytes > speed * len(view.others) * SLOW_HOP_SECONDS
 
 
@@ -126,7 +126,10 @@ class _Speeds:
 
 
 def _count_loss(state: LineState, periods: Sequence[_Speeds]) -> LineState:
-    """Add up how far this node falls behind its source; reset unless that is 25 % faster."""
+    """Add up how far this node falls behind the peer that it reads from.
+
+    The total is reset unless that peer was at least 25 % faster in every one of `periods`.
+    """
     if not periods or not all(is_slow(one.own, one.theirs, CLEARLY_FASTER) for one in periods):
         return replace(state, loss=Loss())
     last = periods[-1]
@@ -196,7 +199,7 @@ def _least_seconds(steps: int, source: Neighbour | None, speed: float, *, behind
 
 
 def _share_to_try(state: LineState, view: View) -> int | None:
-    """Return the share that a trial at the hub is limited to, or None if it may request any file.
+    """Return the share (group of files) with which to test the hub's speed; None for any file.
 
     Beside a head with helpers, one more node at the hub would add a quarter without being any
     better. The node therefore takes the place of one helper. That gains nothing, unless the head

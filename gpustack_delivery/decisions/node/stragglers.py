@@ -116,7 +116,9 @@ class Baseline:
         return median_low([one.latency_seconds for one in self.ended] or [0.0])
 
     def usual_speed(self, running: Sequence[float]) -> float:
-        """Return the median speed of a source's other requests, or 0; `running` has the open ones'.
+        """Return the median speed of a source's other requests, or 0 if there are none.
+
+        `running` has the speeds of the requests that are still open.
 
         Ended requests stand in for the streams that have become idle. A request that has always
         been alone is compared with the one before it.

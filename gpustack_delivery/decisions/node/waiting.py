@@ -78,7 +78,7 @@ class WaitingCall:
         return min(self._planned_wait(waited + needed) - waited, left)
 
     def _planned_wait(self, needed: float) -> float:
-        """Return the length of this call that lets the download end during a later one.
+        """Return how long this mount call should wait so that the download ends during a retry.
 
         For each number of calls, the time that kubelet's pauses do not cover is spread evenly over
         those calls. The plan that comes closest to `_AIM_SECONDS` is chosen.

@@ -26,7 +26,7 @@ class MountEvent:
 
     @classmethod
     def of(cls, message: str) -> Self:
-        """Read a message; `volume` is "" if it names none."""
+        """Parse a FailedMount Event's message; `volume` is "" if the message names no volume."""
         why = message.rpartition("desc = ")[2].rpartition('" : ')[2]
         about_artifact = is_about_artifact(why)
         return cls(

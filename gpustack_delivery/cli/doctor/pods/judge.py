@@ -80,7 +80,7 @@ class Judge:
         self._others = OtherVolumes(objects.kube)
 
     def diagnose(self, pod: Json) -> list[Diagnosis]:
-        """Return what is wrong with a Pod; one with a model that is yet to run gets a diagnosis."""
+        """Return what is wrong with a Pod, or why a Pod that uses a model is not running yet."""
         volumes = list(used_model_volumes(pod))
         due = optional_time(pod["metadata"].get("deletionTimestamp"))
         if due is None:

@@ -29,7 +29,7 @@ class Uncreated:
         self._created_at: dict[str, float] = {}  # of each owner's newest Pod
 
     def saw(self, pod: Json) -> None:
-        """Note when a Pod's owners created it; their earlier failures no longer count."""
+        """Record a Pod's creation time, so that its owners' earlier failures are ignored."""
         created = optional_time(pod["metadata"].get("creationTimestamp")) or 0.0
         for owner in pod["metadata"].get("ownerReferences") or ():
             self._created_at[owner["uid"]] = max(created, self._created_at.get(owner["uid"], 0.0))
