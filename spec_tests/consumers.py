@@ -17,7 +17,7 @@ TEMPLATE: Final[Json] = {"spec": {"containers": [{"name": "main", "image": "engi
 
 
 class Created(NamedTuple):
-    """A consumer's UID, and those of the Pods that were there before it."""
+    """The UID of a new ModelDeployment or Instance, and the UIDs of the Pods that predate it."""
 
     uid: str
     earlier_pods: frozenset[str]
@@ -36,7 +36,7 @@ def deploy(
 
 
 def instance(world: World, artifact: str, *others: str) -> Created:
-    """Create an Instance that has an artifact at /weights, and others under their own names."""
+    """Create an Instance that mounts `artifact` at /weights, and each of `others` at /NAME."""
     named = {"weights": artifact, **{other: other for other in others}}
     more = [
         {"name": volume, "mountPath": f"/{volume}", "model": {"artifactRef": {"name": name}}}

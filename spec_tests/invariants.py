@@ -129,7 +129,10 @@ def _node_spec(write: StoredWrite) -> Findings:
 
 
 def _tenant_names(writes: Sequence[StoredWrite]) -> set[str]:
-    """Return the artifacts' namespaces and repositories. Their own names may be common words."""
+    """Return the namespaces and repositories of the artifacts that the writes create.
+
+    The artifacts' own names are left out, because they may be common words.
+    """
     names = set()
     for write in writes:
         if write.resource == "modelartifacts" and not write.before:

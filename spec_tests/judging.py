@@ -42,7 +42,7 @@ WITH_ADDITION: Final = pytest.mark.parametrize(
 
 @dataclass
 class BlockResults:
-    """The error of each rule's `judging` blocks so far; None if they passed."""
+    """The results so far of one test's `with judging(...)` blocks: each rule's error, or None."""
 
     found: dict[str, BaseException | None] = field(default_factory=dict)
     ended: bool = False

@@ -19,9 +19,9 @@ _STOP_SECONDS: Final = 0.1
 
 @contextmanager
 def limited(seconds: float) -> Iterator[None]:
-    """Fail the test if the block takes longer, apart from the time that `allow` adds.
+    """Fail the test if the block takes more than `seconds` of real time, plus what `allow` adds.
 
-    The limit then begins again, for the cleaning up that the failure sets off.
+    After a timeout the timer restarts, so that the cleanup is limited too.
     """
 
     def expire(*_: object) -> None:

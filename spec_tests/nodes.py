@@ -128,7 +128,8 @@ class SpecNode:
     def publish(self, call: PublishCall) -> CsiResult:
         """Call NodePublishVolume, retrying while a newly started plugin answers Unavailable.
 
-        The plugin counts as started after a well-formed call, as it may refuse others earlier.
+        Only calls up to the first well-formed one are retried. A malformed call does not show that
+        the plugin has finished starting, because it may be refused before that.
         """
         answer = self.publish_now(call)
         if not self._starting:

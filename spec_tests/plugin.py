@@ -426,7 +426,11 @@ def _by_rule(
 
 
 def _by_rule_without_blocks(item: pytest.Item, error: BaseException) -> ByRule:
-    """Return the outcomes of those rules that do not share the outcome of their failed test."""
+    """Return the rules of a failed test that need an outcome of their own, with that outcome.
+
+    This is for tests without `judging` blocks. Such rules are unclaimed or inapplicable, or are not
+    listed as expected failures although another rule of the test is.
+    """
     found = {}
     if item.get_closest_marker("xfail"):
         # pytest expects the whole test to fail as soon as one of its rules is listed.

@@ -41,7 +41,10 @@ class PrivateArtifact:
         self.world.secret("a-token", token, namespace="team-a")
 
     def twin(self, namespace: str = "team-a") -> Artifact:
-        """Resolve a second artifact with this spec; another namespace gets its own Secret."""
+        """Create a second artifact with this one's spec, and return it once it is resolved.
+
+        Outside team-a it gets a Secret and a token of its own.
+        """
         world = self.world
         name = "twin"
         repository = replace(self.repository, token="")

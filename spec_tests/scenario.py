@@ -88,11 +88,11 @@ class World(AccessWorld):
         return self.nodes[self.options.nodes[0]]
 
     def own(self, name: str) -> str:
-        """Return an object's name unchanged. Worlds that share a cluster make it unique."""
+        """Return `name` unchanged. Worlds that share a cluster override this to make it unique."""
         return name
 
     def configure(self, node: str) -> None:
-        """Create a node's NodeModelStore in the worker's place."""
+        """Create a node's NodeModelStore with the default configuration, as a worker would."""
         self.stand_in.configure(node)
 
     def every_node(self) -> Json:

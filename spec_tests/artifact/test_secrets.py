@@ -32,7 +32,7 @@ WITHOUT_TOKEN: Final[dict[str, Json | None]] = {
 
 
 def replace_secret(world: World, data: Json | None) -> None:
-    """Delete the artifact's Secret, or leave it with other data."""
+    """Replace the data of team-a's Secret a-token, or delete the Secret if `data` is None."""
     if data is None:
         world.api.delete("v1", "Secret", "a-token", namespace="team-a")
     else:

@@ -22,7 +22,7 @@ FINALIZER: Final = "worker.gpustack.ai/model-artifact-protection"
 
 @pytest.fixture
 def warming(worlds: Worlds, target: Any) -> PrefetchWorld:
-    """Give a worker, and three nodes whose reports the test writes."""
+    """Give a worker, and three nodes whose status the test writes."""
     if "configuration" in target.levels:
         return registered(worlds, NODES)
     world = worlds(nodes=NODES, worker=True, plugins=False)
@@ -115,7 +115,7 @@ def terminating(world: World) -> list[str]:
 
 
 def delete_when_protected(world: World, artifact: Artifact) -> None:
-    """Wait for the finalizer, which a worker may add only for a consumer, and delete."""
+    """Wait until an artifact that a consumer names has its finalizer, and then delete it."""
     world.expect(
         f"whether the referenced artifact {artifact.name!r} has the finalizer {FINALIZER}",
         lambda: FINALIZER in world.stored(artifact)["metadata"].get("finalizers", ()),

@@ -159,7 +159,7 @@ INVALID: Final = (
 
 
 def configured(world: World) -> dict[str, Any]:
-    """Store the valid Settings, and return the spec when the last of them has arrived."""
+    """Store the Settings of `VALID`, and return the node's spec once it shows the last one."""
     for name, value in VALID.items():
         world.set_setting(name, value)
     world.expect(

@@ -45,7 +45,7 @@ def set_driver(world: World, node: str, *, listed: bool) -> None:
 
 
 def stored(world: World, node: str = "node-a") -> dict[str, Any]:
-    """Let the worker create a node's object, and return it."""
+    """List the driver on a node's CSINode; return the NodeModelStore that the worker creates."""
     set_driver(world, node, listed=True)
     world.until(
         lambda: world.nodes[node].store() or None,
@@ -90,7 +90,7 @@ def write_status(
 
 
 def expect_denial(answer: tuple[int, str], words: str, what: str) -> None:
-    """Check that a status write was refused, with a message that has the rule's words."""
+    """Check that a status write was refused, with a message that contains `words`."""
     code, message = answer
     if code < 400 or words not in message:
         expected = f"the refusal {words!r}" if words else "a refusal"
@@ -329,7 +329,10 @@ def test_the_status_webhook_fails_closed(world: World) -> None:
 
 
 def strangers(world: World, user: str) -> list[str]:
-    """Return the admin, the other program, and users whose names are close to an account's."""
+    """Return user names that a webhook must not mistake for `user`, the plugin or the worker.
+
+    They are the admin (""), the other of those two programs, and names that resemble `user`.
+    """
     account = user.rpartition(":")[2]
     programs = {world.backend.plugin_user, world.backend.worker_user} - {user, "admin"}
     return [
@@ -347,7 +350,7 @@ def strangers(world: World, user: str) -> list[str]:
 @pytest.mark.rule("NS-OWN-13")
 def test_only_the_plugin_may_write_the_status(world: World) -> None:
     """The administrator, the worker and accounts with names like the plugin's write a node's
-    status, all with the RBAC right to do so. Each is refused with the documented words.
+    status, all with the RBAC right to do so. Each is refused with the documented message.
     """
     store = stored(world)
     bound = plugin_pod(world, "node-a")
@@ -359,7 +362,10 @@ def test_only_the_plugin_may_write_the_status(world: World) -> None:
 
 
 def with_right(world: World, write: Callable[[], tuple[int, str]]) -> tuple[int, str]:
-    """Return the answer to a write once RBAC, which may lag behind a new binding, lets it pass."""
+    """Retry a write until RBAC stops refusing it, and return its HTTP status and message.
+
+    A new RoleBinding may take a moment to come into force.
+    """
 
     def attempt() -> tuple[int, str] | None:
         code, message = write()
@@ -373,7 +379,7 @@ def with_right(world: World, write: Callable[[], tuple[int, str]]) -> tuple[int,
 @pytest.mark.rule("NS-OWN-14")
 def test_an_unbound_token_is_refused(world: World) -> None:
     """The plugin's account writes a status with tokens that lack the Pod's name, its UID or both.
-    Each is refused with the documented words, even if it names the node.
+    Each is refused with the documented message, even if it names the node.
     """
     store = stored(world)
     whole = {**plugin_pod(world, "node-a"), f"{EXTRA}/node-name": "node-a"}
@@ -417,7 +423,7 @@ def test_the_bound_pod_must_exist_with_its_uid(world: World) -> None:
 @pytest.mark.rule("NS-OWN-16")
 def test_a_plugin_may_write_only_its_own_nodes_status(world: World) -> None:
     """The plugins of two nodes, whose tokens do not name a node, write both nodes' statuses. Each
-    is admitted for its own node, and refused for the other with the documented words.
+    is admitted for its own node, and refused for the other with the documented message.
     """
     user = world.backend.plugin_user
     for own, other in permutations(world.nodes):
@@ -471,7 +477,7 @@ def test_tokens_with_and_without_a_node_name_are_accepted(worlds: Worlds, kubern
 @pytest.mark.rule("NS-OWN-18")
 def test_only_the_worker_may_write_artifact_status(world: World) -> None:
     """The administrator, the plugin and accounts with names like the worker's change an artifact's
-    digest, or only its conditions. Each write is refused with the documented words.
+    digest, or only its conditions. Each write is refused with the documented message.
     """
     artifact = world.artifact("mine")
     path = f"/apis/{contract.API}/namespaces/team-a/modelartifacts/mine/status"

@@ -14,7 +14,7 @@ from spec_tests.targets.objects import CRDS
 
 @pytest.fixture(autouse=True)
 def own_crds(pytestconfig: pytest.Config) -> None:
-    """Make a test of the CRDs unsupported if they are the suite's."""
+    """Skip the test if the implementation uses the suite's CRDs instead of its own."""
     manifest = pytestconfig.stash.get(MANIFEST, None)
     if manifest and CRDS in manifest.objects and pytestconfig.getoption("--target") != "cluster":
         raise Inapplicable("the implementation has no CRDs to test, and uses those of the suite")

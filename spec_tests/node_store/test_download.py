@@ -97,8 +97,8 @@ def _sent_around_a_stall(world: World, artifact: Artifact, offset: int) -> int:
 @WITH_ADDITION
 def test_the_first_call_after_publication_mounts(world: World, *, addition: bool) -> None:
     """A tree is published. The waiting Pod, a second Pod, a Pod of another namespace and a Pod
-    after a restart each mount it with one call, and nothing is downloaded again. With our addition,
-    the hub gets no request at all.
+    after a restart each mount it with one call, and nothing is downloaded again. Beyond the
+    contract, the hub gets no request at all.
     """
     artifact = world.artifact()
     theirs = world.artifact(namespace="team-b")
@@ -275,7 +275,7 @@ def test_redirects_are_followed(world: World) -> None:
 @WITH_ADDITION
 def test_a_large_file_is_downloaded_in_parallel_ranges(world: World, *, addition: bool) -> None:
     """A file of 200 MiB is downloaded with a concurrency of two. It is fetched as ranges that run
-    in parallel, never more than two at once. With our addition, they do not overlap.
+    in parallel, never more than two at once. Beyond the contract, they do not overlap.
     """
     size = LARGE
     tree = one_file(MODEL, large(201, seed=3)[:size])

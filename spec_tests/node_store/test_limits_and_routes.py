@@ -226,7 +226,7 @@ def test_a_ca_bundle_adds_to_the_systems_authorities(world: World) -> None:
 
 
 def collects_above(world: World, cap: int, artifact: Artifact) -> None:
-    """Check that an unused tree survives just below a cap and is collected just above it."""
+    """Check that an unused tree stays just below `cap` percent of disk usage, and goes above it."""
     use_once(world, artifact)
     what = f"Ready unused trees under an effective high watermark of {cap}%"
     world.node.disk.fill(cap - 0.5)
@@ -308,7 +308,7 @@ def test_the_high_watermark_stays_below_kubelets_thresholds(world: World) -> Non
 @WITH_ADDITION
 def test_the_ready_message_tells_of_a_cap(world: World, *, addition: bool) -> None:
     """The cache shares kubelet's filesystem, and the high watermark is set below and then above
-    each cap. The Ready message changes to say that it is capped; with our addition it names the
+    each cap. The Ready message changes to say that it is capped; beyond the contract, it names the
     cap.
     """
     world.node.share_with_kubelet()

@@ -38,7 +38,7 @@ NO_REFUSALS: Final = {"OK", "ABORTED", "UNAVAILABLE", "DEADLINE_EXCEEDED"}
 
 
 def expect_refusal(world: World, call: PublishCall, what: str) -> CsiResult:
-    """Check that a mount call is refused. The tests of NS-AUT-12 judge with which code."""
+    """Check that a mount call is refused. Only the tests of NS-AUT-12 check the gRPC code."""
     answer = world.node.publish(call)
     if answer.code in NO_REFUSALS:
         raise AssertionError(f"a mount {what}: expected a refusal, but the plugin {answer}")

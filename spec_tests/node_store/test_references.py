@@ -26,7 +26,7 @@ UNKNOWN_VOLUME: Final = "csi-" + "0" * 64
 
 
 def expect_referenced(world: World, after: str, expected: Mapping[Artifact, bool]) -> None:
-    """Wait until the status lists each tree once, as Ready and with these references."""
+    """Wait until the node lists each artifact once, as Ready and with `referenced` as expected."""
     names = {artifact.digest: artifact.name for artifact in expected}
 
     def entries() -> list[tuple[str, str, bool]]:

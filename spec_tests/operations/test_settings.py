@@ -30,8 +30,8 @@ CONCURRENCY = "GPUSTACK_MODEL_STORE_DOWNLOAD_CONCURRENCY"
 def test_an_invalid_seed_stops_the_worker(
     worlds: Worlds, variable: str, wrong: str, *, addition: bool
 ) -> None:
-    """The worker is started with an invalid default in its environment. It must exit. With our
-    addition, its log must name the variable or the Setting.
+    """The worker is started with an invalid default in its environment. It must exit. Beyond the
+    contract, its log must name the variable or the Setting.
     """
     try:
         worlds(nodes=(), worker=True, seeds={variable: wrong})
@@ -48,8 +48,9 @@ def test_an_invalid_seed_stops_the_worker(
 
 @pytest.mark.rule("OP-SET-02")
 def test_a_seed_replaces_the_default(worlds: Worlds) -> None:
-    """The environment seeds three Settings, and a value is then stored for one. Nodes must get the
-    seeds, and the stored value must win over its seed, also after a restart.
+    """Environment variables set the defaults of three Settings, and a value is then stored for one.
+    Nodes must get those defaults, and the stored value must override its default, also after a
+    restart.
     """
     # The high watermark is valid only together with the low one.
     seeds = {

@@ -70,7 +70,7 @@ def value_of(world: World, name: str) -> str:
 @ADDITION
 def test_every_setting_has_its_default(world: World) -> None:
     """The Settings are listed before any edit. Each must show its documented default, unless the
-    installation has seeded or stored a value.
+    installation has set another default or stored a value.
     """
     items = world.admin.read(SETTINGS)["items"]
     values = {item["metadata"]["name"]: item["status"]["value"] for item in items}
@@ -148,8 +148,8 @@ def test_a_bad_value_is_refused_and_the_check_named(world: World) -> None:
 @WITH_ADDITION
 def test_an_edit_reaches_the_nodes(world: World, *, addition: bool) -> None:
     """Several Settings are edited in turn, up to their limits. A watermark must be checked against
-    the other's current value, and all edits must reach the node within a minute. With our addition,
-    null restores the default.
+    the other's current value, and all edits must reach the node within a minute. Beyond the
+    contract, null restores the default.
     """
     PrefetchWorld(world).register("node-a")
 

@@ -25,7 +25,7 @@ pytestmark = pytest.mark.feature("peer-sync")
 
 
 def with_expected_digest(world: World) -> Artifact:
-    """Return an artifact whose digest is expected and was never resolved at the hub."""
+    """Create an artifact whose status has digestSource Expected: a digest, but no hub commit."""
     artifact = world.artifact("anchored")
     stored = world.stored(artifact)
     resolved = stored["status"]["resolved"]
@@ -59,7 +59,7 @@ def test_an_expected_digest_is_downloaded_only_from_peers(worlds: Worlds) -> Non
 @pytest.mark.rule("NS-DL-05")
 @pytest.mark.peers
 def test_a_forged_listing_is_not_trusted(worlds: Worlds) -> None:
-    """Two peers list other files under an anchored artifact's digest, and a third is honest. The
+    """Two peers list other files under an artifact's expected digest, and a third is honest. The
     tree comes from the honest one.
     """
     world = worlds(peer_port=free_port())
@@ -79,7 +79,7 @@ def test_a_forged_listing_is_not_trusted(worlds: Worlds) -> None:
 @pytest.mark.rule("NS-DL-05")
 @pytest.mark.peers
 def test_an_expected_digest_fails_without_a_valid_peer(worlds: Worlds) -> None:
-    """No node holds an anchored artifact's digest, then only a peer that omits a file from its
+    """No node holds an artifact's expected digest, then only a peer that omits a file from its
     listing, then one that sends wrong bytes. Each attempt fails without a hub request. Once an
     honest peer appears, the tree is delivered.
     """
@@ -107,8 +107,9 @@ def test_an_expected_digest_fails_without_a_valid_peer(worlds: Worlds) -> None:
 @pytest.mark.rule("NS-DL-05")
 @WITH_ADDITION
 def test_an_expected_digest_fails_with_peer_sync_off(worlds: Worlds, *, addition: bool) -> None:
-    """An anchored artifact is mounted on a node without peer sync. The attempt fails as
-    SourceUnavailable, and the hub is not asked. With our addition, the message names the digest.
+    """An artifact known only by its expected digest is mounted on a node without peer sync. The
+    attempt fails as SourceUnavailable, and the hub is not asked. Beyond the contract, the message
+    names the digest.
     """
     world = worlds()
     artifact = with_expected_digest(world)

@@ -115,8 +115,8 @@ def test_a_download_from_a_peer_reserves_its_space(worlds: Worlds) -> None:
 def test_the_hub_sends_one_copy_for_many_nodes(
     worlds: Worlds, start: str, nodes: Sequence[str]
 ) -> None:
-    """Several nodes mount one model, one after the other or, with our addition, together. All get
-    its files, and the hub sends one copy.
+    """Several nodes mount one model, one after the other or, in a variant beyond the contract,
+    together. All get its files, and the hub sends one copy.
     """
     world = worlds(nodes=nodes, peer_port=free_port())
     artifact = world.artifact()

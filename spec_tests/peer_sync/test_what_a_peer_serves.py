@@ -172,7 +172,7 @@ def test_an_unsupported_range_gets_the_whole_file(world: World) -> None:
 @WITH_ADDITION
 def test_only_published_trees_are_served(world: World, *, addition: bool) -> None:
     """A peer asks for malformed and unknown digests, for an unknown file and for a directory. Each
-    gets an error, which with our addition is 400 or 404 with a JSON body.
+    gets an error. Beyond the contract, it must be 400 or 404 with a JSON body.
     """
     world.node.mount(world.artifact())
     client = PeerClient(world, "node-a")

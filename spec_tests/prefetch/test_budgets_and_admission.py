@@ -22,7 +22,7 @@ ONE_NODE: Final = in_pool("a")
 
 @pytest.fixture
 def warming(worlds: Worlds) -> PrefetchWorld:
-    """Give a worker, two nodes whose reports the test writes, and a store over both."""
+    """Give a worker, two nodes whose status the test writes, and a store over both."""
     warming = registered(worlds, NODES)
     warming.store()
     return warming
@@ -30,7 +30,7 @@ def warming(worlds: Worlds) -> PrefetchWorld:
 
 @pytest.fixture
 def granted(worlds: Worlds) -> PrefetchWorld:
-    """Give a worker, two nodes without plugins, and a grant of 30,000 bytes over both."""
+    """Give a worker, two nodes without plugins, and a ModelStoreBinding of 30 kB for both."""
     warming = PrefetchWorld(worlds(nodes=NODES, worker=True, plugins=False))
     warming.label("node-a", {"pool": "a"})
     warming.store()
@@ -45,12 +45,12 @@ def until_used(warming: PrefetchWorld, wanted: int | None, namespace: str = "tea
 
 
 def until_over_quota(warming: PrefetchWorld, status: str) -> None:
-    """Wait until the grant's condition OverQuota has a status."""
+    """Wait until the ModelStoreBinding's condition OverQuota has the given status."""
     warming.wait("OverQuota", status, "grant", "ModelStoreBinding")
 
 
 def everywhere(warming: PrefetchWorld) -> Json:
-    """Return a patch of `ONE_NODE` that makes it a placement on both nodes."""
+    """Return a merge patch that widens a prefetch's placement from one node to all nodes."""
     return {"nodeSelector": {"matchLabels": None, **warming.world.every_node()}}
 
 

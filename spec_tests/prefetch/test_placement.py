@@ -42,7 +42,7 @@ GENERAL: Final = f"{contract.ACCELERATED}=false,{PLATFORM}"
 
 @pytest.fixture
 def warming(worlds: Worlds) -> PrefetchWorld:
-    """Give a worker, the nodes of `LABELS` and a grant over all nodes."""
+    """Give a worker, the nodes of `LABELS` and a ModelStoreBinding for all nodes."""
     warming = PrefetchWorld(worlds(nodes=tuple(LABELS), worker=True, plugins=False))
     for node, labels in LABELS.items():
         warming.label(node, {"kubernetes.io/arch": "amd64", **labels})
@@ -58,7 +58,7 @@ def artifact(warming: PrefetchWorld) -> Artifact:
 
 
 def add_instance_types(warming: PrefetchWorld) -> None:
-    """Create three InstanceTypes, with the fields that our addition to MP-PLC-01 reads."""
+    """Create the InstanceTypes a100 (NVIDIA), mi300 (AMD) and small (no accelerator)."""
     warming.instance_type("a100", acceleratable=True, acceleratorGroup="nvidia")
     warming.instance_type("mi300", acceleratable=True, acceleratorGroup="amd")
     warming.instance_type("small", acceleratable=False, generalGroup="generic")
@@ -66,7 +66,10 @@ def add_instance_types(warming: PrefetchWorld) -> None:
 
 @contextmanager
 def if_admitted() -> Iterator[None]:
-    """Leave the test out if a write is refused. The contract has no schema for these kinds."""
+    """Skip the test if the API server refuses a write in the block.
+
+    The contract has no schema for InstanceTypes or a deployment's roles, so a refusal is allowed.
+    """
     with may_be_refused() as admission:
         yield
     if admission.refused:
@@ -74,7 +77,7 @@ def if_admitted() -> Iterator[None]:
 
 
 def require_flavors(warming: PrefetchWorld, artifact: Artifact) -> None:
-    """Create the InstanceTypes, and leave the test out unless a100 and mi300 each have a node."""
+    """Create the InstanceTypes; skip the test unless a100 and mi300 each select a node."""
     with if_admitted():
         add_instance_types(warming)
     for name in ("a100", "mi300"):
@@ -328,7 +331,7 @@ def refusal(
 
 
 def add_deployments(warming: PrefetchWorld, artifact: Artifact) -> None:
-    """Run an artifact in two deployments, and on other nodes another artifact."""
+    """Deploy `artifact` on the InstanceTypes a100 and mi300, and another artifact on small."""
     warming.deployment("first", artifact, "a100")
     warming.deployment("second", artifact, "mi300")
     other = warming.world.artifact("other", namespace=artifact.namespace)

@@ -21,7 +21,7 @@ NODES: Final = ("node-a", "node-b", "node-c")
 
 @pytest.fixture
 def warming(worlds: Worlds) -> PrefetchWorld:
-    """Give a worker, three registered nodes whose reports the test writes, and a grant."""
+    """Give a worker, three nodes whose status the test writes, and a ModelStoreBinding."""
     warming = registered(worlds, NODES)
     warming.store()
     warming.binding(allowPinned=True)
@@ -213,7 +213,7 @@ def test_lapsed_counts_expired_copies(warming: PrefetchWorld, artifact: Artifact
 
 
 def wait_for_lapses(warming: PrefetchWorld, count: int) -> None:
-    """Wait until Lapsed is True, and has a number in its message."""
+    """Wait until the prefetch's condition Lapsed is True, and reports `count` expired copies."""
     warming.wait("Lapsed", "True")
 
     def said() -> int | str:

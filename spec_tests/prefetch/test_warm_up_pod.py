@@ -69,7 +69,7 @@ def identities(pods: list[Json]) -> list[str]:
 
 
 def wait_for_volumes(warming: PrefetchWorld, artifact: Artifact, name: str = "warm") -> None:
-    """Wait until a prefetch's Pod on every node has the volume of an artifact's consumers."""
+    """Wait until a prefetch's warm-up Pods, one per node, have `artifact` as their CSI volume."""
     expected: Json = {
         "driver": contract.DRIVER,
         "readOnly": True,
@@ -377,7 +377,7 @@ def test_a_tainted_node_is_warmed_by_a_bound_pod(
     warming: PrefetchWorld, artifact: Artifact, *, addition: bool
 ) -> None:
     """Two of three targets have taints that keep other Pods off. Every warm-up Pod must be bound to
-    its node all the same. With our addition it must also tolerate a taint that evicts.
+    its node all the same. Beyond the contract, it must also tolerate a taint that evicts.
     """
     effects = {"node-b": "NoSchedule", "node-c": "NoSchedule"}
     if addition:
@@ -403,8 +403,8 @@ def test_a_target_that_lacks_the_content_gets_a_pod(
     warming: PrefetchWorld, artifact: Artifact, *, addition: bool
 ) -> None:
     """One of three targets holds the model, which meets minReady. The others must get a Pod and
-    keep it while they download, and a target that loses its copy must get one again. With our
-    addition, the target that holds the model gets none.
+    keep it while they download, and a target that loses its copy must get one again. Beyond the
+    contract, the target that holds the model gets none.
     """
     for node in NODES:
         warming.register(node)

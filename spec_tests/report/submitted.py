@@ -74,7 +74,7 @@ class SubmittedReport:
 
     @property
     def made(self) -> str:
-        """Return the run's date and its suite, with any caveats."""
+        """Return the run's date and suite version, noting a partial run and any repeated parts."""
         run = self.document.get("run", {})  # the reports of the first releases have none
         made = f"{_plain(run.get('date', '')[:10]) or 'date unknown'}, {self.suite}"
         if run.get("complete") is False:

@@ -60,7 +60,7 @@ def by_level(rules: Sequence[ReportedRule]) -> Mapping[str, LevelResult]:
 
 
 def stated_levels(document: Mapping[str, Any]) -> Mapping[str, LevelResult]:
-    """Return the levels of a report.json with the results that its own suite gave them."""
+    """Return each level's result as a report.json records it, or computed if it records none."""
     stated = document.get("levels", {})  # the reports of the first releases have none
     return {
         name: replace(level, word=stated.get(name, level.word))

@@ -104,7 +104,10 @@ class RuleResult:
 
 @dataclass(frozen=True, slots=True)
 class SuiteRun:
-    """A run's verdicts. `breaches` names wrong entries of lists, such as the expected failures."""
+    """The verdicts of all rules in one run of the suite.
+
+    `breaches` has a message for each wrong entry of a list such as that of the expected failures.
+    """
 
     rules: tuple[RuleResult, ...]
     breaches: tuple[str, ...]

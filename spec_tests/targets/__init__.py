@@ -50,9 +50,9 @@ Its rules pass in part. Their level can still be met, because no run there could
 
 
 class Missing(Unsupported):
-    """The implementation lacks a program or a feature.
+    """The implementation lacks a program or a feature that the test needs, which `what` names.
 
-    The test does not apply to those of its rules whose levels can be met without that.
+    The skipped test counts only against the conformance levels that require it.
     """
 
     def __init__(self, what: str, reason: str) -> None:
