@@ -104,7 +104,7 @@ class PrefetchWorld:
         labels: Mapping[str, str] | None = None,
         **spec: Any,
     ) -> Json:
-        """Create a ModelPrefetch of every node under the binding `grant`, unless told otherwise."""
+        """Create a ModelPrefetch, by default for all nodes and with the binding named "grant"."""
         named = artifact if isinstance(artifact, str) else artifact.name
         body: Json = {
             "artifactRef": {"name": named},

@@ -70,7 +70,7 @@ class Tmpfs(ForeignDisk):
     """A real tmpfs that holds one node's cache in its folder `cache`."""
 
     def __init__(self, root: Path) -> None:
-        """Mount it at a folder, which is created if necessary."""
+        """Mount the tmpfs at `root`, which is created if necessary."""
         root.mkdir(exist_ok=True)
         self.cache_root = root / "cache"
         self._root = root

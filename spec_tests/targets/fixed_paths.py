@@ -37,7 +37,7 @@ _LIBC: Final = ctypes.CDLL(None, use_errno=True)
 
 @dataclass(frozen=True, slots=True)
 class ProgramFiles:
-    """A folder with one program's files, and the file descriptor as which it inherits that."""
+    """The folder with one program's files, and the descriptor by which the program inherits it."""
 
     folder: Path
     descriptor: int
@@ -79,7 +79,7 @@ class FixedPaths:
         os.close(self._descriptor)
 
     def link_temporary(self, tmpdir: Path) -> None:
-        """Make the links for the paths below /tmp in a new TMPDIR."""
+        """Create, in a program's TMPDIR, the symbolic links for the fixed paths below /tmp."""
         for path in self._temporary:
             _link(tmpdir / path.relative_to(TEMPORARY), self._destination(path))
 

@@ -41,7 +41,7 @@ class ForkServer:
     def __init__(
         self, modules: Sequence[str], environment: Mapping[str, str], folder: Path
     ) -> None:
-        """Start it in the namespaces of the calling thread.
+        """Start the fork server in the calling thread's namespaces, and let it import `modules`.
 
         Raises:
             ProgramExited: a module cannot be imported.

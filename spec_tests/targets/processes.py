@@ -65,7 +65,7 @@ class Processes:
         """Enter the private namespaces and start the fork server.
 
         Args:
-            manifest: its description.
+            manifest: describes the implementation under test.
             real_seconds: how long a test may wait at once where time is real.
             shared_network: whether plugins do without networks of their own.
         """

@@ -68,7 +68,7 @@ class Program:
         offset: SharedOffset | None = None,
         network: Path | None = None,
     ) -> None:
-        """Start it in a folder, and in the mount namespace of the calling thread.
+        """Start `command` in `folder`, and in the mount namespace of the calling thread.
 
         Args:
             offset: by which its clocks are ahead of the system's.

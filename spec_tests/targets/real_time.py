@@ -30,7 +30,7 @@ class RealTime:
         """Let real time pass.
 
         Raises:
-            Unsupported: it is too long, or all the steps together are.
+            Unsupported: this wait, or the sum of the test's waits, exceeds its limit.
         """
         self._check(seconds)
         # One-second steps are polling, whose timeout must be a failure and not `unsupported`.

@@ -34,7 +34,7 @@ class Rights:
         self.granted.update(_granted(cluster.client, set(accounts.values())))
 
     def merge(self, wire: Mapping[str, list[Right]]) -> None:
-        """Add what `to_wire` returned, here or in another process of the run."""
+        """Add the granted and used permissions that a test process exported with `to_wire`."""
         self.granted.update(wire["granted"])
         self.used.update(wire["used"])
 
@@ -47,7 +47,7 @@ class Rights:
         return [_line(right) for right in sorted(self.granted - self.used)]
 
     def breaches(self, reasons: Mapping[str, str]) -> Iterator[str]:
-        """Yield each difference between the unused permissions and the list of excused ones."""
+        """Yield a message for each unused permission missing in `reasons`, and each stale entry."""
         idle = set(self.idle())
         for line in sorted(idle - reasons.keys()):
             yield f"{line}: granted and never used; take it from the chart, or give a reason"

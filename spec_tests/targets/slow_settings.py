@@ -40,7 +40,7 @@ class SlowSettings:
         doubts: list[str],
         changed_at: float = -math.inf,
     ) -> None:
-        """Prepare the wait.
+        """Set up the tracking of Setting changes for one test's world.
 
         Args:
             doubts: gets a reason if the test goes on without a wait that the worker may need.
@@ -86,7 +86,7 @@ class SlowSettings:
                 self._backend.advance(1)
 
     def _current(self, name: str) -> str | None:
-        """Return a Setting's stored value, or else the one that the environment seeds."""
+        """Return a Setting's stored value, or else that of its GPUSTACK_ environment variable."""
         secrets = self._backend.cluster.client.list(
             "v1",
             "Secret",

@@ -52,7 +52,7 @@ def progress(world: World, artifact: Artifact) -> dict[str, Any]:
 
 
 def figures(answer: dict[str, Any]) -> dict[str, Any]:
-    """Return the figures of a response. Zeros are left out, except for the percentage."""
+    """Return a progress response's nonzero counts, its failure reasons and its percentage."""
     fields = ("ready", "downloading", "failed", "live", "downloadingBytes", "failureReasons")
     found = {field: answer[field] for field in fields if answer.get(field)}
     if "downloadingPercent" in answer:
@@ -61,7 +61,7 @@ def figures(answer: dict[str, Any]) -> dict[str, Any]:
 
 
 def wait_for_figures(warming: PrefetchWorld, artifact: Artifact, **expected: object) -> None:
-    """Wait until an artifact's progress has these figures, whatever `live` is."""
+    """Wait until an artifact's progress has the expected fields, ignoring the field `live`."""
 
     def read() -> dict[str, Any]:
         return figures(progress(warming.world, artifact) | {"live": 0})
@@ -233,7 +233,7 @@ def test_live_bytes_come_from_the_plugin_itself(worlds: Worlds, *, addition: boo
 
 
 def wait_for_live_bytes(world: World, artifact: Artifact, least_bytes: int) -> None:
-    """Wait for a live reading of a stalled download, and check its percentage."""
+    """Wait until progress shows a stalled download's bytes from its plugin; check the percent."""
     size = artifact.tree.size_bytes
     expected = f"live: 1, and downloadingBytes from {least_bytes:,} to below {size:,}"
 
@@ -285,7 +285,7 @@ def ports(count: int, silent: int) -> Iterator[tuple[list[int], set[int]]]:
 def add_downloading_nodes(
     world: World, artifact: Artifact, stored_bytes: int, host: str, https_ports: list[int]
 ) -> None:
-    """Add Nodes that report some bytes, each with a copy of the plugin's Pod on one port."""
+    """Add, for each port, a Node that reports a download, with a fake plugin Pod at that port."""
     space = contract.OPERATOR_NAMESPACE
     names = {f"at-{port}": port for port in https_ports}
     pod = only(world.api.list("v1", "Pod", namespace=space, fields="spec.nodeName=node-a"), "Pod")

@@ -55,7 +55,7 @@ class Cluster:
         return sorted(int(disk.name) for disk in folder.iterdir()) if folder.exists() else []
 
     def serve(self, *repositories: str) -> str:
-        """Start an emulated hub unless one runs, and return its URL. `hub.py` has the syntax."""
+        """Start an emulated hub unless one runs; return its URL. `repositories` go to `hub.py`."""
         file = self.config.folder / "hub.url"
         if not self.config.pid("hub", CONTROL_PLANE):
             file.unlink(missing_ok=True)

@@ -66,7 +66,7 @@ _KERNEL_FLAGS: Final = (
 
 
 def run(config: Config, checkout: Path) -> bool:
-    """Boot the guest, and return whether its checks passed.
+    """Boot a virtual machine that runs `guest_checks`, and return whether they passed.
 
     Raises:
         ClusterUnavailable: this host cannot run the guest, or the guest ended without a result.

@@ -40,7 +40,7 @@ def provide(config: Config, images: Sequence[Image], root: Path) -> None:
 
 
 def _update(config: Config, images: Sequence[Image], store: Path) -> None:
-    """Add the images to the shared root, resetting it when it holds too many."""
+    """Import images into `store`, the containerd root for new nodes; reset it if it is full."""
     stamp = store / "images"
     stored = stamp.read_text().splitlines() if stamp.exists() else []
     new = [image for image in images if image.state not in stored]

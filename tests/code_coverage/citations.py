@@ -12,7 +12,10 @@ from spec_tests import rule_sources
 
 
 def reached(product: Path, data: CoverageData) -> dict[str, bool]:
-    """Return for each citation, as `RULE FILE:FUNCTION`, whether the rule's tests executed it."""
+    """Return whether each function that cites a rule was executed by that rule's tests.
+
+    The keys have the form `RULE FILE:FUNCTION`.
+    """
     found = {}
     for file in sorted(product.rglob("*.py")):
         contexts = data.contexts_by_lineno(str(file.resolve()))
@@ -33,7 +36,10 @@ def _cited_bodies(file: Path) -> Iterator[tuple[str, str, range]]:
 
 
 def problems(citations: dict[str, bool], exceptions: list[dict]) -> Iterator[str]:
-    """Yield a message for each unreached citation without an exception, and each bad exception."""
+    """Yield a message for each function that cites a rule whose tests never execute it.
+
+    Those listed in `exceptions` are excused, but stale or unexplained entries are reported.
+    """
     listed = {citation: entry for entry in exceptions for citation in entry["citations"]}
     for citation, is_reached in citations.items():
         if not is_reached and citation not in listed:

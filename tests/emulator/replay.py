@@ -95,7 +95,7 @@ def cases(recording: str) -> list[Any]:
 
 
 def all_cases(recordings: Iterable[str]) -> list[Any]:
-    """Return the `cases` of several recordings as (recording, name) parameters."""
+    """Return a (recording, name) pytest parameter for each request in these recordings."""
     return [
         pytest.param(recording, *case.values, marks=case.marks, id=f"{recording} {case.id}")
         for recording in recordings

@@ -208,7 +208,7 @@ def allow_agent(opened: Session) -> None:
 
 
 def as_token(placeholder: str) -> Callable[[Session], None]:
-    """Return a hook after which bearer requests carry a token that was issued earlier."""
+    """Return a replay hook that switches to the bearer token issued earlier as `placeholder`."""
 
     def before(opened: Session) -> None:
         assert isinstance(opened, SecuredSession)

@@ -113,7 +113,7 @@ class WebhookServer:
         }
 
     def as_recorded(self, text: str) -> str:
-        """Return text with the recorded addresses in place of ours."""
+        """Replace this server's addresses in a text with those that the recordings have."""
         text = text.replace(self.address, RECORDED_ADDRESS)
         return text.replace(self.dead_address, RECORDED_DEAD_ADDRESS)
 

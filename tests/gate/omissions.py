@@ -32,7 +32,7 @@ def read(file: Path) -> tuple[int, list[str]]:
 
 
 def persists(reason: str) -> bool:
-    """Return whether tests would be skipped for the same reason now, given the same inputs."""
+    """Return whether an earlier reason for skipping tests, such as a missing tool, still holds."""
     if not reason.startswith("needs "):
         return True  # such as a rule that does not apply, which nobody can install
     needs = tuple(reason.removeprefix("needs ").split(", "))

@@ -27,7 +27,10 @@ _DOCS: Final = Path("docs")
 
 
 def main() -> None:
-    """Copy the reports and the figures that are ready to docs/, unless the version is released."""
+    """Copy the gate's conformance reports and performance figures to docs/, if they have passed.
+
+    Nothing is copied for a version that is already released.
+    """
     snapshot = Snapshot()
     parts = [BY_NAME[name] for name in BY_NAME["store-results"].after]
     found = {part.name: results.load(part, snapshot.hash_of(part)) for part in parts}

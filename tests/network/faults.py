@@ -44,7 +44,7 @@ class Scope(StrEnum):
 
 @dataclass(frozen=True)
 class Outcome:
-    """What must hold during a fault. In every row, all nodes get the model in the end.
+    """What must hold during a network fault, besides that all nodes get the model in the end.
 
     A node whose own link works is never more than `PROMISED_SECONDS` late.
 

@@ -185,7 +185,7 @@ class EmulatedKube:
         return self
 
     def close(self) -> None:
-        """Set `closed`."""
+        """Record in `closed` that the client was closed."""
         self.closed = True
 
     def get(self, resource: Resource, name: str, namespace: str = "") -> Json:

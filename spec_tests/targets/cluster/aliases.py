@@ -24,7 +24,7 @@ _WHOLE_NAME: Final = re.compile(r"(?:(?<=/)|(?<=%3D))[\w.-]+")
 
 
 class Aliases:
-    """Adds a test process's suffix to names in API requests, and removes it from responses.
+    """Keeps parallel test processes apart by suffixing names in API requests with `-LANE`.
 
     This applies to all repositories, and to the cluster-scoped objects that the process creates.
     """
@@ -34,20 +34,20 @@ class Aliases:
         self._names: set[str] = set()
 
     def learn(self, created: Json) -> None:
-        """Remember the name of a new cluster-scoped object, so that it gets the suffix."""
+        """Remember a new cluster-scoped object's name, to add this process's suffix to it."""
         if created.get("kind") in _CLUSTER_SCOPED:
             self._names.add(created["metadata"]["name"])
 
     def path(self, path: str) -> str:
-        """Return a request's path and query, with the suffix added to the remembered names."""
+        """Return a URL path and query with this process's suffix on its cluster-scoped names."""
         return _WHOLE_NAME.sub(lambda found: self._alias("", found[0]), path)
 
     def outgoing(self, value: Any) -> Any:
-        """Return a JSON value with the suffix added to repositories and remembered names."""
+        """Return JSON with this process's suffix on repositories and its cluster-scoped names."""
         return _renamed("", value, self._alias)
 
     def incoming(self, answer: Json) -> Json:
-        """Return an API response without the suffix, and without other processes' objects."""
+        """Return an API response without this process's name suffix or others' objects."""
         items = answer.get("items")
         if items:
             answer = {**answer, "items": [item for item in items if not self._is_foreign(item)]}

@@ -54,7 +54,7 @@ class ClusterHub(_StandInHub, HuggingFaceHub):
 
     @contextmanager
     def empty(self) -> Iterator[None]:
-        """Serve without the previous world's repositories, faults and requests."""
+        """Clear the hub's repositories, faults and request log, and run it during the block."""
         self._repositories.clear()
         self.faults = Faults(SystemClock())
         self.requests = _FilteredLog(self._belongs_to_cluster)

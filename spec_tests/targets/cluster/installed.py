@@ -226,7 +226,7 @@ class Installed:
         return True
 
     def _store_settings(self, before: Json) -> dict[str, str]:
-        """Restore earlier Settings, and return the defaults that were stored with them.
+        """Restore the Settings Secret to `before`; return the Settings left at their defaults.
 
         A Setting of `PROTECTION_DEFAULTS` that was added since gets its default, and stays.
         """
@@ -342,7 +342,7 @@ class Installed:
             self._replace_plugins(old)
 
     def _replace_plugins(self, old: list[Json]) -> None:
-        """End Pods all at once, whatever the update strategy, and wait for their successors."""
+        """Delete these plugin Pods all at once, and wait for the DaemonSet to replace them."""
         for pod in old:
             self._client.remove(pod)
         within_minutes(self._has_plugins, "the plugins are back")

@@ -37,7 +37,7 @@ class PodMachine(ForeignDisk, ForeignMounts):
     """One test's folders, disk and mounts on a real node, with an emulated node's interface."""
 
     def __init__(self, access: NodeAccess, installed: Installed, name: str, sockets: Path) -> None:
-        """Create the folders. A machine with the real node's name uses the real kubelet's."""
+        """Create the test's folders on the node; use the real kubelet if `name` is the node's."""
         self.name = name
         self.access = access
         self.disk = self.mounts = self
@@ -67,7 +67,7 @@ class PodMachine(ForeignDisk, ForeignMounts):
         return f"{self._root}{path}"
 
     def hold(self, pod_dir: PurePosixPath) -> None:
-        """Mount a tmpfs in a made-up Pod's folder, so that kubelet does not remove the folder."""
+        """Mount a tmpfs in the folder of a Pod that kubelet does not know, so that it stays."""
         if self.has_kubelet:
             folder = self._own(str(pod_dir))
             self.access.call("mount", f"{folder}/volumes/kubernetes.io~empty-dir/held", 4096)
@@ -129,7 +129,7 @@ class PodMachine(ForeignDisk, ForeignMounts):
         self.access.call("mount", self._cache_disk, total_bytes)
 
     def place(self, root: Any, device: str, total_bytes: int = SIZE_BYTES) -> None:
-        """Give the next plugin's cache an empty filesystem of its own."""
+        """Mount an empty tmpfs for the cache of the next plugin that starts on this machine."""
         self._cache_disk = f"{self._folder}/second"
         self.resize(total_bytes)
         root.mkdir(parents=True, exist_ok=True)
@@ -141,7 +141,7 @@ class PodMachine(ForeignDisk, ForeignMounts):
 
 
 def plugin_pod(template: Json, machine: PodMachine, hub_address: str) -> Json:
-    """Return the Pod of a DaemonSet's template for one test's node.
+    """Return a plugin Pod's manifest: the DaemonSet's template, adapted to one test's node.
 
     It has no labels, so that neither the DaemonSet nor another plugin takes it for theirs.
     """

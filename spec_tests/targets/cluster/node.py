@@ -152,7 +152,7 @@ class ClusterNode(SpecNode):
         return url
 
     def publish(self, call: PublishCall) -> CsiResult:
-        """Have kubelet make this call for a Pod, and return the plugin's response.
+        """Make kubelet call NodePublishVolume by creating a Pod; return the plugin's response.
 
         A pending Pod is replaced, because kubelet backs off for it but calls at once for a new one.
         """
@@ -254,7 +254,7 @@ class ClusterNode(SpecNode):
         return None
 
     def _container_dump(self, pod: Pod) -> tuple[list[str], dict[str, bytes]]:
-        """Return the mount table lines and the files that the container printed."""
+        """Parse a test Pod's log into the mount table lines and the files of its model volume."""
 
         def probe() -> list[str]:
             where = f"/api/v1/namespaces/{pod.namespace}/pods/{pod.name}/log"

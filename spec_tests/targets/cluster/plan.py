@@ -140,7 +140,7 @@ def count_file(folder: Path, part: str) -> Path:
 
 
 def note_count(items: Sequence[pytest.Item], part: str) -> int:
-    """Write the number of a part's tests to its `count_file`, and return it."""
+    """Count the tests in one part of the run; store the number in `count_file` and return it."""
     count = sum(part in {item.stash[PLANNED].part, ""} for item in items)
     count_file(Path(os.environ[SLOTS]), part).write_text(str(count), "utf-8")
     return count

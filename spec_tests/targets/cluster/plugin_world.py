@@ -190,7 +190,7 @@ class PluginBackend:
         plugin.stop(signal.SIGKILL)
 
     def add_peer(self, name: str, port: int) -> None:
-        """Add a node whose peer port leads to a port of this machine."""
+        """Add a fake peer node, whose connections are relayed to `port` on the suite's machine."""
         site = self.site
         self._fake_nodes.add(name)
         relay = agent_pod(site.access.node, "relay", site.hub_address, port, self.peer_port)
@@ -312,7 +312,7 @@ class PluginWorld(World):
         return local
 
     def run(self, manifest: Json, node: SpecNode) -> Pod:
-        """Run a Pod that sleeps, once its namespace has an account."""
+        """Run a Pod that sleeps, once its namespace has a ServiceAccount."""
         space = manifest["metadata"]["namespace"]
         within_minutes(lambda: self.api.list("v1", "ServiceAccount", namespace=space), "an account")
         manifest["spec"]["containers"][0].update(image=IMAGE, command=["sleep", "infinity"])

@@ -185,7 +185,7 @@ class _Parts:
         return self._pytest(part, f"--spec-report={folder}")
 
     def _test_count(self, part: str) -> int:
-        """Return how many of the selected tests belong to a part, as its estimate has found."""
+        """Return the number of tests in one part of the run, as `--estimate` stored it."""
         return int(count_file(Path(self._environment[SLOTS]), part).read_text("utf-8"))
 
     def _lanes_of(self, part: str) -> str:

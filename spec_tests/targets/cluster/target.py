@@ -61,11 +61,11 @@ class RealCluster:
         """Connect to the cluster.
 
         Args:
-            manifest: its description; of its commands and objects nothing is used.
+            manifest: describes the implementation; its commands and objects are not used.
             real_seconds: how long a test may wait at once.
             hub_address: an address of this machine that the cluster's nodes reach; "" for the one
                 that it has towards the API server.
-            part: of a privileged run; "" leaves the nodes and the programs alone.
+            part: which part of a privileged run this is; "" leaves the nodes and programs alone.
         """
         features = tuple(name for name in manifest.features if name != CLOCK)
         self.manifest = replace(manifest, features=features)

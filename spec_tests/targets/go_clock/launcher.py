@@ -74,7 +74,7 @@ class SharedOffset:
     """
 
     def __init__(self) -> None:
-        """Create the page with an offset of zero. Raises OSError."""
+        """Create the shared memory page with a clock offset of zero. Raises OSError."""
         # Pythons that were built for an old C library, as conda's are, lack `os.memfd_create`.
         self.descriptor: int = _LIBC.memfd_create(_PAGE_NAME.encode(), _MFD_CLOEXEC)
         if self.descriptor < 0:
@@ -88,7 +88,7 @@ class SharedOffset:
             words[_OFFSET_AT // words.itemsize] = round(seconds * 1e9)
 
     def close(self) -> None:
-        """Release the page; programs that still run keep their offset."""
+        """Release the shared memory page; programs that still run keep their clock offset."""
         self._page.close()
         os.close(self.descriptor)
 

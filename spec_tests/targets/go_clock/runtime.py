@@ -45,7 +45,7 @@ class GoRuntime:
         self._children: set[int] = set()
 
     def is_active(self) -> bool:
-        """Return whether it has run at all since the previous call, or is about to."""
+        """Return whether the Go program has used CPU time since the last call, or is runnable."""
         before = self._cpu_nanoseconds
         self._cpu_nanoseconds = time.clock_gettime_ns(self.program.cpu_clock)
         return before != self._cpu_nanoseconds or runnable(self._tasks)
@@ -80,9 +80,10 @@ class GoRuntime:
             _LIBC.syscall(_SYS_TGKILL, self.program.pid, thread, int(signal.SIGURG))
 
     def _has_children(self, newest_pid: int, threads: Collection[int]) -> bool:
-        """Return whether its session has another process. Not every kernel lists children.
+        """Return whether the Go program's session has another process.
 
-        Only the ids given out since the previous call are examined, unless they have wrapped.
+        Not every kernel lists children, so this examines the PIDs given out since the previous
+        call, or all PIDs if they have wrapped.
         """
         new: Iterable[int] = range(self._newest_pid + 1, newest_pid + 1)
         if newest_pid < self._newest_pid:

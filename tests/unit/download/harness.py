@@ -244,7 +244,7 @@ class EngineHarness:
         self.http.close()
 
     def ingest(self, manifest: Manifest) -> Ingest:
-        """Return an ingest in the manifest's own folder."""
+        """Return an `Ingest` that stores a manifest's files in a folder named after its digest."""
         return Ingest(self.root / manifest.digest[-8:], manifest, self.workers)
 
     def start(

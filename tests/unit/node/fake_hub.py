@@ -79,7 +79,7 @@ class FakeHub:
         return FakeOrigin(self, url_of, credential)
 
     def sample(self, content: bytes, start: int, end: int) -> bytes:
-        """Return a sampled byte range of a file. A test may replace this method."""
+        """Return `content[start:end]`; a test may replace this to alter the hub's sample bytes."""
         return content[start:end]
 
     def before_read(self, entry: ManifestEntry) -> None:

@@ -285,7 +285,7 @@ class NodeHarness:
         self.plugin._cache.digest_records.write_uses()
 
     def wait_for_attempts(self) -> None:
-        """Wait until all attempts have ended; they still write records after publishing a tree."""
+        """Wait until all download attempts have ended, which is after their trees are published."""
         eventually(lambda: not self.plugin._attempts.running(), "the end of all attempts")
 
     def cache_holds(self, name: str) -> bool:
@@ -347,5 +347,5 @@ class NodeHarness:
         return self.cache / "published" / digest.removeprefix("sha256:") / "tree"
 
     def reference_files(self) -> list[Path]:
-        """Return the records of references on disk."""
+        """Return the files in the cache's ledger that record which volumes use a model."""
         return list((self.cache / "ledger" / "refs").iterdir())

@@ -227,7 +227,7 @@ class Cluster(ExitStack):
         self.sample_fault: AttemptFault | None = None
 
     def nodes(self, count: int) -> list[Node]:
-        """Return new nodes, in the order of the line."""
+        """Return new nodes, in the order in which they pass a download on to each other."""
         return [self.node(name) for name in NAMES[:count]]
 
     def node(self, name: str) -> Node:

@@ -55,7 +55,7 @@ class Folder:
         return self.state.verified(self.entries[name])
 
     def open(self) -> Ingest:
-        """Return a new ingest of this folder, for use in a `with` statement."""
+        """Return a new `Ingest`, the context manager that writes and verifies the model's files."""
         return Ingest(self.path, self.manifest, self.workers)
 
     def send(self, ingest: Ingest, name: str, start: int = 0, end: int | None = None) -> None:
@@ -65,12 +65,12 @@ class Folder:
             put(ingest, self.entries[name], at, content[at : at + PIECE])
 
     def offsets(self) -> dict[str, int]:
-        """Return where the next ingest resumes each missing file."""
+        """Return the offset at which a new download would resume each incomplete file."""
         with self.open() as ingest:
             return {entry.path: offset for entry, offset in ingest.missing().items()}
 
     def finish(self, ingest: Ingest) -> Sealed:
-        """Send the missing bytes to an ingest, and seal it."""
+        """Write all missing bytes to `ingest`, and return the completed tree from its `seal`."""
         for entry, offset in ingest.missing().items():
             self.send(ingest, entry.path, offset)
         return ingest.seal(published_at=0)

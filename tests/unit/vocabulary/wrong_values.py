@@ -7,7 +7,7 @@ from typing import Any
 
 
 def variants(document: Any, values: Sequence[object]) -> Iterator[tuple[tuple[Any, ...], Any]]:
-    """Yield the path and the changed document, for each value at each path below the root."""
+    """Yield (path, copy of the document) with each nested field replaced by each of `values`."""
     if not isinstance(document, dict | list):
         return
     keys = document if isinstance(document, dict) else range(len(document))

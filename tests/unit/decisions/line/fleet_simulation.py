@@ -54,7 +54,8 @@ class _Blocked(Exception):
 class Fleet(Network):
     """A simulation of `count` nodes that download one tree from the hub and from each other.
 
-    `nodes` lists them in the order of their line, ignoring zones. Set `zones` before they start.
+    `nodes` lists them in the order in which they pass the tree on to each other, ignoring zones.
+    Set `zones` before they start.
 
     Args:
         seconds: how long the tree takes through one link.
@@ -103,7 +104,7 @@ class Fleet(Network):
 
     @cached_property
     def _line(self) -> list[Node]:
-        """Return the nodes in the order that a zone-aware plugin computes."""
+        """Return the nodes in the order in which they pass the tree on, allowing for zones."""
         return sorted(self.nodes, key=lambda node: self._place(node, self._labels))
 
     def _place(self, node: Node, zones: dict[str, str]) -> order.Place:
@@ -274,7 +275,7 @@ class Fleet(Network):
         self._block(node, seconds)
 
     def _poll(self, node: Node) -> None:
-        """Let a node poll the peer that it follows, or else its helpers, for their progress.
+        """Let a node poll the peers that it downloads from for their progress.
 
         The node must choose its sources again if one fails, or if the followed peer turns slow.
         """

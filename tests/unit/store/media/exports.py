@@ -9,7 +9,7 @@ from tests.unit.node.fake_hub import manifest_of
 
 
 def write_export(folder, files, manifest=None):
-    """Add a model to the export in a folder, and return the folder."""
+    """Write a model's files and manifest to `folder` in the export layout; return the folder."""
     manifest = manifest or manifest_of(files)
     members = {f"tree/{name}": content for name, content in files.items()}
     for name, content in (members | {"manifest.json": encode_listing(manifest)}).items():

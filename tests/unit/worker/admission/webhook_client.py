@@ -39,7 +39,7 @@ class WebhookClient:
         )
 
     def reviewed(self, resource: str, result: str) -> None:
-        """Record a review, as `ReviewObserver`."""
+        """Record an admission review's resource and result; implements `ReviewObserver`."""
         self.reviews.append((resource, result))
 
     def send(self, path: str, body: bytes, method: str = "POST") -> tuple[int, bytes]:
