@@ -95,7 +95,10 @@ def test_the_bucket_sends_a_signed_model_once(
 
 
 def test_a_service_account_needs_no_stored_key(cluster: Cluster, tmp_path: Path) -> None:
-    """The documented ServiceAccount reads the bucket; another, or one without its Role, cannot."""
+    """The manual's ServiceAccount logs in to an S3 bucket with its token, and a Pod gets the model.
+
+    Access fails for an account that the bucket does not trust, or without the manual's Role.
+    """
     own, other, ungranted = (cluster.namespace(name) for name in ("own", "other", "ungranted"))
     jwks = cluster.kubectl("get", "--raw", "/openid/v1/jwks")
     page = (ROOT / "docs/short-lived-logins.md").read_text()

@@ -126,7 +126,10 @@ def test_waiting_for_admission_policies_is_reported_as_an_emulator_gap(
 
 
 def test_discovery_is_merged(opened: AggregatedSession) -> None:
-    """Discovery merges CRD and aggregated versions by priority, and marks an unreachable one."""
+    """Discovery lists a group's CRD and APIService versions together, ordered by priority.
+
+    A version whose server is unreachable is marked as stale.
+    """
     custom = definition("gadgets", "Gadget")
     custom["metadata"]["name"] = "gadgets.agg.example.io"
     custom["spec"]["group"] = "agg.example.io"

@@ -79,7 +79,10 @@ def get(opened: AggregatedSession, path: str, status: int = 200) -> Any:
 def test_aggregated_openapi_v3_is_indexed_and_proxied(
     opened: AggregatedSession,
 ) -> None:
-    """Only the server's own group version is listed; its document is fetched as the caller."""
+    """/openapi/v3 lists only the group version that an aggregated server is registered for.
+
+    A request for that version's document is proxied under the caller's identity.
+    """
     opened.backend.override = openapi = OpenApiBackend()
     paths = get(opened, "/openapi/v3")["paths"]
     assert paths[KEY] == ENTRY

@@ -147,7 +147,7 @@ def pattern(text: str) -> Json:
 
 
 def define(api: Api, server: Server, part: Json) -> tuple[int, list[str]]:
-    """Create a CRD with a schema fragment; return the status and the unsupported features."""
+    """Create a CRD with `part` in its schema; return the HTTP status and features not emulated."""
     gaps: list[str] = []
     api.gap_listeners.append(gaps.append)
     properties = {

@@ -91,7 +91,7 @@ class Applier:
         return updated
 
     def owned(self) -> dict[tuple[str, str, str], Json]:
-        """Return who owns what: (manager, operation, subresource) to FieldsV1."""
+        """Return the object's managed fields, keyed by (manager, operation, subresource)."""
         assert self.object is not None
         return {
             (entry["manager"], entry["operation"], entry.get("subresource", "")): entry["fieldsV1"]
@@ -175,7 +175,7 @@ def owned_by_all(applier: Applier) -> FieldSet:
 
 
 def ownable_fields(document: Json) -> FieldSet:
-    """Return the paths of a document that can be owned."""
+    """Return the paths in a document's spec and labels that a field manager can own."""
     content = {"spec": document.get("spec")} if "spec" in document else {}
     labels = document["metadata"].get("labels")
     metadata = {"labels": labels} if labels else {}

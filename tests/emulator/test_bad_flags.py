@@ -87,7 +87,7 @@ ROWS: Final[dict[tuple[str, str], tuple[str, ...]]] = {
 
 @pytest.fixture
 def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """Create the files that `ROWS` names, and fail a command that keeps running."""
+    """Return a folder of files for the invalid flags to name, and make a started server fail."""
     (tmp_path / "empty").mkdir()
     (tmp_path / "model").mkdir()
     (tmp_path / "model" / "config.json").write_text("{}")

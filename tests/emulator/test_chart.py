@@ -15,7 +15,7 @@ from emulator.chart.syntax import parse
 
 
 def text(source: str, **dot: Any) -> str:
-    """Render a single template with these values as `.`."""
+    """Render the Helm template `source`, with the keyword arguments as its context `.`."""
     nodes, defines = parse("templates/t.yaml", source)
     return Renderer(defines).render("templates/t.yaml", nodes, dot)
 

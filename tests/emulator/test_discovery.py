@@ -36,7 +36,7 @@ UNKNOWN_PARAMETERS = frozenset(
 
 @pytest.fixture(name="server", scope="module")
 def _server() -> Iterator[SecuredSession]:
-    """A server that serves the recordings' CRD."""
+    """An emulated API server with the CRD that the real server had when it was recorded."""
     with secured() as opened:
         yield opened
 
@@ -88,7 +88,7 @@ def test_groups_and_their_versions_are_listed_in_the_real_servers_order(
 
 
 def _served(group: Json, ours: list[Json]) -> Json:
-    """Return a recorded group without the versions that are not served here."""
+    """Return a real server's API group without the versions that the emulator does not serve."""
     wanted = next(one for one in ours if one["name"] == group["name"])["versions"]
     versions = [version for version in group["versions"] if version in wanted]
     return {**group, "versions": versions, "preferredVersion": versions[0]}
@@ -119,7 +119,7 @@ def test_aggregated_discovery_matches_the_real_servers_for_served_resources(
 
 
 def _with_subresources_of(real: Json, ours: Json) -> Json:
-    """Return a recorded resource without the subresources that are not served here."""
+    """Return the discovery entry `real` with only the subresources that `ours` also has."""
     names = [part["subresource"] for part in ours.get("subresources", ())]
     kept = [part for part in real.get("subresources", ()) if part["subresource"] in names]
     rest = {key: value for key, value in real.items() if key != "subresources"}
@@ -127,7 +127,7 @@ def _with_subresources_of(real: Json, ours: Json) -> Json:
 
 
 def _discovered(document: Json) -> dict[tuple[str, str], Json]:
-    """Return every resource by group and name."""
+    """Return the resources of an aggregated discovery document, keyed by group and name."""
     found = {}
     for group in document["items"]:
         for version in group["versions"]:
@@ -206,7 +206,7 @@ def _known(item: Json, path: str) -> Json:
 
 
 def item_parameters() -> list[str]:
-    """Return the query parameters of the recorded list operation that the emulator knows."""
+    """Return a real server's query parameters for listing Widgets, except those not emulated."""
     real = recorded("openapi v3 of the CRD group")["paths"]
     path = "/apis/rig.example.io/v1/namespaces/{namespace}/widgets"
     return sorted(set(real[path]["get"]["parameters"]) - UNKNOWN_PARAMETERS)

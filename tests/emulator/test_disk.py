@@ -65,7 +65,7 @@ def test_an_injected_failure_lasts_for_its_count_or_until_healed(
 
 
 def test_errors_can_be_translated(tmp_path: Path) -> None:
-    """The exception that the `translate` callback returns is raised, caused by the OSError."""
+    """The disk raises the exception that its `translate` callback makes from an OSError."""
 
     class PortError(Exception):
         pass
@@ -77,7 +77,7 @@ def test_errors_can_be_translated(tmp_path: Path) -> None:
 
 
 def test_a_second_filesystem_has_its_own_usage(disk: EmulatedDisk, tmp_path: Path) -> None:
-    """Paths in the cache report the added filesystem, and all other paths the node's first one."""
+    """A filesystem placed at the cache folder has its own device number, size and used bytes."""
     (tmp_path / "cache" / "file").write_bytes(b"x" * 100)
     disk.place(tmp_path / "cache", "8:16", total_bytes=5000)
     assert disk.device(tmp_path / "cache" / "file") == "8:16"

@@ -22,7 +22,7 @@ def recorder(cluster: Cluster) -> Recorder:
 
 
 def written(cluster: Cluster) -> list[tuple[str, int]]:
-    """Return messages and counts in the order in which the events were first written."""
+    """Return the message and count of each Event in the default namespace, oldest first."""
     events = cluster.client.list("v1", "Event", namespace="default")
     events.sort(key=lambda event: event["metadata"]["name"])
     return [(event["message"], event["count"]) for event in events]

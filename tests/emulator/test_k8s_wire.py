@@ -30,7 +30,7 @@ SAMPLES = {sample["name"]: sample for sample in map(json.loads, _RECORDED.splitl
 
 
 def can_i(verb: str, resource: str, subresource: str = "") -> bytes:
-    """Return the review that `kubectl auth can-i` sends."""
+    """Return the SelfSubjectAccessReview that `kubectl auth can-i` sends, as protobuf."""
     attributes = {"namespace": "t1", "verb": verb, "group": "rig.example.io", "resource": resource}
     spec = {"resourceAttributes": {**attributes, "subresource": subresource}}
     return encode(

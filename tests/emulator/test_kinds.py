@@ -33,13 +33,13 @@ def refusal(client: Client, body: Json) -> ApiError:
 
 
 def causes(error: ApiError) -> dict[str, str]:
-    """Return what a 422 says of each field."""
+    """Assert that an error is a 422, and return its message for each invalid field."""
     assert error.code == 422, error.status
     return {one["field"]: one["message"] for one in error.status["details"]["causes"]}
 
 
 def test_the_zero_values_that_go_sends_get_their_defaults(client: Client) -> None:
-    """Go cannot omit a struct or a required string, so an empty one counts as unset."""
+    """A field sent as 0, "" or {} gets its default, because Go clients cannot always omit it."""
 
     def created(api_version: str, kind: str, **content: Any) -> Json:
         metadata = {"name": "zeros", "namespace": "default"}

@@ -102,7 +102,7 @@ def test_configz_is_served_through_the_node_proxy() -> None:
 
 
 def pod_without_volumes(env: KubeletEnv, name: str, **spec: Any) -> Json:
-    """Create a Pod without volumes and return it as it is when all has settled."""
+    """Create a Pod without volumes, and return it once the cluster is idle."""
     env.add_pod(name, containers=[{"name": "c", "image": "rig.local/pause:1"}], volumes=[], **spec)
     return env.pod(name)
 

@@ -123,7 +123,7 @@ def test_a_volumes_folder_and_vol_data_match_the_recording(env: KubeletEnv) -> N
 
 
 def test_ids_are_those_of_a_real_kubelet() -> None:
-    """The attachment's id follows from the volume's id, driver and node exactly as recorded."""
+    """`attachment_id` computes the id that a real kubelet wrote to a volume's vol_data.json."""
     data = recorded(FILE, "files kubelet keeps for the volume")["vol_data_json"]
     found = attachment_id(data["volumeHandle"], data["driverName"], data["nodeName"])
     assert found == data["attachmentID"]
@@ -148,7 +148,7 @@ def test_a_pod_reads_the_drivers_files_through_its_mount_and_cannot_write(env: K
 
 
 def plain(status: Json) -> Json:
-    """Return a status without what differs between nodes, clocks and runtimes."""
+    """Return a Pod's status without the fields that vary, such as addresses, times and ids."""
     kept = {
         k: v
         for k, v in status.items()

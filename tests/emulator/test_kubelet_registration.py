@@ -112,7 +112,7 @@ def test_an_invalid_plugin_is_not_registered(name: str, script: Script) -> None:
 
 
 def test_a_killed_plugin_stays_registered() -> None:
-    """Stale sockets keep the CSINode as it is; recreated sockets register again."""
+    """A killed plugin leaves its sockets and stays in the CSINode. A restart registers it again."""
     recording = recorded(
         FILE, "plugin killed (stale sockets stay), then started again (sockets re-created)"
     )

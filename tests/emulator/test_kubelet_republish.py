@@ -22,7 +22,7 @@ REQUESTS = [{"audience": ""}, {"audience": "rig", "expirationSeconds": 600}]
 
 
 def without_tokens(request: Json) -> Json:
-    """Return a request with its tokens reduced to audiences."""
+    """Return a CSI request without ids, and with only the audience of each ServiceAccount token."""
     reduced = json.loads(json.dumps(request))
     for part in ("volume_context", "secrets"):
         if TOKENS in reduced.get(part, {}):

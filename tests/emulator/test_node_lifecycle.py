@@ -19,7 +19,7 @@ TOLERATES_20 = {
 
 
 def lose_node_b(env: KubeletEnv) -> tuple[Node, Plugin]:
-    """Add node-b with a plugin and the recording's two Pods, and stop its kubelet."""
+    """Add node-b with a plugin and two Pods of different tolerations, and stop its kubelet."""
     env.add_driver()
     node = env.cluster.add_node("node-b")
     plugin = env.add_plugin(node, Script(node_id="node-b"))
@@ -56,7 +56,7 @@ def summary(env: KubeletEnv) -> Json:
 
 
 def pod_summaries(env: KubeletEnv) -> Json:
-    """Return the `pod_summary` of both Pods of node-b, under the recording's keys."""
+    """Return the states of node-b's two Pods, keyed as in the recording of a real cluster."""
     return {
         "podWithDefaultTolerations300s": pod_summary(env, "lost"),
         "podTolerating20s": pod_summary(env, "lost20"),
@@ -64,7 +64,7 @@ def pod_summaries(env: KubeletEnv) -> Json:
 
 
 def recorded_pods(entry: Json) -> Json:
-    """Return the Pod fields of a recorded timeline entry."""
+    """Return the Pods' states from one moment of a real cluster's recorded node loss."""
     return {name: value for name, value in entry.items() if name.startswith("pod")}
 
 
@@ -75,7 +75,7 @@ def conditions(status: Json) -> list[list[Any]]:
 
 
 def expected(entry: Json) -> Json:
-    """Return an entry of the recorded timeline, without the fields that are checked separately."""
+    """Return one moment of a real cluster's node loss, without its time, CSINode and Lease."""
     return {
         k: v for k, v in entry.items() if k not in {"secondsAfterKubeletStop", "csinode", "lease"}
     }

@@ -79,7 +79,7 @@ def _compared(recording: str, names: list[str], path: Path) -> set[str]:
 
 @pytest.mark.parametrize("recording", list(_recordings()))
 def test_every_recorded_exchange_is_covered(recording: str) -> None:
-    """Each exchange is named by a test or by deviations.yaml."""
+    """Each request recorded on a real cluster is used by a test or listed in deviations.yaml."""
     names = _names(recording)
     assert len(names) == len(set(names)), "two exchanges share a name"
     seen = set(deviations(recording))

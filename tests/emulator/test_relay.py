@@ -19,7 +19,7 @@ CONTENT = hashlib.sha256(b"seed").digest() * 65536  # 2 MiB
 
 @pytest.fixture
 def relay() -> Iterator[Relay]:
-    """Yield a relay that forwards to a server of CONTENT."""
+    """Yield a TCP relay in front of an HTTP server that responds with `CONTENT`."""
 
     def handle(request: Request) -> Response:
         # The large one does not fit into the buffers on its way.

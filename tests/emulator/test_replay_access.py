@@ -30,7 +30,10 @@ def _claims(token: str, part: int) -> Any:
 
 
 def _token_content(placeholder: str, *keys: str) -> Callable[[Session], Json]:
-    """Return a hook that reports a token's claims without timestamps, as the recording does."""
+    """Return a replay hook that decodes the token `placeholder`, with its timestamps masked.
+
+    `keys` selects among "header", "claims" and "lifetimeSeconds".
+    """
 
     def observe(opened: Session) -> Json:
         assert isinstance(opened, SecuredSession)
@@ -59,7 +62,7 @@ def _token_objects(opened: Session) -> None:
 
 
 def _broken(opened: Session) -> None:
-    """Create the recording's fifth token, which has an invalid signature."""
+    """Add the token `<jwt-5>` to the session: a copy of `<jwt-1>` with an invalid signature."""
     assert isinstance(opened, SecuredSession)
     signed, _, signature = opened.tokens["<jwt-1>"].rpartition(".")
     opened.tokens["<jwt-5>"] = f"{signed}.{signature[::-1]}"

@@ -147,7 +147,7 @@ def _written_by_kubelet(session: SecuredSession, request: Json) -> Any:
 
 
 class _Replay:
-    """Replays each client command's recorded requests, and collects the differing statuses."""
+    """Replays recorded kubectl, Helm and kubelet requests, and notes HTTP statuses that differ."""
 
     def __init__(self, session: SecuredSession) -> None:
         self._session = session
@@ -204,7 +204,10 @@ class _Replay:
 
 
 def _patch_type(path: str) -> str:
-    """Return the patch type, which the audit log omits. Only Helm 4 uses server-side apply."""
+    """Infer a recorded PATCH's Content-Type from its URL, because the audit log omits it.
+
+    Only Helm 4 uses server-side apply.
+    """
     if "fieldManager=helm&" in path:
         return "application/apply-patch+yaml"
     return "application/strategic-merge-patch+json"

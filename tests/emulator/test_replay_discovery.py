@@ -31,7 +31,7 @@ PLAYED = (
 
 @pytest.fixture(scope="module")
 def played() -> Iterator[Session]:
-    """Replay the selected exchanges on a server that does not have the CRD yet."""
+    """Yield a session that has replayed the requests in `PLAYED`, starting without their CRD."""
     recorded = {exchange["name"]: exchange for exchange in exchanges(RECORDING)}
     with secured() as session:
         session.send("DELETE", f"{DEFINITIONS}/widgets.rig.example.io", None, dict(ADMIN))
@@ -60,7 +60,7 @@ def test_a_conditional_request_gets_304_until_a_crd_changes_the_document(path: s
 
 
 def conditional_header(response: Any) -> Json:
-    """Return the conditional request header for a response."""
+    """Return the If-None-Match or If-Modified-Since header that revalidates a response."""
     headers = {name.lower(): value for name, value in response.headers}
     if "etag" in headers:
         return {"If-None-Match": headers["etag"]}

@@ -128,7 +128,7 @@ REQUEST_HOOKS = {
 
 
 def _before_outcome(exchange: Json) -> Hook:
-    """Return the hook that configures the webhook as it was for one recorded outcome."""
+    """Return a replay hook that configures the webhook as it was when `exchange` was recorded."""
 
     def before(opened: Session) -> None:
         session = _hooked(opened)

@@ -23,7 +23,7 @@ from tests.emulator.servers import (
 
 
 def _decoded(recording: str, name: str) -> Callable[[Session], dict[str, Any]]:
-    """Return a hook that checks `read_token` against a token that the recording decoded."""
+    """Return a replay hook that decodes the `continue` token of a recorded list response."""
 
     def observe(_: Session) -> dict[str, Any]:
         exchange = next(one for one in exchanges(recording) if one["name"] == name)

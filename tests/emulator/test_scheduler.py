@@ -23,7 +23,7 @@ def cluster() -> Iterator[Cluster]:
 
 
 def schedule(cluster: Cluster, name: str, **spec: Any) -> Json:
-    """Create a Pod without a node and return it when all has settled."""
+    """Create a Pod for the scheduler to place, and return it once the cluster is idle."""
     containers = [{"name": "c", "image": "i"}]
     cluster.client.create(
         {

@@ -33,7 +33,7 @@ def sleeper(clock: SkippingClock, seconds: float) -> threading.Thread:
 
 
 def test_a_skip_wakes_a_thread_when_it_is_due() -> None:
-    """A waiting thread wakes only once the skips reach its deadline."""
+    """A waiting thread wakes only once the clock has skipped ahead to the thread's deadline."""
     clock = SkippingClock()
     thread = sleeper(clock, 2 * HOUR)
     clock.skip(HOUR)

@@ -33,7 +33,7 @@ SELECTORS = st.sampled_from(("", "app", "app=x", "app!=x", "app in (x,y)", "!app
 
 @contextmanager
 def maps() -> Iterator[tuple[Api, Target]]:
-    """Run a minimal API server, and yield it with the target for its ConfigMaps."""
+    """Run a minimal API server, and yield it with the `Target` that addresses all ConfigMaps."""
     api = Api(State(SteppingClock()), controllers=False)
     try:
         yield api, Target(api.resource("", "v1", "configmaps"))
@@ -42,7 +42,7 @@ def maps() -> Iterator[tuple[Api, Target]]:
 
 
 def act(api: Api, collection: Target, steps: list[Step]) -> None:
-    """Perform the writes, skipping deletions of objects that do not exist."""
+    """Write or delete one object for each step, ignoring deletions of missing objects."""
     for what, namespace, name, label in steps:
         target = Target(collection.resource, namespace, name)
         if what == "write":

@@ -37,7 +37,7 @@ def _recorded() -> list[tuple[str, str]]:
 
 @pytest.fixture(scope="module")
 def opened() -> Iterator[SecuredSession]:
-    """A server with a Pod."""
+    """Yield a session with an emulated API server that has the Pod `p`."""
     with secured() as session:
         body = {
             "metadata": {"name": "p"},

@@ -55,7 +55,7 @@ def test_a_connection_is_reused_until_its_lifetime_ends(call, clock):
 
 
 def test_a_connection_that_the_server_closed_is_replaced(call, server):
-    """The webhook server either sends `Connection: close` or restarts without notice."""
+    """The API server reconnects after a webhook sends `Connection: close` or restarts."""
     first = call("/close")
     second = call()
     server.stop()

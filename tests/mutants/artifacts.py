@@ -37,7 +37,7 @@ def revokes_at_the_first_refusal(patch: Patch) -> None:
 def confirms_a_refusal_by_an_outage(
     original: Any, status: Any, types: Any, reason: Any, now: float
 ) -> Any:
-    """Deliberate bug: count a preceding hub outage towards the minute that confirms a refusal."""
+    """Deliberate bug: count a hub outage towards the minute of refusals that revokes access."""
     outage = original(status, types, ResolutionReason.SOURCE_UNAVAILABLE, now)
     if outage is None:
         return original(status, types, reason, now)
@@ -97,7 +97,7 @@ def counts_outages_across_a_refusal(patch: Patch) -> None:
 def anchors_around_refusals(
     original: Any, spec: Any, status: Any, refusal: Any, *times: float
 ) -> Any:
-    """Deliberate bug: treat access denied as an outage, so `expectedDigest` alone resolves."""
+    """Deliberate bug: resolve an artifact from its `expectedDigest` when the hub denies access."""
     if status.resolved is None and refusal.reason is ResolutionReason.ACCESS_DENIED:
         return resolution._unavailable(spec, status, replace(refusal, answered=False), *times)
     return original(spec, status, refusal, *times)

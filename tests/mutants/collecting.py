@@ -67,7 +67,7 @@ def ages_partials_from_the_first_request(patch: Patch) -> None:
 @breaks("NS-GC-05")
 @wrapping(DigestRecords, "update")
 def ages_failures_from_the_first(original: Any, self: Any, digest: str, **changes: Any) -> Any:
-    """Deliberate bug: keep the time of a digest's first failure instead of its latest."""
+    """Deliberate bug: date a failed download's record by its first failure, not its latest."""
     if changes.get("failed_at"):
         changes["failed_at"] = self.get(digest).failed_at or changes["failed_at"]
     return original(self, digest, **changes)
@@ -167,7 +167,7 @@ def hides_assumed_thresholds(patch: Patch) -> None:
 @breaks("NS-RES-24")
 @wrapping(Collector, "_collect")
 def hides_a_full_disk(original: Any, self: Any, *need: int) -> Any:
-    """Deliberate bug: do not report a full disk as long as the cache holds a tree."""
+    """Deliberate bug: do not report a full disk as long as the cache holds any model."""
     found = original(self, *need)
     full = found.nothing_to_remove and not self._cache.trees.markers()
     return replace(found, nothing_to_remove=full)

@@ -76,7 +76,7 @@ def backs_off_after_an_invalid_spec(patch: Patch) -> None:
 
 @breaks("NS-DL-29")
 def cancels_by_age(patch: Patch) -> None:
-    """Deliberate bug: time a download's idle limit from its first mount call, not its last."""
+    """Deliberate bug: cancel a long download as abandoned although mount calls still arrive."""
     patch.setattr(Attempt, "requested_at", property(lambda attempt: attempt.started))
 
 

@@ -15,7 +15,10 @@ from tests.mutants.seams import Patch, keeps, wrapping
     *("NS-DL-21", "NS-DL-29", "NS-FR-07"),
 )
 def asks_for_other_ranges(patch: Patch) -> None:
-    """Allowed variant: request single pieces, two per file at most; omit Range for a whole file."""
+    """Allowed variant: download in small ranges, with at most two open requests for each file.
+
+    A request for a whole file has no Range header.
+    """
     may_run_ahead = choosing._may_run_ahead
     range_header = origin._range_header
 

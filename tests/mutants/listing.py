@@ -132,6 +132,6 @@ def stops_stars_at_slashes(pattern: str, path: str) -> bool:
 
 
 def _change_entries(patch: Patch, change: Any) -> None:
-    """Change the listed entries before they become a manifest."""
+    """Patch `Manifest.of` to pass a model's file list through `change` first."""
     of = Manifest.of
     patch.setattr(Manifest, "of", lambda entries: of(change(entries)))

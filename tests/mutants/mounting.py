@@ -120,7 +120,7 @@ def records_the_reference_after_the_bind(patch: Patch) -> None:
 @breaks("NS-REF-03")
 @wrapping(References, "record")
 def mounts_without_a_record(original: Any, self: Any, reference: Any) -> None:
-    """Deliberate bug: mount although the reference could not be recorded."""
+    """Deliberate bug: mount a volume although the mount could not be recorded on disk."""
     with suppress(HostFault):
         original(self, reference)
 
@@ -130,7 +130,7 @@ def mounts_without_a_record(original: Any, self: Any, reference: Any) -> None:
 def unmounts_only_what_it_mounted(
     original: Any, self: Any, volume_id: str, target: str, *rest: Any
 ) -> None:
-    """Deliberate bug: fail to unmount a target that has no recorded reference."""
+    """Deliberate bug: fail an unmount call for a path at which no mount is recorded."""
     if target not in self.cache.references._by_target:
         raise HostFault("the volume is not mounted")
     original(self, volume_id, target, *rest)

@@ -129,7 +129,7 @@ def starts_without_a_name(*given: Any) -> str:
 
 
 def _change_extras(patch: Patch, change: Any) -> None:
-    """Change the token extras that the status webhook sees."""
+    """Pass the requester's `userInfo.extra` through `change` before the status webhook sees it."""
 
     def patched(requester: Any, *given: Any) -> Any:
         return store_status_denials(replace(requester, extra=change(requester.extra)), *given)

@@ -31,7 +31,7 @@ from tests.mutants.seams import Patch, breaks, replacing, wrapping
 @breaks("NS-DL-05")
 @wrapping(delivery.Delivery, "run")
 def asks_the_hub_about_anchors(original: Any, self: Any) -> None:
-    """Deliberate bug: ask the hub's `main` for an artifact that has a digest but no commit."""
+    """Deliberate bug: download from the branch `main` if an artifact has a digest but no commit."""
     resolved = self.grant.resolved
     if not resolved.revision:
         grant = replace(self.grant, resolved=replace(resolved, revision="main"))

@@ -21,7 +21,7 @@ Mutation = Callable[[Patch], None]
 
 @dataclass(frozen=True, slots=True)
 class Mutant:
-    """A patch of the product, and the rules that must each fail with it.
+    """A deliberate bug, as a patch of the product, and the rules whose tests must catch it.
 
     A `legal` one is a variant that the contract allows, so its rules must pass.
     """
@@ -32,7 +32,7 @@ class Mutant:
 
     @property
     def name(self) -> str:
-        """Return its name on the command line."""
+        """Return the mutant's name on the command line."""
         return self.apply.__name__.replace("_", "-")
 
 
@@ -69,7 +69,7 @@ def wrapping(owner: object, name: str) -> Callable[[Callable[..., Any]], Mutatio
 
 
 def _check_arguments(new: Callable[..., Any], original: Callable[..., Any]) -> None:
-    """Fail if the patched function has gained an argument, because its mutant would only crash."""
+    """Raise TypeError if `new` does not accept the arguments of `original`, which it replaces."""
     taken = signature(original).parameters.values()
     positional = [None for one in taken if one.kind is one.POSITIONAL_OR_KEYWORD]
     needed = [one for one in taken if one.default is one.empty]

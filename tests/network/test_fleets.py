@@ -35,9 +35,9 @@ def test_one_slow_link_does_not_hold_back_the_others(nodes, place, part, gigabyt
 
 
 def test_a_dead_head_is_not_replaced_by_a_cycle():
-    """The second node turns to the hub within six seconds of the head's death.
+    """If the node that downloads from the hub dies, the next one takes over within six seconds.
 
-    It must not wait for the former helpers, which have bytes that it lacks but follow it in line.
+    It must not wait for later nodes that have bytes it lacks, because they are waiting for it.
     """
     fleet = CloudFleet(8, 140).build(1)
     fleet.nodes[0].dies_at = 20
@@ -88,7 +88,10 @@ def test_a_model_crosses_into_each_zone_about_once(ready, ready_zones, gigabytes
 @pytest.mark.parametrize("seed", [5, 6, 7, 8])
 @pytest.mark.parametrize(("ready", "ready_zones"), [(3, 0), (5, 0), (8, 1)])
 def test_early_progress_causes_little_traffic_between_zones(ready, ready_zones, seed):
-    """Few copies cross zones, although the line forms only 2 s into an 8 s download."""
+    """If some of 24 nodes in three zones have the model, at most 4.2 copies cross between zones.
+
+    That holds although the nodes settle who reads from whom only 2 s into an 8 s download.
+    """
     kind = CloudFleet(24, 16, zones=3, ready=ready, ready_zones=ready_zones)
     found = outcome(kind.build(seed))
     assert found.crossed <= 4.2
@@ -122,7 +125,10 @@ def test_nodes_that_use_no_zone_share_the_line(odd_nodes, oddity, seed):
 
 
 def test_a_dead_head_is_not_replaced_by_a_cycle_through_late_nodes():
-    """They precede the second node in the order, but have joined the line behind it."""
+    """The hub sends about one copy, although nodes start late and the one that reads from it dies.
+
+    The next node must not wait for late nodes that rank before it but get their bytes through it.
+    """
     fleet = CloudFleet(12, 100, start_seconds=30).build(6)
     fleet.run_until(40)
     [head] = [node for node in fleet.nodes if node.state.head]
@@ -139,7 +145,10 @@ def test_a_head_does_not_give_up_sharing_because_its_first_helper_was_late():
 
 @pytest.mark.parametrize("seed", [25, 26])
 def test_a_slow_node_that_moves_down_the_line_does_not_blame_dead_nodes(seed):
-    """It shares one uplink after the other by its own choice, which is no reason to use the hub."""
+    """The hub sends at most 1.3 copies to a fleet with uneven links in which three nodes die.
+
+    A slow node that chooses to switch peers must not take that as a reason to use the hub.
+    """
     fleet = CloudFleet(32, 140, uneven=True, start_seconds=120, deaths=3).build(seed)
     assert outcome(fleet).copies <= 1.3
 

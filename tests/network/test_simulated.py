@@ -99,7 +99,10 @@ def test_retrying_broken_peers_delays_a_long_download_no_more_than_promised(way,
 
 @pytest.mark.parametrize("ready", [0, 5])
 def test_a_hub_that_was_as_slow_as_the_peers_is_tried_again(ready):
-    """After the hub recovers, nodes finish within the promised delay of the 20 s needed alone."""
+    """If the hub and the peers are both slow and only the hub recovers, nodes return to the hub.
+
+    From then on they need at most `PROMISED_SECONDS` more than the 20 s of a direct download.
+    """
     fleet = Fleet(1, 8, 2, hub_rate=inf)
     for node in fleet.nodes:
         node.from_hub = LINK / 10
@@ -112,7 +115,10 @@ def test_a_hub_that_was_as_slow_as_the_peers_is_tried_again(ready):
 
 @pytest.mark.parametrize("count", [2, 4])
 def test_a_head_is_replaced_if_a_slow_hub_recovers_for_all_but_it(count):
-    """The other nodes then finish within the promised delay of the minute needed alone."""
+    """Once the hub is fast for them, nodes stop waiting for a first node whose link stays slow.
+
+    From then on they need at most `PROMISED_SECONDS` more than the 60 s of a direct download.
+    """
     fleet = Fleet(1, count, 6, hub_rate=inf)
     for node in fleet.nodes:
         node.from_hub = LINK / 10
@@ -125,7 +131,10 @@ def test_a_head_is_replaced_if_a_slow_hub_recovers_for_all_but_it(count):
 @pytest.mark.parametrize("sharded", [False, True])
 @pytest.mark.parametrize(("count", "place", "seconds"), [(4, 1, 600), (4, 2, 200), (8, 4, 200)])
 def test_a_broken_node_in_mid_line_causes_little_delay(way, sharded, count, place, seconds):
-    """The fleet is on time even if the next node is a helper, whose share still makes progress."""
+    """One bad link in a chain of peers delays the fleet by no more than about `PROMISED_SECONDS`.
+
+    That holds even if the next node still makes progress, on files that it gets from the hub.
+    """
     fleet = Fleet(1, count, seconds, hub_rate=inf, sharded=sharded)
     fleet.nodes[place].faults[Link.PEER] = Fault(way, 20, crawl_rate=2e6)
     assert fleet.run(fleet.nodes) <= seconds + 0.75 + count * TICK + PROMISED_SECONDS
@@ -143,7 +152,7 @@ def test_a_long_line_does_not_hide_a_broken_helper_for_longer(count):
 
 
 def test_many_bad_links_to_the_hub_do_not_delay_the_nodes_behind_them():
-    """The first 80 nodes each try the hub in vain, as a zone with a broken gateway would."""
+    """The last 10 of 90 nodes finish on time although the first 80 have very slow hub links."""
     fleet = Fleet(1, 90, 45, hub_rate=inf)
     for node in fleet.nodes[:80]:
         node.faults[Link.HUB] = Fault(Way.CRAWLING, 10, crawl_rate=1e6)

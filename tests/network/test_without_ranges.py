@@ -23,7 +23,7 @@ SLACK_SECONDS = 3  # the clock moves in steps, and a retry's pause is random
 
 
 class Mirror(MemorySource):
-    """A source without ranges, whose first connection for the large file has a fault."""
+    """A download source that ignores Range, and injects `fault` once into the file `large`."""
 
     def __init__(self, clock, fault):
         super().__init__(clock, FILES, name="", bytes_per_second=SPEED)

@@ -59,7 +59,7 @@ class HubRepository:
 
 @dataclass(frozen=True, slots=True)
 class DeliveryRun:
-    """The cost of one delivery; `peak_mib` is 0 if it was not measured."""
+    """One model download's wall time, CPU time and peak memory, which is 0 if not measured."""
 
     seconds: float
     cpu_seconds: float

@@ -170,7 +170,7 @@ class _Held(UnconditionalFault):
 
 
 def beside_a_trickle(bench: Bench) -> list[MeasuredRow]:
-    """Measure how much a small model is delayed while a very slow download holds every stream."""
+    """Measure a small model's delay while a very slow download uses the whole concurrency limit."""
     shards = Scenario("trickle", _DEFAULT_CONCURRENCY, 4 * MIB, tls=False, limits={})
     one_file = Scenario("small", 1, MIB, tls=False, limits={})
     with bench.scratch() as folder, start_testbed() as testbed:

@@ -48,7 +48,7 @@ _CHANGED_BYTES: Final = 1 << 20
 
 
 class _Run(NamedTuple):
-    """One model's size, and the time and the hub's traffic for us and for `snapshot_download`."""
+    """A model's size, with the time and hub traffic of the plugins and of `snapshot_download`."""
 
     size_mib: float
     seconds: float
@@ -87,7 +87,7 @@ def _names(plugins: Sequence[PluginProcess]) -> list[str]:
 
 
 def _at_once(bench: Bench, counts: Sequence[int]) -> dict[int, _Run]:
-    """Deliver a new model to each number of nodes, with the plugin and with `snapshot_download`."""
+    """Time simultaneous downloads on each number of nodes, by plugin and by `snapshot_download`."""
     runs = {}
     with _new_fleet(bench) as (testbed, network, folder):
         for count in counts:
@@ -101,7 +101,7 @@ def _at_once(bench: Bench, counts: Sequence[int]) -> dict[int, _Run]:
 
 
 def _other_fleets(bench: Bench, one_node_seconds: float) -> list[MeasuredRow]:
-    """Measure a model in one file, slow nodes, ready peers and a new revision, once each."""
+    """Benchmark a one-file model, a slow node, peers that have the model, and a new revision."""
     seconds = {}
     with _new_fleet(bench) as (testbed, network, folder):
         plugins = testbed.plugins
@@ -132,7 +132,7 @@ def _other_fleets(bench: Bench, one_node_seconds: float) -> list[MeasuredRow]:
 def _baseline(
     bench: Bench, testbed: Testbed, nodes: Sequence[str], model: ServedModel, network: Links
 ) -> tuple[float, float]:
-    """Measure `snapshot_download` on some nodes, whose copies all pass the hub's one link."""
+    """Run `snapshot_download` on all `nodes` at once; return the seconds and the MiB sent."""
     with bench.scratch() as folder:
         download = partial(measure, testbed, partial(_snapshots, nodes, model, network, folder))
         runs = replace(bench, rounds=1).compare(
@@ -161,7 +161,10 @@ def _next_revision(testbed: Testbed, model: ServedModel, folder: Path) -> float:
 
 
 def _beside_a_slow_node(testbed: Testbed, network: Links, model: ServedModel, place: int) -> float:
-    """Slow the node at `place` in the line to a tenth, and return the other nodes' seconds."""
+    """Return the other nodes' download time while one node's link has a tenth of its speed.
+
+    `place` is the slow node's position in the order in which the nodes pass the model on.
+    """
     line = sorted(testbed.plugins, key=lambda plugin: rank(model.artifact.digest, plugin.node.name))
     slow = line.pop(place)
     network.limit_both_ways(slow.node.name, _LINK_BITS_PER_SECOND // 10)
@@ -174,7 +177,7 @@ def _beside_a_slow_node(testbed: Testbed, network: Links, model: ServedModel, pl
 
 
 def _rows(count: int, rounds: Sequence[Mapping[int, _Run]]) -> list[MeasuredRow]:
-    """Summarize the rounds for one number of nodes."""
+    """Return the report rows for the time and hub traffic of downloads on `count` nodes."""
     runs = [each[count] for each in rounds]
     seconds = [run.seconds for run in runs]
     sent_mib = [run.sent_mib for run in runs]
@@ -202,7 +205,7 @@ def measure(testbed: Testbed, deliver: Callable[[], float]) -> tuple[float, floa
 
 
 def warm_up(testbed: Testbed, folder: Path) -> None:
-    """Start every plugin, and have it deliver something small."""
+    """Start every plugin, and have it download and mount a small model."""
     model = serve_scenario(testbed, SMALL, folder / "small")
     for plugin in testbed.plugins:
         plugin.start()

@@ -31,7 +31,7 @@ def hashing(piece: memoryview, size_bytes: int) -> None:
 
 
 def receiving(url: str, size_bytes: int) -> None:
-    """Receive a body into one buffer, after one redirect at most."""
+    """Download and discard `size_bytes` from a URL, following redirects and reusing one buffer."""
     buffer = memoryview(bytearray(_PIECE))
     parts = urlsplit(url)
     connection = HTTPConnection(parts.hostname or "", parts.port)

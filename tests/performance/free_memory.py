@@ -14,6 +14,6 @@ _MARGIN_BYTES: Final = 256 << 20
 
 
 def touch(size_bytes: int) -> None:
-    """Fault in enough memory for a download, and free it again."""
+    """Allocate and free memory before a download, so that a VM's host has already provided it."""
     flags = mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS | mmap.MAP_POPULATE
     mmap.mmap(-1, size_bytes + _MARGIN_BYTES, flags=flags).close()

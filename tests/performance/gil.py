@@ -65,7 +65,7 @@ def _charge_to_bytes(counter: ctypes.PyDLL, owner: object, name: str) -> None:
 
 
 def main() -> int:
-    """Map the GIL counters to a file, check that they count correctly, and run the command."""
+    """Set up and check the GIL counters, then run the `gpustack-delivery` command in argv."""
     folder, counter = Path(sys.argv[1]), ctypes.PyDLL(None)
     with (folder / f"{os.getpid()}.gil").open("w+b") as file:
         file.truncate(_ACCOUNTS.size)

@@ -107,7 +107,7 @@ class _Kubelet:
         return [seconds * 1000 for seconds in self._receive()]
 
     def call_all(self, do: str, calls: Sequence[PublishCall]) -> float:
-        """Make all calls concurrently, and return the elapsed seconds."""
+        """Publish or unpublish all volumes concurrently, as `do` says; return the seconds taken."""
         self._send(do=do, calls=_wire(calls), threads=_CONCURRENCY)
         return float(self._receive())
 

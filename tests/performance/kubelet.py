@@ -42,7 +42,7 @@ def cycle(channel: CsiChannel, request: Json, lines: queue.Queue[str]) -> list[f
 
 
 def call_all(channel: CsiChannel, request: Json) -> float:
-    """Make each call once, concurrently, and return the elapsed seconds."""
+    """Make the CSI calls that `request` lists concurrently, and return the elapsed seconds."""
     calls = [_call(wire) for wire in request["calls"]]
 
     def once(call: PublishCall) -> None:
@@ -68,7 +68,7 @@ def _listen(lines: queue.Queue[str]) -> None:
 
 
 def main(socket: Path) -> None:
-    """Handle requests until an empty object arrives."""
+    """Make the CSI calls that each JSON line on stdin asks for, and print timings, until `{}`."""
     channel, lines = CsiChannel(socket), queue.Queue[str]()
     threading.Thread(target=_listen, args=(lines,), daemon=True).start()
     while request := json.loads(lines.get()):

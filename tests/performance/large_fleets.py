@@ -31,7 +31,7 @@ _DIGESTS = [f"sha256:{number:064x}" for number in range(256)]
 
 
 def slow_node(bench: Bench) -> list[MeasuredRow]:
-    """Simulate how much one slow node, at various places in the line, delays 99 others."""
+    """Simulate how much one slow node, at various places in the chain of peers, delays 99 more."""
 
     def seconds(place: int | None) -> float:
         fleet = Fleet(1, 100, 700 * bench.scale)
@@ -45,7 +45,10 @@ def slow_node(bench: Bench) -> list[MeasuredRow]:
 
 
 def cloud_fleets(bench: Bench) -> list[MeasuredRow]:
-    """Simulate each fleet of `LIMITS` with seeds not used for tuning; report the worst results."""
+    """Simulate downloads on each cloud fleet of `LIMITS`, and report its worst results.
+
+    The random seeds are ones that were not used for tuning.
+    """
     rows = []
     for name, (kind, limits) in LIMITS.items():
         bench.log(f"cloud fleets: {name}")

@@ -118,7 +118,7 @@ def from_a_bucket(bench: Bench) -> list[MeasuredRow]:
 
 
 def along_a_line(bench: Bench) -> list[MeasuredRow]:
-    """Compare the large-node values with the defaults when three nodes pass a model on."""
+    """Time a download through a chain of three peers, with large-node and default chart values."""
     rate = MIB * 3 // 8
 
     def seconds(values: Mapping[str, Any]) -> float:
@@ -134,7 +134,10 @@ def along_a_line(bench: Bench) -> list[MeasuredRow]:
 
 
 def one_file(bench: Bench) -> list[MeasuredRow]:
-    """Measure whether a follower keeps up with its head on one file, which takes four streams."""
+    """Measure whether a node keeps up with the peer from which it downloads a one-file model.
+
+    The node needs four connections for that, while the peer downloads from the hub.
+    """
     with _nodes(bench, 2, DEFAULTS) as nodes, ThreadPoolExecutor(2) as pool:
         model = serve_scenario(nodes.testbed, _ONE_FILE, nodes.folder / "model", bench.scale)
         nodes.start(hub_rate=MIB, peer_rate=2 * MIB)

@@ -66,7 +66,7 @@ class Links:
         self.limit_both_ways(network, self._bits_per_second)
 
     def limit_both_ways(self, network: str, bits_per_second: int) -> None:
-        """Set the rate of a network's link."""
+        """Limit the upload and download rate of the network namespace `network`."""
         self.limit(network, bits_per_second)
         self.limit("switch", bits_per_second, self._ports[network])
 

@@ -46,7 +46,7 @@ _SAMPLE: Final = (
 
 
 def sample(bench: Bench) -> list[MeasuredRow]:
-    """Measure the delay and hub traffic of each fault, for nodes that reach hub and API server."""
+    """Measure the download delay and the hub traffic under each network fault of `_SAMPLE`."""
     if not shutil.which("iptables"):
         bench.not_run("the network faults need iptables")
         return []

@@ -142,7 +142,7 @@ def _cluster() -> Cluster | None:
 
 
 def _sizes() -> list[int]:
-    """Return sizes in MiB whose concurrent downloads finish at even intervals."""
+    """Return model sizes in MiB, chosen so that concurrent downloads finish at even intervals."""
     first, last = _SECONDS
     size, before, found = 0.0, 0.0, []
     for number in range(_PODS_PER_NODE):

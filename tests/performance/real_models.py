@@ -46,7 +46,7 @@ def slowest(fleet: Fleet) -> float:
 
 
 def many_nodes(bench: Bench) -> list[MeasuredRow]:
-    """Simulate 16 GB on 500 and 1,000 nodes, and compare the slowest with downloading alone."""
+    """Simulate a 16 GB model on 500 and 1,000 nodes; compare the slowest with a direct download."""
     rows = []
     for name, count, rates, options, limit in (
         ("500 simulated nodes, 200 of them ready", 500, DEFAULTS, {"ready": 200}, 0.6),

@@ -67,7 +67,7 @@ class Row:
     at_least: float | None = None
 
     def compare(self, ours: Sequence[float], theirs: Sequence[float]) -> MeasuredRow:
-        """Summarize paired rounds by the median of their ratios."""
+        """Return this row with the median of each round's ratio of our value to the baseline's."""
         ratio = median(our / other for our, other in zip(ours, theirs, strict=True))
         return MeasuredRow(self, median(ours), median(theirs), ratio, len(ours))
 

@@ -14,7 +14,7 @@ from gpustack_delivery.__main__ import main as run
 
 
 def main() -> int:
-    """Delay fsync, and run the command."""
+    """Run a `gpustack-delivery` command with each fsync delayed by the seconds in file argv[1]."""
     seconds, fsync = float(Path(sys.argv[1]).read_text("ascii")), os.fsync
 
     def delayed(descriptor: int) -> None:

@@ -119,7 +119,7 @@ class PluginProcess:
     def deliver(
         self, model: ServedModel, then: Callable[[Path], None] = lambda _: None
     ) -> DeliveryRun:
-        """Measure the time from call to mount, with a new plugin and an empty cache.
+        """Measure a model's download and mount, with a new plugin and an empty cache.
 
         Args:
             then: called with the target while it is mounted.

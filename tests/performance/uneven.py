@@ -52,14 +52,14 @@ class _Fleet:
     folder: Path
 
     def new_model(self) -> tuple[ServedModel, list[PluginProcess]]:
-        """Serve a model that no node has; return it and the plugins in the order of its line."""
+        """Serve a new model; return it, and the plugins in the order in which they pass it on."""
         folder = self.folder / f"model-{next(_numbers)}"
         model = serve_scenario(self.testbed, _MODEL, folder, self.bench.scale)
         digest = model.artifact.digest
         return model, sorted(self.testbed.plugins, key=lambda one: rank(digest, one.node.name))
 
     def deliver(self, plugins: Sequence[PluginProcess], model: ServedModel) -> tuple[float, float]:
-        """Return a delivery's seconds, and the MiB that the hub has sent."""
+        """Mount a model on all `plugins`; return the seconds and the MiB that the hub sent."""
         return measure(self.testbed, partial(deliver, plugins, model))
 
     def iptables(self, plugin: PluginProcess, arguments: str) -> str:

@@ -177,7 +177,10 @@ def test_a_programs_mounted_files_leave_the_host_unchanged(
 
 
 def test_files_are_never_mounted_over_the_root_folder(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Covering `/` would write links into the host's own root folder."""
+    """A program's file cannot be placed in a top-level folder that the host lacks.
+
+    That would need a mount over `/`, and would write links into the host's own root folder.
+    """
     monkeypatch.setattr(fixed_paths, "_mount", lambda *_, **__: pytest.fail("it has mounted"))
     with pytest.raises(OSError, match="/absent/file needs its first folder"):
         fixed_paths._cover(Path("/"), {Path("absent/file"): "nowhere"})

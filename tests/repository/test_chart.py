@@ -125,7 +125,7 @@ _OTHER_VALUES: Final = {
 def _changes(
     tree: Mapping[str, Any], before: tuple[str, ...] = ()
 ) -> Iterator[tuple[tuple[str, ...], Any]]:
-    """Yield the path of each default, with another value of its type."""
+    """Yield the key path of each chart value in `tree`, with a different value of the same type."""
     for key, value in tree.items():
         path = (*before, key)
         match value:

@@ -97,7 +97,10 @@ def test_the_plugin_avoids_nodes_that_run_no_daemon_sets() -> None:
 
 
 def test_a_custom_affinity_is_kept_and_excludes_nodes_without_daemon_sets() -> None:
-    """Affinity terms are ORed, so adding a separate term would widen the user's selection."""
+    """The plugin runs on the nodes of the user's affinity, except for Fargate and virtual nodes.
+
+    Affinity terms are ORed, so the exclusion must be part of each of the user's terms.
+    """
     affinity = pod({"modelManager": {"affinity": OWN_AFFINITY}}, "DaemonSet")["affinity"]
     assert admits(affinity, {"pool": "gpu"})
     assert admits(affinity, {}, "own")

@@ -372,7 +372,7 @@ def test_an_unready_plugin_is_not_restarted() -> None:
 
 
 def test_worker_has_a_pre_stop_delay() -> None:
-    """API servers keep sending admission reviews to a terminating Pod for a few seconds."""
+    """The worker runs 5 s longer, because API servers still call a terminating Pod's webhooks."""
     main = container(pod({}, "Deployment"), "main")
     assert main["lifecycle"] == {"preStop": {"exec": {"command": ["sleep", "5"]}}}
 

@@ -58,7 +58,7 @@ def values_within(body: Any) -> Iterator[Any]:
 
 
 def test_no_values_file_of_ours_has_a_list() -> None:
-    """Helm does not merge lists, so either ours or the user's would be lost silently."""
+    """No chart/values-*.yaml contains a list, because Helm would not merge it with the user's."""
     found = {
         file.name: list(lists_in(yaml.safe_load(file.read_text("utf-8"))))
         for file in CHART.glob("values-*.yaml")
@@ -103,9 +103,10 @@ def test_our_files_and_a_users_own_combine_in_any_order() -> None:
     ids=["beside the file for large nodes", "as after --reuse-values"],
 )
 def test_a_users_own_seed_and_flag_win(engine: Any, below: dict[str, Any]) -> None:
-    """A user's own `env` and `extraArgs` override the chart's stream count and buffer size.
+    """A user's `env` and `extraArgs` override the chart's download concurrency and buffer size.
 
-    Copies of 0.4.0's values file set both. Server-side apply refuses a duplicate variable.
+    Users who copied 0.4.0's values file set both. The variable must be rendered only once, because
+    server-side apply refuses duplicates.
     """
     own = {
         "worker": {"env": [{"name": STREAMS, "value": "32"}]},

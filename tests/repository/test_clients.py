@@ -17,7 +17,7 @@ def program(path: Path, script: str) -> Path:
 
 @pytest.fixture
 def path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """Return the only folder on PATH, and make the creation of virtual environments fail."""
+    """Set PATH to one empty folder and return it; also make creating a virtual environment fail."""
     for name in ("path", "bin"):
         (tmp_path / name).mkdir()
     monkeypatch.setenv("PATH", str(tmp_path / "path"))
@@ -26,7 +26,7 @@ def path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def test_only_a_suitable_program_is_taken_from_path(path: Path, tmp_path: Path) -> None:
-    """`helm` is used only for its own major version, and a wrapper around kubectl is ignored."""
+    """`make setup` links a Helm 4 on PATH as helm4 but not helm3, and ignores a kubectl wrapper."""
     helm = program(path / "helm", "echo v4.2.0+g0123456")
     program(path / "kubectl", "echo Client Version: v1.32.14-dispatcher")
     assert link(tmp_path / "bin")[:3] == [

@@ -12,7 +12,10 @@ _RAISED = [call("model-store-high-watermark", "93")]
 
 @pytest.mark.parametrize(("free", "changes"), [(50, []), (21, _RAISED), (18, _RAISED)])
 def test_the_watermark_is_raised_only_on_a_crowded_disk(monkeypatch, free, changes):
-    """Reserved blocks are neither used nor free, and count against the watermark."""
+    """`make cluster` raises the cache's high watermark if the user's disk is mostly full.
+
+    Blocks that are reserved for root count as used.
+    """
     disk = SimpleNamespace(total=100, used=20, free=free)
     monkeypatch.setattr("shutil.disk_usage", lambda _: disk)
     cluster = Mock()

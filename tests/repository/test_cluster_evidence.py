@@ -30,7 +30,7 @@ TIMEOUT = {"type": "ERROR", "object": {"kind": "Status", "metadata": {}, "reason
 
 @contextmanager
 def api_server(event, *, status=200, stays_open=True, sent_bytes=None):
-    """Give a client of a server that answers with `event`, unless it is asked for a list."""
+    """Yield a client of a fake API server that lists one Node and answers a watch with `event`."""
     finished = threading.Event()
 
     class Handler(BaseHTTPRequestHandler):

@@ -35,7 +35,10 @@ def stop_a_plugin(pod_spec):
 
 
 def test_an_affinity_that_the_suite_added_is_removed_whole():
-    """The undo patch drops `affinity`, because Kubernetes refuses a required one without terms."""
+    """After keeping the plugin off a node, the suite removes the whole `affinity` that it added.
+
+    Kubernetes would refuse a required affinity that is left without terms.
+    """
     assert stop_a_plugin({})[1] == {"affinity": None}
 
 
@@ -49,7 +52,10 @@ def test_stopping_a_plugin_keeps_the_daemon_sets_own_affinity():
 
 
 def test_a_store_that_was_created_anew_follows_the_settings(monkeypatch):
-    """A recreated NodeModelStore counts as up to date, although it lacks an empty `pinned` list."""
+    """The suite's wait for restored Settings accepts a NodeModelStore that has lost `pinned: []`.
+
+    A recreated NodeModelStore lacks that empty list.
+    """
     spec = {"download": {"concurrency": 8}, "pinned": []}
     followed = []
     store = {"metadata": {"name": "a", "generation": 1}, "status": {"observedGeneration": 1}}

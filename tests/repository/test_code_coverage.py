@@ -110,7 +110,10 @@ def test_make_coverage_checks_a_small_sample_product(tmp_path: Path) -> None:
     ],
 )
 def test_a_coverage_exemption_must_be_needed_and_have_a_reason(found, entry, problem) -> None:
-    """Exempted code may be covered only if the exemption says that this depends on timing."""
+    """An exemption is an error if it has no reason, or if its code is gone or is now executed.
+
+    Executed code is tolerated if the exemption has `depends-on-timing`.
+    """
     problems = list(citations.problems(found, [{"citations": ["cited"], **entry}]))
     assert len(problems) == bool(problem)
     assert problem in "".join(problems)

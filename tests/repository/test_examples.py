@@ -15,7 +15,7 @@ from tests.repository.tree import ROOT
 
 
 def test_every_patch_of_the_go_example_still_applies() -> None:
-    """Running the patched programs is slow and needs Go, so this finds outdated patches early."""
+    """Each patch changes the Go source and names a tested rule. This check needs no Go build."""
     faults = prove.edits("faults")
     variants = prove.edits("variants")
     assert faults.keys().isdisjoint([*variants, *prove.PROGRAMS])
@@ -35,7 +35,7 @@ def test_every_patch_of_the_go_example_still_applies() -> None:
 def test_a_fault_is_built_only_into_the_program_that_its_rule_tests(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fault: str, program: str
 ) -> None:
-    """A deliberate bug in a shared Go package builds only the plugin or only the worker."""
+    """For a deliberate bug in a shared Go package, only the plugin or only the worker is built."""
     calls: list[tuple[str, ...]] = []
     monkeypatch.setattr(prove, "_go", lambda *arguments: calls.append(arguments))
     edit = prove.edits("faults")[fault]

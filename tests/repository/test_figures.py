@@ -48,7 +48,10 @@ def test_a_comparison_fails_if_the_other_tool_stays_far_slower_than_its_links() 
 
 @pytest.mark.needs("aria2c")
 def test_aria2s_speed_of_hashing_is_measured_with_aria2_itself(tmp_path, monkeypatch) -> None:
-    """Python's speed made an undisturbed aria2 look disturbed on a CPU without SHA extensions."""
+    """The measurement makes aria2 verify a file, so a wrong checksum fails it.
+
+    Python's hashing speed is no substitute: aria2 is much slower on a CPU without SHA extensions.
+    """
     monkeypatch.setattr(contenders, "_HASHED_BYTES", 1 << 20)
     assert contenders.aria2_hashed_bytes_per_second(tmp_path) > 0
 

@@ -171,7 +171,7 @@ for module in list(sys.modules.values()):
 
 @pytest.fixture
 def docs(tmp_path, monkeypatch):
-    """Enter an unreleased checkout that has every part's output, and return its empty docs/."""
+    """Enter a fake checkout with the reports of `make gate`'s checks; return its docs folder."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(storing, "LATEST_VERSION", "0.0.1")
     subprocess.run(["git", "init", "--quiet"], check=True)  # noqa: S607 - on PATH
@@ -196,7 +196,10 @@ def docs(tmp_path, monkeypatch):
 
 
 def pass_parts(*, without=(), repeated=()):
-    """Record a pass for the parts that `store-results` reads."""
+    """Record as passed the checks of `make gate` whose output `store-results` reads.
+
+    Those in `without` get no result, and those in `repeated` pass at their second start.
+    """
     for name in BY_NAME["store-results"].after:
         if name not in without:
             passed = results.Result(results.Outcome.PASSED, starts=2 if name in repeated else 1)

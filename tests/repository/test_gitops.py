@@ -16,7 +16,10 @@ pytestmark = pytest.mark.manual
 
 
 def test_argo_cd_retries_without_limit_and_with_the_newest_commit() -> None:
-    """Argo CD abandons a commit after the last retry, which may precede the worker's start."""
+    """The manual's Argo CD Application retries forever, and picks up new commits meanwhile.
+
+    With a limit, Argo CD could give up on a commit before the worker has started.
+    """
     _, models = examples("gitops", "kind: Application")
     retry = models["spec"]["syncPolicy"]["retry"]
     assert retry["limit"] < 0
@@ -24,7 +27,7 @@ def test_argo_cd_retries_without_limit_and_with_the_newest_commit() -> None:
 
 
 def test_flux_keeps_the_namespace_for_the_post_delete_job() -> None:
-    """The Job would be refused if Flux deleted the namespace together with the release."""
+    """The manual's Flux example never prunes the namespace, which the uninstall Job still needs."""
     (namespace,) = examples("gitops", "kind: Namespace")
     (release,) = examples("gitops", "kind: HelmRelease")
     assert namespace["metadata"]["name"] == release["metadata"]["namespace"]

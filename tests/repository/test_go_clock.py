@@ -98,7 +98,7 @@ def start(binary: Path, clock: GoClock, tmp_path: Path) -> Iterator[Start]:
 
 
 def result(program: Program) -> str:
-    """Return the second line that a program prints."""
+    """Wait for the Go test program's result, which is its second output line, and return it."""
     return eventually(lambda: program.log.read_text().splitlines()[1:], "a result")[0]
 
 
@@ -154,7 +154,10 @@ def test_timers_fire_in_turn(clock: GoClock, start: Start) -> None:
 def test_a_request_times_out_only_if_it_would_in_real_time(
     clock: GoClock, start: Start, expected: str, *, works: bool
 ) -> None:
-    """Time is not skipped while the server uses the CPU, but it is while the server is idle."""
+    """A Go client's request to a busy server succeeds, and one to a hanging server times out.
+
+    The clock skips time only while the server uses no CPU.
+    """
 
     def handle(_: Request) -> Response:
         until = time.monotonic() + 1
@@ -179,7 +182,7 @@ def test_a_request_times_out_only_if_it_would_in_real_time(
 def test_no_time_is_skipped_during_work_in_real_time(
     clock: GoClock, start: Start, work: str
 ) -> None:
-    """A Go program that waits for a child process, a pipe or a system call meets its deadline."""
+    """Advancing the clock times out no Go program that waits for a child, a pipe or a syscall."""
     program = start(work)
     clock.advance(600)
     assert result(program) == "<nil>"
@@ -189,7 +192,7 @@ def test_no_time_is_skipped_during_work_in_real_time(
 def test_exact_steps_delay_no_sleep(
     clock: GoClock, start: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """With `exact`, no skip is longer than the program's short sleeps, as rate limiters need."""
+    """`advance(exact=True)` skips no more at once than a program sleeps, as rate limiters need."""
     program, steps, skip = start("count"), [], clock.skip
 
     def counted(seconds: float) -> None:
@@ -236,7 +239,10 @@ def test_a_killed_program_does_not_stop_the_clock(clock: GoClock, start: Start) 
 
 @pytest.mark.needs("go", "ptrace", "kernel-mounts")
 def test_a_world_skips_time_unless_its_rule_forbids_it(binary: Path, tmp_path: Path) -> None:
-    """An hour is skipped, except for a rule that needs real time, which `Unsupported` names."""
+    """A spec test's wait of an hour is skipped, unless its rule must be tested in real time.
+
+    Then the wait is refused as too long, with a message that names the rule.
+    """
     file = manifest(tmp_path, str(binary), "listen", "{webhook_port}")
     command = [sys.executable, "-c", WAIT_FOR_AN_HOUR, str(file)]
     printed = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout  # noqa: S603 - ours
@@ -249,7 +255,7 @@ def test_a_world_skips_time_unless_its_rule_forbids_it(binary: Path, tmp_path: P
 def test_a_program_that_is_not_written_in_go_is_tested_in_real_time(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The run's first line and the report say why, and the report names no clock."""
+    """The output and the report say that it is not a Go binary, and the report names no clock."""
     monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
     file = manifest(tmp_path, "{python}", "-m", "http.server", "-b127.0.0.1", "{webhook_port}")
     command = [sys.executable, "-m", "pytest", *pytest_arguments("processes", file), "--no-trial"]

@@ -53,7 +53,10 @@ def in_lua(value):
 
 
 def argo_cd(bodies):
-    """Return each object's health by the manual's Lua checks, without libraries as in Argo CD."""
+    """Return each object's health according to the manual's Lua scripts for Argo CD.
+
+    As in Argo CD, the scripts run without Lua's standard libraries.
+    """
     scripts = block("resource.customizations")
     program = ""
     for body in bodies:
@@ -128,7 +131,10 @@ def test_an_empty_pool_or_one_bad_node_does_not_block_a_rollout(tool):
 
 
 def test_a_prefetch_is_waited_for_only_while_nodes_are_downloading(tool):
-    """The health checks are right for all states of up to three nodes, whatever minReady is."""
+    """Argo CD and Flux wait for a ModelPrefetch until minReady is met or no node is downloading.
+
+    It then counts as failed if a node has failed and none is ready.
+    """
     bodies = [new("ModelPrefetch"), prefetch(READY) | new("ModelPrefetch", generation=2)]
     bodies += [prefetch(WAITING, missing=True), prefetch(missing=True), prefetch(fault="invalid")]
     bodies.append(prefetch(WAITING, bound=False))
@@ -151,7 +157,7 @@ def test_flux_waits_for_no_other_kind():
 
 
 def test_a_secret_comes_before_its_artifact():
-    """A Secret in a later wave would never be applied, because its artifact needs it."""
+    """The manual puts a Secret in an earlier Argo CD sync wave than the artifact that needs it."""
     (wave,) = re.findall(r"^\| \d \| .*\bSecret\b.* \| `(-\d)` \| `models` \|$", PAGE, re.MULTILINE)
     annotations = MANIFESTS["ModelArtifact"]["metadata"]["annotations"]
     assert int(wave) < int(annotations["argocd.argoproj.io/sync-wave"])

@@ -30,7 +30,7 @@ KINDS = {
 
 
 def versions(resource, *parts, by_the_suite=()):
-    """Build an object's write history, with one write for each of `parts`; None deletes it."""
+    """Return an object's write history. Each part has one version's fields, or None to delete."""
     writes = []
     before = {}
     for number, part in enumerate(parts):

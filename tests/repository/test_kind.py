@@ -80,7 +80,7 @@ def test_a_new_cluster_is_of_the_chosen_version_and_admits_the_api_server(calls,
     ],
 )
 def test_a_cluster_that_cannot_be_used_says_what_to_do(calls, monkeypatch, variable, value, advice):
-    """Stopped nodes, a cluster of another version and a version like `1.34` get advice early."""
+    """Stopped nodes and a different or incomplete version fail with advice, before kubectl runs."""
     monkeypatch.setenv(variable, value)
     with pytest.raises(ClusterUnavailable, match=advice):
         kind_cluster(calls).create()
@@ -88,7 +88,7 @@ def test_a_cluster_that_cannot_be_used_says_what_to_do(calls, monkeypatch, varia
 
 
 def test_a_cluster_that_was_just_started_is_waited_for(calls, monkeypatch):
-    """The fake API server is ready at the third call, and must get no other request before."""
+    """`make kind` polls /readyz until the API server is ready, and sends nothing else before."""
     monkeypatch.setenv("NODES", "true kindest/node:v1.34.3")
     kind_cluster(calls).create()
     asked = [call for call in calls.read_text().splitlines() if call.startswith("kubectl")]

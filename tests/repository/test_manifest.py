@@ -67,7 +67,10 @@ def test_the_operators_manifest_expects_failures_only_of_applicable_rules():
 
 
 def test_a_file_of_objects_is_parsed_once(tmp_path, monkeypatch):
-    """Each read still substitutes its own values and returns its own copy; an edit is reparsed."""
+    """A YAML file in a manifest's `objects` is parsed again only after it has changed.
+
+    Each read still fills in its own placeholders and returns its own copy.
+    """
     manifest = load(written(tmp_path, MINIMAL + 'objects = ["a.yaml"]\n'))
     parse = MagicMock(wraps=yaml.load_all)
     monkeypatch.setattr(yaml, "load_all", parse)
@@ -92,7 +95,10 @@ def test_a_file_of_objects_is_parsed_once(tmp_path, monkeypatch):
     ],
 )
 def test_ports_that_a_plugin_is_not_told_come_from_its_daemon_set(tmp_path, keys, fixed):
-    """The peer port counts only if the manifest declares the feature peer-sync."""
+    """A port for which the manifest uses no placeholder is read from the plugin's DaemonSet.
+
+    The peer port is read only if the manifest declares the feature peer-sync.
+    """
     ports = [{"name": "https", "containerPort": 1}, {"name": "peer-sync", "containerPort": 2}]
     pod = {"serviceAccountName": "default", "containers": [{"ports": ports}]}
     daemons = {"kind": "DaemonSet", "spec": {"template": {"spec": pod}}}

@@ -101,7 +101,10 @@ def test_alerts_fire_only_when_they_should() -> None:
 
 @pytest.mark.needs("promtool")
 def test_the_dashboards_first_row_shows_failures(tmp_path) -> None:
-    """The panels' queries give the expected values; without a leader there is no node count."""
+    """The first panels count blocked Pods, unready nodes and mounts of damaged models.
+
+    While no worker is the leader, the node count is empty instead of 0.
+    """
     panels = json.loads(DASHBOARD.read_text())["panels"]
     queries = {one["title"]: one["targets"][0]["expr"].replace("$node", ".*") for one in panels}
     series = {
@@ -141,7 +144,10 @@ def test_the_dashboards_first_row_shows_failures(tmp_path) -> None:
 
 
 def test_doctor_looks_at_every_kind_of_the_chart() -> None:
-    """Without Helm's release record, doctor sees only the kinds that it lists itself."""
+    """Doctor's `KINDS` has every kind that the chart renders, except for CRDs and Jobs.
+
+    Without Helm's release record, doctor finds only objects of the kinds in that list.
+    """
     kinds = {key.split(" ")[0] for key in ours(EVERYTHING)} - {"CustomResourceDefinition", "Job"}
     assert kinds <= {kind for group in KINDS.values() for kind in group}
 

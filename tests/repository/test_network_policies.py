@@ -171,7 +171,10 @@ def test_the_policies_follow_changed_ports() -> None:
 
 
 def test_the_manuals_rule_admits_a_worker_on_the_hosts_network() -> None:
-    """The worker may connect from a node's or a tunnel's address. The peer port stays closed."""
+    """The manual's `extraIngress` rule lets a hostNetwork worker reach the plugin's HTTPS port.
+
+    The worker may connect from a node's or a tunnel's address. The peer port stays closed to it.
+    """
     (rule,) = re.findall(r"Add the rule\s+`(.*?)`", _PAGE)
     policy = {"networkPolicy": {"extraIngress": [yaml.safe_load(rule)]}}
     release = Release({"worker": {"hostNetwork": True}, "modelManager": policy})

@@ -31,7 +31,7 @@ _VOUCHING_NAME: Final = re.compile(r"\S*\.(verified|reused)")
 
 
 def detours(source: SourceFile) -> Iterator[str]:
-    """Yield the places where a module bypasses the ingest to verify or publish a file."""
+    """Yield the places where a module verifies or publishes a file without `store/ingest.py`."""
     module = source.module.removeprefix(f"{STORE}.")
     for node in source.nodes:
         if isinstance(node, ast.Constant) and isinstance(node.value, str):
@@ -44,7 +44,7 @@ def detours(source: SourceFile) -> Iterator[str]:
 
 
 def test_no_module_bypasses_the_ingest() -> None:
-    """Python has no private constructors, so this test enforces the restriction instead."""
+    """Only `store/ingest.py` may mark a file as verified, and only its result may be published."""
     assert [line for source in sources("gpustack_delivery") for line in detours(source)] == []
 
 

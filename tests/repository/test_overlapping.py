@@ -41,7 +41,7 @@ def test_only_whole_names_that_lanes_could_share_get_an_alias(aliases):
 
 
 def test_a_name_that_the_worker_derived_from_an_alias_stays(aliases):
-    """Only a whole name loses the suffix of its parallel test process; a derived name keeps it."""
+    """Parallel tests store `pool` as `pool-gw1`, but `warm-pool-gw1` is read back unchanged."""
     assert aliases.incoming({"name": "warm-pool-gw1"}) == {"name": "warm-pool-gw1"}
 
 
@@ -54,7 +54,7 @@ def test_a_list_hides_the_objects_of_other_lanes(aliases):
 
 @pytest.fixture
 def lanes(tmp_path):
-    """Yield a hub router's URL, and two parallel tests' hubs with a repository of the same name."""
+    """Yield a router's URL and two hubs behind it, each with its own version of `acme/tiny`."""
     with ExitStack() as stack:
         url = stack.enter_context(routers("127.0.0.1", tmp_path))[HUB_ENDPOINT_SETTING]
         hubs = [stack.enter_context(HuggingFaceHub()) for _ in range(2)]
@@ -88,7 +88,7 @@ def test_an_outage_of_one_tests_hub_does_not_affect_a_parallel_test(lanes):
 
 
 def test_no_test_marked_overlaps_stops_the_worker_or_changes_a_setting():
-    """Tests that share a worker in parallel must not disturb it; only a real cluster shows that."""
+    """Spec tests marked `OVERLAPS` share one worker in parallel, so none may disturb it."""
     marked = {
         node.name: ast.unparse(node)
         for source in sources("spec_tests")
@@ -101,7 +101,10 @@ def test_no_test_marked_overlaps_stops_the_worker_or_changes_a_setting():
 
 
 def test_the_hub_of_the_serial_tests_revokes_no_artifact_of_the_cluster():
-    """The suite's hub answers 503 for an existing artifact's repository, and 401 for others."""
+    """The suite's hub answers 503 for the repositories of artifacts that the cluster already has.
+
+    The 401 that it gives for other unknown repositories would revoke those artifacts.
+    """
     hub = ClusterHub("127.0.0.1", [{"spec": {"source": {"huggingFace": {"repository": "a/old"}}}}])
     with hub.empty():
         found = [fetch(f"{hub.url}/api/models/a/{name}")[0] for name in ("old", "unknown")]
@@ -109,7 +112,10 @@ def test_the_hub_of_the_serial_tests_revokes_no_artifact_of_the_cluster():
 
 
 def test_the_model_scope_of_the_serial_tests_revokes_no_artifact_of_the_cluster():
-    """The suite's ModelScope answers 503 for an existing artifact's repository, without logging."""
+    """The suite's ModelScope answers 503 for the repositories of the cluster's own artifacts.
+
+    A 404 would revoke those artifacts. Their requests are left out of the request log.
+    """
     artifact = {"spec": {"source": {"modelScope": {"repository": "a/old"}}}}
     paths = "/api/v1/models/a/old/commits", "/a/old.git/info/refs", "/api/v1/models/a/new/commits"
     with ClusterModelScope("127.0.0.1", [artifact]) as hub:

@@ -123,7 +123,7 @@ def test_a_build_without_git_can_be_told_its_commit(tmp_path, monkeypatch):
 def test_the_error_names_a_local_package_that_shadows_ours(
     package: str, command: str, tmp_path: Path
 ) -> None:
-    """`python -m` puts the working directory first on the import path."""
+    """If a package in the working directory hides ours, such as `emulator`, its path is printed."""
     theirs = tmp_path / package / "__init__.py"
     theirs.parent.mkdir()
     theirs.touch()

@@ -82,7 +82,7 @@ def test_a_failed_step_stops_the_risky_one(tmp_path, page, failing, risky):
     ],
 )
 def test_a_missing_or_empty_file_stops_the_risky_step(tmp_path, page, file, risky):
-    """No unchecked image is installed, and no CA bundle is named that would stop all downloads."""
+    """The manual's commands push no image without checksums, and set no CA bundle without a PEM."""
     script = block(page, risky)
     assert risky not in rehearse(script, tmp_path)
     assert risky not in rehearse(f": > {file}\n{script}", tmp_path)
@@ -106,7 +106,7 @@ def test_a_signing_key_is_not_overwritten(tmp_path):
 
 
 def test_a_failed_export_keeps_the_previous_archive(tmp_path):
-    """A shell empties the target of a redirection before it runs the command."""
+    """The manual's export commands do not truncate an existing models.tar if the export fails."""
     archive = tmp_path / "models.tar"
     archive.write_text("earlier")
     assert "export -" in rehearse(block("air-gap", "export -"), tmp_path, "export")

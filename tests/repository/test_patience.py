@@ -178,9 +178,10 @@ def test_refused_requests_and_missing_kinds_are_reported(cluster):
     ],
 )
 def test_a_failure_begins_with_its_cause(suite, body, stashed, verdict):
-    """A failure's reason begins with an earlier refused API request or skipped wait.
+    """A failed test's reason starts with its likely cause, if the suite has noted one.
 
-    After a refused request the rule fails. After a skipped wait it gets a suite error.
+    After a refused API request the rule fails. If the suite has skipped the wait for a Setting, the
+    verdict is a suite error.
     """
     suite.makepyfile(
         "from types import SimpleNamespace\nfrom spec_tests.stash import DOUBTS, REFUSALS\n"

@@ -16,7 +16,7 @@ FLAG = "--peer-sync-max-serving-streams"
 
 
 def arguments_for_one_stream(*installed: list[str]) -> list[list[str]]:
-    """Return each container's arguments in a test that allows a single stream."""
+    """Return each plugin container's arguments as the suite rewrites them for `peer_streams=1`."""
     containers = [{"args": arguments} for arguments in installed]
     pod = {"spec": {"serviceAccountName": "plugin", "containers": containers, "volumes": []}}
     site = plugin_world.Site(Mock(), Mock(template=pod), Mock(), "127.0.0.1", "gw0")

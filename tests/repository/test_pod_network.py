@@ -121,6 +121,6 @@ def test_without_veth_plugins_share_a_network(tmp_path: Path) -> None:
 
 
 def test_without_veth_a_taken_port_is_not_the_plugins_fault(tmp_path: Path) -> None:
-    """The port conflict is reported as a limitation of the suite."""
+    """If plugins must share one network, a port conflict is reported as the suite's limitation."""
     printed = python(WITHOUT_VETH + TWO_NODES, minimal(tmp_path, "0.0.0.0"))  # noqa: S104 - likewise
     assert printed.startswith("a port that another program has: all programs share one network")

@@ -121,7 +121,7 @@ def test_a_module_that_cannot_be_preloaded_is_named(tmp_path: Path) -> None:
 
 
 def test_a_cluster_is_tested_on_its_gpu_nodes_first() -> None:
-    """The control plane comes last, whatever its name."""
+    """The suite prefers GPU nodes, then ordinary nodes, and the control plane last."""
     nodes: list[Json] = [
         {"metadata": {"name": "a", "labels": {"node-role.kubernetes.io/control-plane": ""}}},
         {"metadata": {"name": "b"}},
@@ -150,7 +150,7 @@ def test_a_namespace_left_by_the_last_run_is_recreated() -> None:
 def test_an_unreachable_pod_does_not_count_as_a_failure(
     monkeypatch: pytest.MonkeyPatch, error: OSError
 ) -> None:
-    """Without a route to a Pod a test is unsupported, but not after a refused connection."""
+    """A test is unsupported if the suite has no route to a Pod, but not if the Pod refuses."""
     world = ClusterWorld(Mock(access=lambda _: None), WorldOptions(nodes=(), plugins=False))
     pod = {"spec": {"nodeName": "a"}, "status": {"podIP": "127.0.0.1"}}
     monkeypatch.setattr(
@@ -221,7 +221,7 @@ def test_https_rules_are_tested_without_a_ca_bundle(tmp_path, flags, variables, 
 
 
 def test_only_a_second_signal_interrupts_the_cleanup(monkeypatch):
-    """make forwards a copy of the first signal, which must not count as a second one."""
+    """A signal that make repeats at once counts as one signal, and lets the cleanup finish."""
     monkeypatch.setattr(signals, "signal", handlers := Mock())
     monkeypatch.setattr(signals, "time", Mock(monotonic=Mock(side_effect=[0, 0.01, 5])))
     stop = signals.StopSignals()

@@ -65,7 +65,10 @@ def today(name: str, objects: dict[str, Any]) -> str:
 
 
 def test_listed_names_match_their_signatures(objects: dict[str, Any]) -> None:
-    """Each name exists with exactly these arguments: add a new one to the page, and remove none."""
+    """Each name in docs/python.md exists, with exactly the parameters that are listed there.
+
+    Add a new parameter to that page, and never remove one.
+    """
     assert LISTED
     assert {name: today(name, objects) for name in LISTED} == LISTED
 

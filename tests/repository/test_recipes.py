@@ -111,5 +111,8 @@ def test_a_backup_leaves_out_models_and_the_workers_pods() -> None:
 
 
 def test_the_cron_job_has_its_own_field_manager() -> None:
-    """Flux removes the fields of every manager whose name starts with `kubectl`."""
+    """The manual's CronJob that renews a login patches its Secret with a custom --field-manager.
+
+    Flux removes the fields of every manager whose name starts with `kubectl`.
+    """
     assert re.search(r"\[patch, secret, .*--field-manager=(?!kubectl)", page("short-lived-logins"))

@@ -27,7 +27,7 @@ OTHER_LEVELS = {
 
 
 def document(changes):
-    """Return a report.json with one test for each rule; `changes` says which do not pass."""
+    """Return a report.json with one passed test per rule; `changes` overrides fields by rule id."""
     tests = {
         rule.id: {"nodeid": "test", "outcome": "passed", "seconds": 1} | changes.get(rule.id, {})
         for rule in REGISTRY

@@ -18,7 +18,7 @@ from spec_tests.worlds import WorldOptions
 
 @pytest.fixture
 def world(monkeypatch: pytest.MonkeyPatch, implementation) -> Iterator[World]:
-    """Yield a world whose worker, like a Go worker, keeps its 15-second Lease when it exits."""
+    """Yield a test cluster whose worker, like a Go worker, keeps its 15-second Lease on exit."""
     monkeypatch.setattr(Elector, "_release", lambda _: None)
     monkeypatch.setattr(
         embedded, "WorkerOptions", lambda **given: replace(WorkerOptions(**given), lease_seconds=15)
@@ -28,7 +28,10 @@ def world(monkeypatch: pytest.MonkeyPatch, implementation) -> Iterator[World]:
 
 
 def test_a_restart_lasts_until_the_new_worker_has_won_its_election(world: World) -> None:
-    """The wait sends no hub request and leaves no object. A new artifact then resolves at once."""
+    """`restart_worker` returns once the new worker leads, so a new artifact resolves at once.
+
+    Its wait sends no hub request and leaves no artifact behind.
+    """
     began = world.now()
     world.restart_worker()
     assert 15 <= world.now() - began <= 30
@@ -40,7 +43,7 @@ def test_a_restart_lasts_until_the_new_worker_has_won_its_election(world: World)
 
 
 def test_a_default_status_is_no_sign_of_the_new_worker(world: World, monkeypatch) -> None:
-    """`restart_worker` does not take a status that the CRD defaults for the new worker's write."""
+    """`restart_worker` keeps waiting while an artifact has only its CRD's default status."""
     pending = {"type": "Resolved", "status": "False", "reason": "Pending"}
     get = world.api.get
     default = {"status": {"observedGeneration": -1, "conditions": [pending]}}

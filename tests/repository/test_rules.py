@@ -79,7 +79,10 @@ def test_only_functions_cite_rules() -> None:
 
 
 def test_a_citation_belongs_to_its_function(tmp_path: Path) -> None:
-    """Methods, nested functions and repeated names are told apart, and a module cites nothing."""
+    """A rule that a docstring cites is attributed to exactly that method or nested function.
+
+    Functions of the same name are told apart, and a module's docstring is ignored.
+    """
     files = {
         "gpustack_delivery/a.py": _CITING,
         "chart/templates/a.yaml": "# Rules: NS-MNT-04.\nkind: CSIDriver\n",

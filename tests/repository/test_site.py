@@ -28,7 +28,7 @@ def test_the_site_has_no_broken_link_and_its_search_has_the_rules(built):
 
 
 def test_the_site_follows_the_colour_scheme_of_the_system(built):
-    """The theme remembers the first palette that matches, so that must be the automatic one."""
+    """The automatic light/dark palette comes first, because the theme remembers the first match."""
     page = (built / "index.html").read_text("utf-8")
     palettes = re.findall(r'<input[^>]* data-md-color-media="([^"]*)"', page)
     assert palettes[0] == "(prefers-color-scheme)"

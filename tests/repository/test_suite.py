@@ -109,7 +109,7 @@ def test_an_exception_other_than_an_assertion_is_a_suite_error(suite: pytest.Pyt
 def test_a_write_that_a_webhook_stops_is_a_failed_rule(
     suite: pytest.Pytester, message: str, verdict: str
 ) -> None:
-    """Webhooks belong to the implementation. Any other API error is an error of the suite."""
+    """A webhook's denial or outage fails the rule; other uncaught API errors are suite errors."""
     error = f"from emulator.errors import ApiError\nraise ApiError({{'message': {message!r}}})"
     suite.makepyfile(ALL + "def test_all():\n    " + error.replace("\n", "\n    "))
     assert run(suite).ret == pytest.ExitCode.TESTS_FAILED
@@ -205,7 +205,7 @@ def test_a_pending_rule_that_passes_fails_the_run(suite: pytest.Pytester) -> Non
 
 
 def test_the_list_of_unused_permissions_must_be_exact(suite: pytest.Pytester) -> None:
-    """Every unused permission must be listed with a reason, and every listed one must be unused."""
+    """The --idle-rights file must list exactly the unused RBAC permissions, each with a reason."""
     suite.makepyfile(
         "from spec_tests.stash import RIGHTS\n" + ALL + "def test_all(pytestconfig):\n"
         "    rights = pytestconfig.stash[RIGHTS]\n"

@@ -133,7 +133,7 @@ def test_the_summary_of_one_rule_mentions_no_other(suite):
 
 
 def test_an_addition_that_is_not_declared_leaves_a_full_pass(suite: pytest.Pytester) -> None:
-    """Skipped tests of our additions to the contract do not lower a rule's verdict.
+    """A rule still passes if its tests that go beyond the contract are skipped.
 
     A rule that has no other tests is unsupported.
     """
@@ -203,7 +203,10 @@ def test_a_level_is_met_when_every_test_that_applies_passed(left_out: str, word:
 
 
 def test_a_missing_feature_counts_only_where_the_level_needs_it(suite, monkeypatch):
-    """A test that needs the missing peer sync "does not apply" to its rules of other levels."""
+    """A test skipped for lack of peer sync counts only against rules of the level `peer-sync`.
+
+    For rules of other conformance levels, its reason begins with "does not apply".
+    """
     monkeypatch.setattr(plugin, "level_of", lambda r: "peer-sync" if "TWO" in r else "reporting")
     suite.makepyfile(
         "from spec_tests.targets import Missing\n" + ALL + "def test_all():\n"

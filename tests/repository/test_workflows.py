@@ -52,7 +52,7 @@ def test_the_release_runs_every_part_of_the_gate_that_a_hosted_runner_can() -> N
 
 @pytest.mark.needs("git")
 def test_a_git_archive_records_its_commit(tmp_path: Path) -> None:
-    """GitHub unpacks an action from such an archive, without `.git`."""
+    """The suite finds its commit in a `git archive`, which is how GitHub unpacks an action."""
     script = 'git archive HEAD spec_tests/report | tar -xC "$0" && git rev-parse HEAD'
     head = subprocess.check_output(["sh", "-c", script, tmp_path], cwd=ROOT, text=True)  # noqa: S603, S607 - fixed words
     assert archived_commit(tmp_path / "spec_tests") == head[:12]

@@ -55,7 +55,7 @@ _INTERRUPTED: Final = threading.Event()
 
 @dataclass(frozen=True, slots=True)
 class Budget:
-    """How long one mode may run. If `full`, all cases run, however long that takes."""
+    """The time limit of one soak mode. If `full`, a fixed list of cases always runs to its end."""
 
     seconds: float
     full: bool
@@ -66,7 +66,7 @@ class Budget:
         return lambda: time.monotonic() > end
 
     def for_a_list(self, share: float = 1) -> Deadline:
-        """Return the deadline of a mode with a fixed list of cases. A full run has none."""
+        """Return a time-is-up check for a fixed list of cases; it is always false if `full`."""
         if self.full:
             return lambda: False
         return self.for_random_runs(share)

@@ -124,7 +124,7 @@ class SoakCluster:
         return total
 
     def forget_requests(self) -> None:
-        """End a killed plugin's requests, also those that are still unread, and clear the log."""
+        """Restart the hub to end a killed plugin's pending requests, and clear its request log."""
         self.hub.stop()
         eventually(lambda: not self.hub.requests.in_flight, "the end of a dead process's requests")
         self.hub.requests.clear()

@@ -53,7 +53,7 @@ def _revision(number: int) -> dict[str, bytes]:
 
 
 class History:
-    """One random sequence of commands. `intact` has the digests that must stay intact."""
+    """Runs random commands such as `import` on a node, and checks that no intact model is lost."""
 
     def __init__(self, cluster: SoakCluster, node: SoakNode, rng: random.Random) -> None:
         self.cluster = cluster

@@ -40,7 +40,7 @@ _ATTEMPTS = 4
 
 
 def _send(ingest, *, most=PIECE, end=None):
-    """Send the missing files up to offset `end`, with at most `most` bytes in each piece."""
+    """Write the missing files to `ingest`, up to offset `end` and `most` bytes at a time."""
     for entry, offset in ingest.missing().items():
         content = FILES[entry.path][:end]
         start = offset
@@ -128,7 +128,10 @@ CASES = (
 
 
 def run(case, injection: Injection) -> Counter[str]:
-    """Retry a delivery until it mounts, check its files, and count the first attempt's calls."""
+    """Store a model by `case` with an injected failure, retry until it works, and check its files.
+
+    Return how often the first attempt made each system call.
+    """
     disk = FailingDisk(injection)
     with empty_cache() as cache:
         if case is from_another_tree:
@@ -155,7 +158,7 @@ def run(case, injection: Injection) -> Counter[str]:
 
 
 def injections(case, run=run) -> list[Injection]:
-    """Return every failure of every call that a case makes."""
+    """Return an `Injection` for each way in which each system call of `case` can fail."""
     return [
         Injection(call, position, failure, lasting)
         for call, count in sorted(run(case, Injection()).items())
@@ -166,7 +169,7 @@ def injections(case, run=run) -> list[Injection]:
 
 
 def fail_every_call(time_is_up: Callable[[], bool], rng: random.Random) -> str:
-    """Run the injections of all cases in random order, until the time is up."""
+    """Fail the store's system calls one by one until the time is up, and return a summary."""
     cases = dict.fromkeys(CASES, run) | dict.fromkeys(failing_checks.CHECKS, failing_checks.run)
     runs = [(case, one) for case, runner in cases.items() for one in injections(case, runner)]
     rng.shuffle(runs)

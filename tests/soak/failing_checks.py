@@ -135,7 +135,10 @@ def _node():
 
 
 def run(check, injection: Injection) -> Counter[str]:
-    """Fail one system call of a check, assert that no tree is lost, and count the calls."""
+    """Run a cache check with a failing system call, and assert that no model is lost.
+
+    Return how often the check made each system call.
+    """
     disk = FailingDisk(injection)
     with _node() as node:
         if check is not start_up:

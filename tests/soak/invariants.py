@@ -161,7 +161,7 @@ class NodeState:
         return sum(safe.values())
 
     def _recorded(self) -> dict[str, str]:
-        """Return the references on disk: the hex of a digest by target."""
+        """Return the mounts that the plugin has recorded on disk, as digest hex by mount path."""
         paths = [p for p in self._children("ledger/refs") if p.suffix == ".json"]
         records = [json.loads(path.read_bytes()) for path in paths]
         return {record["targetPath"]: record["hex"] for record in records}

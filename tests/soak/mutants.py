@@ -97,7 +97,7 @@ def _checkpoints_ignored(patch: Patch) -> None:
 
 
 def _reference_after_bind(patch: Patch) -> None:
-    """Deliberate bug: mount, and record the reference afterwards."""
+    """Deliberate bug: record a mount on disk after mounting, instead of before."""
     record = references.References.record
     bind = KernelMounts.bind_read_only
     late: list[Callable[[], None]] = []
@@ -115,7 +115,7 @@ def _reference_after_bind(patch: Patch) -> None:
 
 
 def _reference_dropped_before_unmount(patch: Patch) -> None:
-    """Deliberate bug: forget the reference, and unmount afterwards."""
+    """Deliberate bug: delete a mount's record before unmounting, instead of after."""
     unpublish = mounting.Mounter.unpublish
 
     def unpublished(self: Any, volume_id: str, target: str, *more: Any) -> None:
@@ -156,7 +156,7 @@ def _trash_kept(patch: Patch) -> None:
 
 
 def _records_trusted(patch: Patch) -> None:
-    """Deliberate bug: load the references from their records, ignoring the mount table."""
+    """Deliberate bug: trust the mounts recorded on disk at startup, ignoring the mount table."""
 
     def rebuilt(self: Any, _: Iterable[Any]) -> frozenset[str]:
         found = [references._read(path) for path in self._root.references.glob("*.json")]

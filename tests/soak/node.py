@@ -37,7 +37,8 @@ class SoakNode:
     Args:
         power: called with the cache and the fsync journal after each kill.
         mutant: a key of `mutants.MUTANTS`; "" runs the unchanged plugin.
-        abandons: cancel a download a second after its last call, which repeats open requests.
+        abandons: cancel a download a second after its last mount call, so that its open hub
+            requests must be repeated.
     """
 
     def __init__(
@@ -147,7 +148,7 @@ class SoakNode:
             self._allowed_bytes += model.size_bytes
 
     def mount_damaged(self, model: SoakModel, pod: str) -> None:
-        """Damage a tree and mount it. Allow only the extra bytes that its repair requests."""
+        """Damage a cached model and mount it, allowing extra hub traffic only for its repair."""
         self._restart_if_killed()
         starts = self._starts
         allowed = self._allowed_bytes

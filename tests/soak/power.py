@@ -52,7 +52,7 @@ class PowerCut:
         self._rng = rng
 
     def __call__(self, cache: Path, journal: Path) -> None:
-        """Replace a cache by what the disk holds after a cut, all of it durable from now on."""
+        """Rewrite a cache as a power cut might leave it, and record the result as synced."""
         inodes: dict[int, Inode] = {}
         links: dict[Dentry, int] = {}
         _read_present(cache, inodes, links)
@@ -67,7 +67,7 @@ class PowerCut:
         _record_all(cache, journal)
 
     def _dentries(self, inodes: dict[int, Inode]) -> dict[int, Dentry]:
-        """Choose each inode's name after the cut; lost inodes are left out."""
+        """Choose each inode's folder and name after the power cut; lost inodes are left out."""
         chosen: dict[int, Dentry | None] = {}
         durable_owners = {
             inode.durable: number for number, inode in inodes.items() if inode.durable

@@ -88,7 +88,7 @@ class StepExplorer:
         return len(self._chains)
 
     def explore(self, time_is_up: Callable[[], bool], rng: random.Random) -> None:
-        """Kill at the known steps in random order, until none is left or the time is up.
+        """Kill the plugin at each known disk or mount call, in random order, while time remains.
 
         Raises:
             AssertionError: an invariant broke, or a step was not found or never hit.
@@ -126,7 +126,7 @@ class StepExplorer:
 
 
 def random_chains(steps: Sequence[str], rng: random.Random) -> Iterator[list[KillPlan]]:
-    """Yield endless random sequences of kills, each at a step or after a delay."""
+    """Yield endless random lists of plugin kills, each at a disk or mount call or after a delay."""
     counts = Counter(steps)
     names = sorted(counts)
     while True:

@@ -126,7 +126,10 @@ class StepCounter:
         return call
 
     def _kind(self, path: Path) -> str:
-        """Return a watched path with placeholders, as in `published/H`; "" for any other path."""
+        """Return a path relative to its watched folder, or "" if it is in none.
+
+        Placeholders replace the parts that vary, such as H for a digest in `published/H`.
+        """
         for folder in self._watched:
             if path.is_relative_to(folder):
                 kind = str(path.relative_to(folder))

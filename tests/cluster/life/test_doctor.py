@@ -54,7 +54,7 @@ class Operator:
         return re.findall(r"(?m)^(?:PROBLEM|WARNING) .*\n(?: .*\n)*", text)
 
     def told(self, *patterns: str) -> list[str]:
-        """Wait until one run of doctor has a finding for each pattern, and return those."""
+        """Wait until one run of `doctor` has a finding for each pattern; return those findings."""
 
         def poll() -> list[str] | None:
             said = {" ".join(one.split()): one for one in self.complaints()}

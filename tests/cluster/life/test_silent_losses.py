@@ -38,7 +38,7 @@ def store(cluster, node):
 
 
 def doctor(cluster):
-    """Return what `doctor --strict` prints if it fails, on one line."""
+    """Run `doctor --strict`; return its output on one line if it fails, and "" if it passes."""
     program = Path(sys.executable).with_name("gpustack-delivery")
     command = [program, "doctor", "--strict", "--kubeconfig", cluster.config.kubeconfig]
     done = progress.run("doctor", [str(word) for word in command])
@@ -165,7 +165,10 @@ def require(cluster, mount):
 
 
 def test_a_missing_cache_disk_is_reported(cluster: Cluster, disks: str) -> None:
-    """The cache falls back to the root disk, unless a mount is required: then the plugin waits."""
+    """If the cache's disk is not mounted, the plugin uses the root disk and reports CacheMoved.
+
+    With `requiredMount` set, the plugin waits for the disk instead.
+    """
     namespace = cluster.namespace("disk")
     artifact = resolved(cluster, namespace, "model", "demo/model")
     cluster.apply(pod("first", artifact, "node-2", _READ))  # An empty cache may move unreported.

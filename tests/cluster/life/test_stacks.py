@@ -92,7 +92,10 @@ def dry_run(cluster, pod):
 
 
 def test_a_claim_name_that_another_webhook_adds_is_replaced(cluster, injected):
-    """The Pod is refused until the artifact exists, and then reads the model."""
+    """A PVC volume `model-artifact.NAME` that another webhook adds becomes the model's volume.
+
+    The Pod is refused until that artifact exists.
+    """
     pod = plain_pod("engine", injected, command="sha256sum /mnt/models/config.json")
     eventually(lambda: "there is no ModelArtifact model" in dry_run(cluster, pod), "the refusal")
     cluster.apply(deployment(pod))

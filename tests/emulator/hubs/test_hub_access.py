@@ -64,7 +64,7 @@ def test_access_depends_on_the_repository_and_the_token(
 
 
 def test_gated_digests_are_masked(hub: HuggingFaceHub) -> None:
-    """A gated listing shows LFS digests to readers only; git's ids show to all."""
+    """A gated repository's listing masks LFS digests, but not git ids, for users without access."""
 
     def digest(token: str) -> str:
         listing = send(f"{hub.url}/api/models/org/gated/tree/main", token=token).json

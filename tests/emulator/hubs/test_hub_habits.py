@@ -48,9 +48,9 @@ def test_model_scope_sends_a_range_with_200(
 
 
 def test_a_git_blob_is_served_through_the_resolve_cache(tmp_path: Path) -> None:
-    """A small file redirects to a relative URL, where gzip overrides a range.
+    """A request for a small file is redirected to a relative URL, which `huggingface_hub` follows.
 
-    `huggingface_hub` can still download the file.
+    That URL ignores the Range header if the client accepts gzip.
     """
     with HuggingFaceHub(quirks=HuggingFaceQuirks(resolve_cache=True, compresses=True)) as hub:
         hub.add_repository("org/model", FILES)

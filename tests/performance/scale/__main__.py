@@ -115,7 +115,7 @@ def run_scenario(nodes: int, console: Console) -> ScaleResult:
 
 
 def size_limits(large: ScaleResult) -> list[Limit]:
-    """Return the large cluster's Setting latency, idle writes and memory, each with its limit."""
+    """Return the time to roll out a Setting, the idle writes and the peak memory, with limits."""
     costs = large.costs
     return [
         Limit("seconds until a Setting is on every node", costs[SETTING].seconds, SETTING_SECONDS),
@@ -139,7 +139,7 @@ def growth_limits(large: ScaleResult, small: ScaleResult) -> list[Limit]:
 
 
 def show(large: ScaleResult, small: ScaleResult, console: Console) -> None:
-    """Print the large cluster's costs, most of them beside the small cluster's."""
+    """Print the worker's time, requests, CPU and memory on the large and the small cluster."""
     title = (
         f"{large.nodes} nodes compared with {small.nodes}: {ARTIFACTS} artifacts, "
         f"{PREFETCHES} prefetches, {POOLS} pools, {NAMESPACES} namespaces"

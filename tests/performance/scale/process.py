@@ -56,7 +56,7 @@ class RequestCounter:
 
 @dataclass(frozen=True, slots=True)
 class Cost:
-    """One phase's time to reach its goal, and its CPU and requests until the worker is idle."""
+    """A benchmark phase's duration, and the worker's CPU time and API requests until it is idle."""
 
     seconds: float = 0.0
     cpu_seconds: float = 0.0

@@ -94,11 +94,11 @@ class ScaledCluster:
             create(_object("ModelArtifact", name, {"source": source}, namespace))
 
     def configured(self) -> bool:
-        """Return whether every node is in a pool and every artifact is resolved."""
+        """Return whether every node is assigned to a ModelStore and every artifact is resolved."""
         return len(self.resolved) == ARTIFACTS and self._all(lambda spec: "store" in spec)
 
     def report(self) -> None:
-        """Report each pool's prefetched digests as ready on all its nodes."""
+        """Write each node's status as its plugin would, with its prefetched models ready."""
         for number in range(self.nodes):
             self.report_node(f"n{number}", self._wanted(number % POOLS))
 
@@ -112,7 +112,7 @@ class ScaledCluster:
         client.patch(API, "NodeModelStore", node, patch, subresource="status")
 
     def touch(self, number: int) -> None:
-        """Add an unused label and one more digest to a node."""
+        """Give a node a label that nothing selects, and report one more model in its status."""
         node, label = f"n{number}", {"metadata": {"labels": {"touched": "yes"}}}
         self.cluster.client.patch("v1", "Node", node, label)
         more = self.resolved[f"m{PREFETCHES + number % (ARTIFACTS - PREFETCHES)}"]
@@ -131,7 +131,7 @@ class ScaledCluster:
             self.cluster.client.create(_object("ModelPrefetch", name, spec, namespace))
 
     def warmed(self) -> bool:
-        """Return whether every node has its pool's pins."""
+        """Return whether each node's `spec.pinned` lists exactly the models prefetched to it."""
         wanted = {f"p{pool}": sorted(self._wanted(pool)) for pool in range(POOLS)}
         specs = dict(self.specs)
         return all(

@@ -103,7 +103,7 @@ def test_the_advice_for_a_pasted_address_selects_the_same_files(
     ],
 )
 def test_the_advice_names_the_parts_of_an_address_that_it_leaves_out(pasted, said):
-    """It does not quote a part that may be a credential."""
+    """The correction suggested for a pasted URL says what it drops, but quotes no credential."""
     assert said in denial(pasted)
     assert "canary" not in denial(pasted)
 
@@ -118,7 +118,7 @@ def test_the_advice_names_the_parts_of_an_address_that_it_leaves_out(pasted, sai
     ],
 )
 def test_a_password_or_a_local_folder_is_not_taken_for_the_repository(pasted):
-    """Giving no advice is better than naming another model."""
+    """No repository is suggested if a pasted password or folder could be mistaken for its name."""
     assert "perhaps" not in denial(pasted)
 
 
@@ -127,7 +127,7 @@ def test_a_password_or_a_local_folder_is_not_taken_for_the_repository(pasted):
     [("registry.example/acme/m:v1", True), ("https://modelscope.ai/models/acme/m", False)],
 )
 def test_the_advice_says_that_an_unknown_server_gets_the_token(capsys, pasted, is_unknown):
-    """Any URL with two path segments looks like a repository at a mirror."""
+    """`manifest` suggests --endpoint for a pasted URL, with a warning if the host is unknown."""
     assert main(["manifest", pasted]) == 2
     said = capsys.readouterr().err
     assert "--endpoint" in said
@@ -150,7 +150,7 @@ def test_the_advice_on_duplicate_weights_leaves_out_a_whole_format(hub, capsys, 
 @pytest.mark.parametrize("command", [("manifest", "acme/m"), ("manifest", "."), ("checksums", ".")])
 @pytest.mark.parametrize("missing", [[], ["mtp.safetensors"]])
 def test_each_command_finds_missing_shards_from_the_index(hub, capsys, tmp_path, command, missing):
-    """The shards' names alone would say that the third is missing."""
+    """The warning about missing shards follows the shard index, not the numbers in file names."""
     index = json.dumps({"weight_map": dict(enumerate(SHARDS + missing))}).encode()
     files = {"config.json": b"{}", INDEX: index} | dict.fromkeys(SHARDS, b"weights")
     hub.add_repository("acme/m", files)
@@ -161,7 +161,7 @@ def test_each_command_finds_missing_shards_from_the_index(hub, capsys, tmp_path,
 
 
 def test_an_unavailable_shard_index_does_not_fail_the_command(hub, capsys):
-    """It is read only for a warning."""
+    """`manifest` succeeds silently if the hub refuses the index, which only a warning needs."""
     hub.add_repository("acme/m", {INDEX: b"{}"} | dict.fromkeys(SHARDS, b"weights"))
     hub.faults.add(Status(403), at="resolve", path="*index*")
     assert main(["manifest", "acme/m"]) == 0
@@ -170,7 +170,7 @@ def test_an_unavailable_shard_index_does_not_fail_the_command(hub, capsys):
 
 @pytest.mark.parametrize("form", ["json", "yaml"])
 def test_printed_data_has_no_control_characters(capsys, form):
-    """Letters of other scripts stay readable in ordinary data."""
+    """JSON and YAML output escapes control characters, but leaves plain Chinese text readable."""
     write_data({"path": "a\x9b\u202e"}, form)
     assert capsys.readouterr().out.isascii()
     write_data({"path": "\u6a21\u578b"}, form)

@@ -16,7 +16,7 @@ from tests.unit.host.test_paths import fail
 
 
 def test_manifest_names_a_file_that_it_may_not_stat(tmp_path, monkeypatch, capsys):
-    """`chmod -R 644` leaves folders whose files can be listed, but not looked up."""
+    """`manifest` fails with the file's name if stat is denied, as after `chmod -R 644`."""
     attributes = tmp_path / "sub/.gitattributes"
     attributes.parent.mkdir()
     attributes.touch()
@@ -26,7 +26,6 @@ def test_manifest_names_a_file_that_it_may_not_stat(tmp_path, monkeypatch, capsy
 
 
 def test_doctor_advises_root_if_kubelets_folder_is_unreadable(tmp_path, monkeypatch):
-    """Kubelet's directory is often closed to other users."""
     fail(monkeypatch, "stat", tmp_path / "pods", errno.EACCES)
     finding = check("kubelet directory", lambda: _kubelet(tmp_path))
     assert finding.message == f"{tmp_path} cannot be read: Permission denied"

@@ -124,7 +124,7 @@ def run(*arguments: str, encoding: str) -> subprocess.CompletedProcess[str]:
 
 
 def test_control_characters_are_escaped(tmp_path: Path) -> None:
-    """Non-ASCII letters are printed unchanged."""
+    """An error message escapes the control characters in a path, but not its non-ASCII letters."""
     folder = tmp_path / "模型\x1b[2J"
     folder.mkdir()
     shown = f"{tmp_path}/模型\\x1b[2J"
@@ -136,7 +136,7 @@ def test_control_characters_are_escaped(tmp_path: Path) -> None:
 
 
 def test_unencodable_characters_are_escaped(tmp_path: Path) -> None:
-    """An ASCII terminal causes no error."""
+    """On an ASCII terminal, a Chinese file name is printed as an escape and causes no error."""
     (tmp_path / "模").write_text("x")
     done = run("manifest", str(tmp_path), "--lines", encoding="ascii")
     assert done.returncode == 0

@@ -17,7 +17,7 @@ from tests.unit.emulated_kube import EmulatedKube
 def test_finalizers_are_removed_in_the_given_namespace_or_in_all(
     flags: tuple[str, ...], freed: set[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Without -n it covers all namespaces, not the context's."""
+    """Without -n, `free-artifacts` covers all namespaces, not only the kubeconfig context's."""
     kube = EmulatedKube()
     for namespace in ("team-a", "team-b"):
         metadata = {"name": "qwen", "namespace": namespace, "finalizers": [FINALIZER]}

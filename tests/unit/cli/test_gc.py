@@ -75,7 +75,7 @@ def test_a_collection_removes_what_the_dry_run_listed(node: NodeHarness) -> None
 def test_the_command_prints_a_line_for_each_tree(
     node: NodeHarness, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """It prints text or JSON, and needs no API if both watermarks are given."""
+    """`gc --dry-run` lists cached models as text or JSON; with --high and --low it needs no API."""
     digest = node.start_with_mount()
     flags = ["gc", "--dry-run", "--cache-root", str(node.cache), "--high", "95", "--low", "94"]
     assert main(flags) == 0
@@ -286,7 +286,7 @@ def preview_and_collect(node, used_bytes):
     ],
 )
 def test_the_dry_run_treats_damaged_trees_as_the_plugin_does(node, damaged, stale, expected):
-    """They go only above the high watermark, and a file that they share is freed once."""
+    """Damaged models are removed only above the high watermark, and a shared file counts once."""
     node.start()
     node.plugin._reporter.stop()
     digests = {}
@@ -308,7 +308,7 @@ def test_the_dry_run_treats_damaged_trees_as_the_plugin_does(node, damaged, stal
 
 @pytest.mark.parametrize("record", ["from the future", "unreadable"])
 def test_the_dry_run_keeps_a_partial_of_unknown_age(node, monkeypatch, record):
-    """Like the plugin, it treats an unreadable or future time of the last request as now."""
+    """A partial download is kept if the time of its last request is unreadable or in the future."""
     node.start()
     node.plugin._reporter.stop()
     seconds_ahead = 0 if record == "unreadable" else 90_000

@@ -48,7 +48,7 @@ def run(arguments: Sequence[str]) -> int:
 
 
 def test_the_first_request_to_a_hub_has_the_longest_timeout() -> None:
-    """The command does not retry, so it cannot raise the timeout for a slow mirror later."""
+    """`manifest` allows a slow hub 120 s from the start, because it never retries a request."""
     with responses.RequestsMock() as web:
         web.get("https://mirror.example/api/models/org/model/revision/main", body=TimeoutError())
         assert run(["org/model", "--endpoint", "https://mirror.example"]) == 1
@@ -246,7 +246,7 @@ def test_the_ca_file_is_passed_to_the_connection(hub: FakeHub, tmp_path: Path) -
 def test_hf_endpoint_and_stored_login_are_used(
     hub: FakeHub, home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """--endpoint and HF_TOKEN take precedence."""
+    """HF_ENDPOINT and the stored `hf` token apply, unless --endpoint and HF_TOKEN override them."""
     login = home / ".cache" / "huggingface" / "token"
     login.parent.mkdir(parents=True)
     login.write_text("hf_stored\n")

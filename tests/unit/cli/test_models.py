@@ -147,7 +147,7 @@ def test_yaml_and_json_agree_and_show_only_the_namespace(
 
 
 def test_an_unused_model_comes_with_the_command_that_removes_it(capsys):
-    """The plugin removes no model by itself while the disk has room."""
+    """`models` suggests `gc --remove`, since the plugin keeps unused models while there is room."""
     with installed() as one:
         one.embedded.start_plugin(one.cluster.add_node("node-a"))
         one.artifact("tiny", "team-a")

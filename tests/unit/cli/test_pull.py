@@ -97,7 +97,7 @@ def asked(hub, name):
 
 
 def test_the_folder_has_the_files_and_the_digest_of_the_hub(hub, capsys):
-    """Nothing else is left in it, and a second run downloads nothing."""
+    """`pull` writes only the model's files and prints its digest; a rerun downloads nothing."""
     assert pull("-o", "json") == 0
     said = json.loads(capsys.readouterr().out)
     assert files() == FILES
@@ -252,7 +252,7 @@ def test_overwrite_reuses_and_removes_another_unfinished_pull(hub):
 
 
 def test_a_file_that_differs_is_hashed_once(hub, monkeypatch):
-    """The shards of two revisions have the same sizes, so only their hashes tell them apart."""
+    """`pull --overwrite` hashes each existing file once, even a wrong one of the right size."""
     assert pull() == 0
     Path("out/a.safetensors").write_bytes(FILES["a.safetensors"][::-1])
     compare = Mock(wraps=plain_folders.compare)
@@ -331,7 +331,6 @@ def test_a_model_may_have_a_folder_that_looks_like_an_unfinished_pull(hub):
 
 @pytest.mark.parametrize("umask", [0o077, 0o002])
 def test_files_and_folders_follow_the_umask(hub, umask):
-    """A private model is not opened to the machine's other users, nor closed to a team."""
     before = os.umask(umask)
     try:
         assert pull() == 0
@@ -413,7 +412,7 @@ def test_a_folder_that_has_the_digest_is_enough_while_the_hub_is_down(hub, capsy
 
 
 def test_a_mount_without_locks_or_a_size_is_written(hub, monkeypatch):
-    """Lustre and mounted buckets may not support flock, and may report a size of 0."""
+    """`pull` works where flock fails and the disk size is 0, as on Lustre or a mounted bucket."""
     monkeypatch.setattr("fcntl.flock", Mock(side_effect=OSError(errno.ENOSYS, "no locks")))
     monkeypatch.setattr(KernelDisk, "usage", lambda *_: Mock(total_bytes=0, used_bytes=0))
     assert pull() == 0
@@ -421,7 +420,7 @@ def test_a_mount_without_locks_or_a_size_is_written(hub, monkeypatch):
 
 
 def test_a_subfolder_may_be_another_disk(hub, monkeypatch):
-    """Files cannot be renamed across disks, and the copy must not replace a user's file."""
+    """`pull` copies files into a subfolder on another disk, and overwrites no user's file there."""
     imitate("two disks", monkeypatch)
     Path("out/deep").mkdir(parents=True)
     Path("out/deep/.pull-copy").write_bytes(b"mine")
@@ -447,7 +446,7 @@ def test_a_refusal_says_whose_token_was_sent(hub, capsys, monkeypatch):
 
 
 def test_an_expired_login_is_renewed_by_hf_or_not_sent(hub, capsys, monkeypatch):
-    """A public model must still download if the login cannot be renewed."""
+    """`pull` has the `hf` command renew an expired token; without it, public models still work."""
     monkeypatch.delenv("HF_TOKEN")
     for name in ("HF_HOME", "PATH"):
         monkeypatch.setenv(name, str(Path.cwd()))

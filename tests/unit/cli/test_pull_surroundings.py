@@ -17,7 +17,7 @@ pytestmark = pytest.mark.usefixtures("hub")
 
 @pytest.mark.parametrize("flags", [[], ["--medium"]], ids=["plain", "medium"])
 def test_every_new_name_is_synced_into_its_parent(flags, monkeypatch):
-    """Otherwise a power cut could take the folder away, with all the synced files in it."""
+    """`pull` fsyncs the parent of each file and folder it creates, so a power cut loses none."""
     durable = set()
     monkeypatch.setattr(
         KernelDisk, "sync_directory", lambda _, folder: durable.update(folder.iterdir())
@@ -35,7 +35,7 @@ def test_the_parent_need_not_be_readable(code, status, monkeypatch, capsys):
 
 
 def test_a_stale_mount_in_an_export_folder_is_left_alone(monkeypatch):
-    """`pull --medium` looks for earlier downloads only in folders that are named after a digest."""
+    """`pull --medium` succeeds although an unrelated subfolder of its target gives ESTALE."""
     Path("out/stale").mkdir(parents=True)
     original = Path.lstat
 

@@ -23,7 +23,7 @@ hub = test_pull.hub
 
 
 def test_a_folder_of_plain_files_becomes_an_export_without_a_download(hub):
-    """`import` accepts the export, and the plain files stay."""
+    """`pull --medium` reuses and keeps an earlier pull's files, and `import` accepts the result."""
     assert pull() == 0
     hub.requests.clear()
     assert pull("--medium") == 0
@@ -36,7 +36,7 @@ def test_a_folder_of_plain_files_becomes_an_export_without_a_download(hub):
 
 @pytest.mark.parametrize("wrong", [bytes(300_000), FILES["a.safetensors"] + b"x", None], ids=type)
 def test_only_what_differs_from_the_reused_folder_is_downloaded(hub, capsys, wrong):
-    """The files are symbolic links, as in the cache of `hf`."""
+    """`pull --reuse` downloads only wrong or missing files. It follows an `hf` cache's symlinks."""
     Path("have/deep").mkdir(parents=True)
     for number, (name, content) in enumerate({**FILES, "a.safetensors": wrong}.items()):
         blob = Path(f"blob-{number}").resolve()
@@ -51,7 +51,7 @@ def test_only_what_differs_from_the_reused_folder_is_downloaded(hub, capsys, wro
 
 @pytest.mark.usefixtures("hub")
 def test_the_progress_bar_does_not_erase_what_was_not_reused(monkeypatch, capsys):
-    """On a terminal, each redraw clears the last lines, whichever stream wrote them."""
+    """The note about files that `--reuse` could not use is printed after the bar's last redraw."""
     Path("have").mkdir()
     with monkeypatch.context() as terminal:
         terminal.setenv("TERM", "xterm")

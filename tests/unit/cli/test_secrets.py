@@ -182,7 +182,7 @@ def test_harmless_text_is_not_redacted(text: str) -> None:
 
 
 def test_a_proxys_password_may_hold_a_slash() -> None:
-    """It is redacted even if the slash is not escaped."""
+    """A password in a proxy URL is redacted even if it contains an unescaped slash."""
     assert redact("http://ann:a/b@proxy:3128 refused") == "http://(withheld)@proxy:3128 refused"
 
 
@@ -212,13 +212,16 @@ def assert_fails_without_leak(capfd: pytest.CaptureFixture[str], *arguments: str
     "text", ["hf_x\r\n", "\ufeffhf_x", '"hf_x"', "\u200b'hf_x' \n", "hf_x\xa0"]
 )
 def test_tokens_are_trimmed(text: str) -> None:
-    """Editors, `echo` and `.env` files add a BOM, whitespace or quotes."""
+    """A token is stripped of the BOM, whitespace and quotes that editors or `.env` files add."""
     assert Token.of_text(text) == Token("hf_x")
 
 
 @pytest.mark.parametrize("value", ["cGxhbnRlZA==", b"cGxhbnRlZA==", "it's\ncGxhbnRlZA==" * 99])
 def test_a_defect_is_logged_without_the_values_that_it_quotes(value: str | bytes) -> None:
-    """Secret data has no recognizable form, and a truncated value has no closing quote."""
+    """An unexpected exception is described without its quoted values, which may be Secret data.
+
+    That includes a truncated value, which has no closing quote.
+    """
     with pytest.raises(ValueError, match="cGxhbnRlZA") as caught:
         int(value)
     described = describe_defect(caught.value)

@@ -26,7 +26,7 @@ def denying(_seen, wire):
 def test_a_denial_names_the_kinds_of_login_that_are_not_used(
     monkeypatch, tmp_path, capsys, command, said
 ):
-    """Users expect an AWS role or a Docker credential helper to work, as in the cloud's tools."""
+    """The access error says that AWS roles, or Docker credential helpers, are not used."""
     for name in [name for name in os.environ if name.lower().startswith("aws_")]:
         monkeypatch.delenv(name)
     monkeypatch.setenv("DOCKER_CONFIG", str(tmp_path))
@@ -50,7 +50,7 @@ def test_a_denial_names_the_kinds_of_login_that_are_not_used(
     ],
 )
 def test_a_denial_names_the_fault_of_a_docker_config(monkeypatch, tmp_path, capsys, config, said):
-    """It quotes nothing from the file."""
+    """The access error says what is wrong with Docker's config.json, without quoting the file."""
     (tmp_path / "config.json").write_text(config)
     monkeypatch.setenv("DOCKER_CONFIG", str(tmp_path))
     with Origin(denying) as server:

@@ -43,7 +43,7 @@ def snapshot(root: Path) -> dict[str, tuple[int, int, int, float]]:
 def test_intact_trees_pass_while_the_plugin_runs(
     node: NodeHarness, digest: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """It checks all trees or the named ones, prints one summary line and writes nothing."""
+    """`verify` checks all cached models or the named ones, prints a summary and changes none."""
     other = node.add_artifact("other", repository="org/o", files={"a": b"1"})
     node.mount(other, "u2", name="other")
     before = snapshot(node.cache / "published")
@@ -86,7 +86,7 @@ def flip(path: Path) -> None:
 
 
 def replace(path: Path, make: Callable[[Path], object]) -> None:
-    """Put something else in a file's place."""
+    """Delete a file, and call `make` to create something else at its path."""
     path.unlink()
     make(path)
 
@@ -142,7 +142,7 @@ def test_every_damage_is_named(
 
 @pytest.mark.parametrize("place", ["config.json", "w", "."])
 def test_a_changed_mode_is_restored(node: NodeHarness, digest: str, place: str) -> None:
-    """A mode says nothing about the content, so it must not cost a node its only copy."""
+    """`verify` resets changed permissions, and does not count them as damage to the model."""
     path = node.tree(digest) / place
     before = path.stat().st_mode
     path.chmod(0o777)

@@ -36,7 +36,7 @@ def cluster(condition: dict[str, str]) -> EmulatedKube:
 def test_prints_the_volume(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It is a list with one entry, ready to be pasted below `volumes`."""
+    """The output is a YAML list with one CSI volume, ready to be pasted below a Pod's `volumes`."""
     kube = cluster(RESOLVED)
     monkeypatch.setattr(cluster_flags, "connect", lambda _kubeconfig, context: kube)
     assert main(["volume", "tiny", "--name", "weights"]) == 0  # in the context's namespace
@@ -75,7 +75,7 @@ def test_prints_the_volume_without_the_uid(
     flag: str,
     pin: dict[str, str],
 ) -> None:
-    """With --by-name or --pin it still names the Secret, which only kubelet can give the plugin."""
+    """With --by-name or --pin, the volume omits the artifact's UID but still names its Secret."""
     monkeypatch.setattr(cluster_flags, "connect", lambda _kubeconfig, context: cluster(RESOLVED))
     assert main(["volume", "tiny", flag]) == 0
     (volume,) = yaml.safe_load(capsys.readouterr().out)

@@ -88,7 +88,7 @@ def test_cluster_commands_work_without_linux(env, command, expected):
 
 @pytest.mark.parametrize("filesystem", [{}, {"ON_SMB": "1"}], ids=["apfs", "smb"])
 def test_pull_syncs_every_file_and_folder(hub, tmp_path, filesystem):
-    """The folder is behind a symlink, as /tmp is on macOS."""
+    """On macOS, `pull` syncs all that it writes, also on SMB and behind a symlink such as /tmp."""
     (tmp_path / "private").mkdir()
     (tmp_path / "tmp").symlink_to("private")
     folder = tmp_path / "tmp/model"
@@ -119,7 +119,7 @@ def test_pull_resumes_and_manifest_and_checksums_agree(hub, tmp_path):
 
 
 def test_pull_needs_no_more_than_256_open_files(hub, tmp_path):
-    """That is the default limit of macOS. The test uses the highest concurrency."""
+    """Pulling 300 files at the highest concurrency stays within macOS's default open file limit."""
     many = {f"{number}.bin": pattern(70_000, number) for number in range(300)}
     hub.add_repository("acme/many", many)
     on_macos("pull", "acme/many", tmp_path, "--medium", "--concurrency=64")
@@ -128,7 +128,7 @@ def test_pull_needs_no_more_than_256_open_files(hub, tmp_path):
 
 
 def test_completion_lists_every_command():
-    """On macOS it imports only the portable commands, but still lists the Linux-only ones."""
+    """The shell completion that is generated on macOS includes the Linux-only commands."""
     script = on_macos("completion", "zsh")
     assert [name for name in COMMANDS if name not in script] == []
 
@@ -150,7 +150,7 @@ def test_the_other_commands_say_that_they_need_linux(command, monkeypatch, capsy
     ],
 )
 def test_make_says_what_is_missing_before_it_installs(tmp_path, target, change, advice):
-    """It leaves no half-made environment that could confuse the next try."""
+    """On macOS or without ensurepip, `make` fails with advice and leaves no virtual environment."""
     (tmp_path / "sitecustomize.py").write_text(f"import sys; {change}")
     venv = tmp_path / "venv"
     done = subprocess.run(  # noqa: S603 - our own target

@@ -172,7 +172,7 @@ def test_a_missing_chart_and_missing_crds_are_each_reported_once(
 
 
 def test_a_crd_that_lacks_a_field_is_reported(capsys: pytest.CaptureFixture[str]) -> None:
-    """That happens after an upgrade, because Helm does not upgrade CRDs."""
+    """Doctor names the field that an outdated CRD lacks. `helm upgrade` leaves CRDs outdated."""
     with Cluster() as cluster:
         cluster.apply(CHART / "crds")
         old = yaml.safe_load((CHART / "crds" / "modelstores.yaml").read_text(encoding="utf-8"))
@@ -213,7 +213,7 @@ def test_the_remedy_for_an_unreachable_worker_depends_on_the_cause(
 
 
 def test_advice_for_a_closed_port_fits_the_chart_values(capsys: pytest.CaptureFixture[str]) -> None:
-    """It names the ports in use, and no value that is already set or would not help."""
+    """Doctor names the configured ports, and suggests no chart value that is set or useless."""
     values = {"worker": {"hostNetwork": True, "webhookPort": 8443}, "publicApi": {"port": 8444}}
     with Cluster() as cluster:
         Embedded(cluster, values=values).install()
@@ -332,7 +332,10 @@ def test_a_server_that_is_not_kubernetes_is_recognized(
 
 
 def test_an_exception_in_a_check_is_a_finding(caplog: pytest.LogCaptureFixture) -> None:
-    """The log has the stack. Neither it nor the finding has a quoted value, which may be secret."""
+    """A check that crashes is reported as an internal error, and its stack is logged.
+
+    Values that the exception quotes are left out of both, because they may be secret.
+    """
     secret = "planted-value"
     found = check("hub", lambda: str(int(secret)))
     assert __file__ in caplog.text

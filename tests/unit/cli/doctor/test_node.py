@@ -74,7 +74,7 @@ class DoctorOnNode:
 
 @pytest.fixture(scope="module")
 def running() -> Iterator[DoctorOnNode]:
-    """One node for all tests, which undo their changes."""
+    """An emulated node with a running plugin. The tests share it, and must undo their changes."""
     with installed(kubernetes="1.33") as installation:
         node = installation.cluster.add_node("node-a")
         plugin = installation.embedded.start_plugin(node)

@@ -137,7 +137,10 @@ def test_a_pod_on_a_failed_cache_is_reported_without_advice_to_recreate_it(
 def test_absent_objects_are_found_without_a_helm_release(
     env: Installation, capsys: Capture
 ) -> None:
-    """Argo CD leaves no Helm release. Delivery works without these objects, hiding the loss."""
+    """Doctor reports a deleted webhook and PodDisruptionBudget without Helm's release record.
+
+    Argo CD leaves no such record. Models are still delivered, so the loss is easy to miss.
+    """
     client = env.cluster.client
     admission = "admissionregistration.k8s.io/v1"
     client.delete(admission, "MutatingWebhookConfiguration", "zz-gpustack-delivery-pods")

@@ -143,7 +143,10 @@ def test_a_sub_path_that_the_model_lacks_is_reported(
 
 @pytest.mark.parametrize("moment", ["creating", "failed", "backing off", "never restarted"])
 def test_a_mount_point_that_the_model_lacks_is_reported(scene: Scene, moment: str) -> None:
-    """Doctor finds the runtime's error in whichever field of the container's status it is."""
+    """Doctor reports a volume that is mounted at a missing folder inside the read-only model.
+
+    It finds the runtime's error in the container's waiting, terminated or last state.
+    """
     failed = scene.exited("StartError", 128, message=NO_MOUNT_POINT)
     phase, status = {
         "creating": ("Pending", waiting("CreateContainerError", NO_MOUNT_POINT)),
@@ -167,7 +170,7 @@ def test_a_mount_point_that_the_model_lacks_is_reported(scene: Scene, moment: st
 def test_other_container_errors_are_quoted(
     scene: Scene, reason: str, message: str, *, mounted: bool
 ) -> None:
-    """A subPath and a nested mount are not blamed just for being there."""
+    """Doctor repeats an unrelated container error, and blames no subPath or nested mount for it."""
     mounts = (MODEL | {"subPath": "onnx"}, INSIDE | {"subPath": "x"})
     scene.add_pod(waiting(reason, message), mounts, mounted=mounted)
     scene.add_event("BackOff", "Back-off pulling image", kind="Normal")
@@ -200,7 +203,10 @@ def test_download_progress_does_not_hide_the_failure_of_another_volume(scene: Sc
     [("FailedCreatePodSandBox", "SandboxChanged"), ("FailedAttachVolume", "ModelDownloading")],
 )
 def test_a_normal_event_does_not_hide_a_failure(scene: Scene, reason: str, later: str) -> None:
-    """Kubernetes may report these failures only once, however long they last."""
+    """Doctor reports an old sandbox or attach failure even if a Normal event has followed it.
+
+    Kubernetes may report such a failure only once, however long it lasts.
+    """
     scene.add_pod(waiting("ContainerCreating"), mounted=False)
     scene.add_event(reason, "no", age=500)
     scene.add_event(later, "again", kind="Normal")
@@ -214,7 +220,7 @@ def test_a_normal_event_does_not_hide_a_failure(scene: Scene, reason: str, later
 def test_a_past_failure_of_another_volume_is_not_reported(
     scene: Scene, reason: str, later: str
 ) -> None:
-    """While it pulls the image, kubelet may not have reported the sandbox yet."""
+    """Doctor ignores a volume's failure once a later event, such as Pulling, shows it is over."""
     scene.add_pod(waiting("ContainerCreating"), mounted=False)
     scene.add_event(reason, 'it failed for volume "extra" : timed out', age=30)
     scene.add_event(later, "it goes on", kind="Normal")
@@ -230,7 +236,10 @@ def test_a_new_unschedulable_pod_is_reported(scene: Scene, reason: str) -> None:
 
 
 def test_a_new_pods_warning_event_is_not_a_problem_yet(scene: Scene) -> None:
-    """A new node gets Pods before it has its plugin."""
+    """A FailedMount on a Pod that was just scheduled is only a warning.
+
+    A new node gets Pods before its plugin runs.
+    """
     conditions = [scene.condition("PodScheduled", age=5)]
     scene.add_pod_with_status({"phase": "Pending", "conditions": conditions})
     assert scene.findings()["Pods"] == ""
@@ -244,7 +253,7 @@ def test_a_new_pods_warning_event_is_not_a_problem_yet(scene: Scene) -> None:
 def test_a_pod_that_kubelet_rejected_is_reported(
     scene: Scene, age: float, *, reported: bool
 ) -> None:
-    """Such a Pod has failed without any container's status, and stays until it is collected."""
+    """Doctor reports a Pod that kubelet has just refused to admit, but not one from an hour ago."""
     message = "Pod was rejected: Allocate failed due to no healthy devices present"
     status = {"phase": "Failed", "reason": "UnexpectedAdmissionError", "message": message}
     scene.add_pod_with_status(status | {"startTime": scene.ago(age)})

@@ -10,7 +10,7 @@ from gpustack_delivery.cli.shell import command
 
 
 def test_wrapping_splits_no_word_and_keeps_commands_pasteable(capsys, monkeypatch) -> None:
-    """A server's line breaks do not show, and its control characters are escaped."""
+    """A finding's message is rewrapped, with control characters escaped; a command is one line."""
     monkeypatch.setenv("COLUMNS", "50")
     name = "team-a/vllm-llama-3-70b-6d5f8c7b9-abcde"
     words = ["kubectl", "patch", name, "-n", "gpustack-system", "-p", """{"a": "it's  so"}"""]
@@ -25,7 +25,7 @@ def test_wrapping_splits_no_word_and_keeps_commands_pasteable(capsys, monkeypatc
 
 
 def test_a_command_within_a_sentence_is_not_wrapped(capsys, monkeypatch) -> None:
-    """An alternative remedy has its own line, with its spaces as they were."""
+    """A command in backticks is printed on a line of its own, with its spaces unchanged."""
     monkeypatch.setenv("COLUMNS", "40")
     hint = "`gpustack-delivery volume qwen-weights -n team-a --pin`"
     end = "kubectl patch secret gpustack-settings -p 'two  spaces'"
@@ -36,7 +36,7 @@ def test_a_command_within_a_sentence_is_not_wrapped(capsys, monkeypatch) -> None
 
 
 def test_each_value_in_a_command_is_one_argument() -> None:
-    """An unquoted empty value would make its flag consume the next word."""
+    """`command` quotes values for the shell, even an empty one, which would otherwise vanish."""
     names = ["a b", "$(date);", "it's", "{}"]
     line = command("kubectl get pod -n {} {}", "", names)
     assert shlex.split(line) == ["kubectl", "get", "pod", "-n", "", *names]

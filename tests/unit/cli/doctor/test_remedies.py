@@ -320,7 +320,7 @@ def test_a_pod_without_a_plugin_ends_when_it_returns_or_by_force(
 
 @pytest.mark.needs("kernel-mounts")
 def test_the_advised_command_makes_kubelets_folder_a_shared_mount(tmp_path: Path) -> None:
-    """The command runs in a mount namespace of its own, in which nothing is shared before."""
+    """`mount --make-rshared /` in a private mount namespace makes a folder count as shared."""
     program = (
         "from pathlib import Path; from gpustack_delivery.host.linux import KernelMounts; "
         f"print(KernelMounts().is_shared(Path({str(tmp_path)!r})))"

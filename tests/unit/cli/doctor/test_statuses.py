@@ -152,7 +152,10 @@ def test_unknown_conditions_slow_disks_and_missing_statuses_are_reported(
 def test_a_volume_without_its_artifacts_secret_is_reported(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    """The Pod runs, but only because its node already had the model."""
+    """Doctor warns of a running Pod that mounts a private model without nodePublishSecretRef.
+
+    Such a Pod may not start on a node that lacks the model.
+    """
     time = "2026-01-01T00:00:00Z"
     condition = {"type": "Resolved", "status": "True", "reason": "Resolved", "message": ""}
     status = {

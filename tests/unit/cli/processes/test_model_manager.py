@@ -44,14 +44,14 @@ def test_the_defaults_are_the_documented_ones(monkeypatch: pytest.MonkeyPatch) -
 
 
 def test_peer_sync_requires_a_service_account() -> None:
-    """With only a port, the error names the missing flag."""
+    """--peer-sync-port without --peer-sync-service-account is an error that names the latter."""
     with pytest.raises(ConfigurationFault, match="--peer-sync-service-account is required"):
         process.options_of(parsed("--node-name", "node-a", "--peer-sync-port", "1"))
 
 
 @pytest.mark.parametrize(("flags", "direct"), [((), False), (("--direct-writes",), True)])
 def test_direct_writes_are_opt_in(flags: tuple[str, ...], *, direct: bool) -> None:
-    """The flag reaches the disk that all downloads write to; without it they are buffered."""
+    """The plugin writes downloads with O_DIRECT only if --direct-writes is given."""
     assert process.disk_of(parsed(*flags)).direct_writes is direct
 
 

@@ -33,7 +33,7 @@ def test_the_token_file_is_read_on_each_use(tmp_path: Path) -> None:
 def test_the_default_token_file_is_optional(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It does not exist outside a Pod."""
+    """A missing ServiceAccount token file, as outside a Pod, gives no token and no error."""
     for module in (command, process):
         monkeypatch.setattr(module, "TOKEN_FILE", tmp_path / "token")
     assert options().own_token() is None

@@ -124,7 +124,7 @@ def test_the_advice_names_the_loaders_that_need_the_omitted_format():
     ],
 )
 def test_uncertain_duplicates_cause_no_warning(files):
-    """A matching name does not prove a copy, and a format that the model needs is never one."""
+    """Files that only look like copies of the weights, or that may be needed, cause no warning."""
     assert not describe(listing(f"config.json:0 {files}"))
 
 
@@ -137,7 +137,7 @@ def test_the_only_complete_weights_are_not_left_out(incomplete):
 
 
 def test_long_advice_is_not_cut_in_the_middle():
-    """A cut could remove a quote, so the advice names fewer copies instead."""
+    """A warning that would be too long suggests fewer --ignore flags instead of being truncated."""
     names = "config.json:0", "model.safetensors", "pytorch_model.bin", "training_args.bin:0"
     paths = (f"{'run' * 12}/checkpoint-{step}/{name}" for step in range(16) for name in names)
     said = describe(listing(" ".join(paths)), as_flags=True)

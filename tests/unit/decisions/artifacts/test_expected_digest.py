@@ -37,7 +37,10 @@ def test_an_expected_digest_still_needs_its_secret() -> None:
 
 
 def test_a_rate_limit_is_not_an_outage() -> None:
-    """The fallback to the expected digest needs a minute of outage, which a 429 restarts."""
+    """An artifact falls back to `expectedDigest` after a minute of hub outage, but not of 429s.
+
+    A 429 during an outage starts that minute again.
+    """
     lifecycle = ArtifactLifecycle(expected=DIGEST).mark_resolving()
     limited = StepFailure(
         ResolutionReason.SOURCE_UNAVAILABLE, "HTTP 429", answered=True, pause_seconds=301
@@ -61,7 +64,10 @@ def test_a_rate_limit_is_not_an_outage() -> None:
 
 
 def test_an_excessive_retry_after_is_capped() -> None:
-    """Uncapped, it would look like a clock that was set back and cause an immediate retry."""
+    """A huge Retry-After delays the next attempt by ten minutes.
+
+    Without the cap, it would look like a clock that was set back and cause an immediate retry.
+    """
     limited = StepFailure(
         ResolutionReason.SOURCE_UNAVAILABLE, "HTTP 429", answered=True, pause_seconds=1e9
     )
