@@ -187,14 +187,14 @@ def test_artifact_and_node_statuses_name_the_cause_and_its_remedy(
 
 
 def test_every_cause_has_a_remedy() -> None:
-    """A message that merely contains a cause's words, as a file name might, gets no remedy."""
+    """Each `Cause` has advice, which is not added to a message that merely quotes its words."""
     for cause in Cause:
         assert remedy(cause, OF_ARTIFACT)
         assert step_failure(unavailable(f"no '{cause}'")).message == f"no '{cause}'"
 
 
 def test_a_nodes_status_names_no_file() -> None:
-    """A message that is not marked public reaches only the source's owner and the plugin's log."""
+    """A path in a listing error reaches the artifact's owner and the log, but not the status."""
     fault = listing_fault(unavailable("the hub's folder canary is empty"), "")
     assert "canary" not in str(fault)
     assert "canary" in fault.detail

@@ -44,7 +44,7 @@ ALWAYS_REFUSED: Final = {
 
 @pytest.mark.parametrize("kind", SCHEMAS)
 def test_the_good_objects_have_every_field(kind: str) -> None:
-    """The valid specs cover the whole schema, except the fields that no valid spec can have."""
+    """The sample specs in `GOOD` use every field of their CRD, except those always refused."""
     walked = {
         tuple(step for step in place if isinstance(step, str))
         for good in GOOD[kind]

@@ -8,7 +8,10 @@ from gpustack_delivery.redaction import WITHHELD, Token, redact
 
 
 def test_redaction_tolerates_tokens_that_are_created_concurrently() -> None:
-    """Every Kubernetes request creates a Token; a profile hook stands in for that other thread."""
+    """`redact` works while new `Token` objects are created, as every Kubernetes request does.
+
+    A profile hook stands in for the other thread.
+    """
     tokens = [Token("canary-4711")]
     before = sys.getprofile()
     sys.setprofile(lambda *_: tokens.append(Token("other")))

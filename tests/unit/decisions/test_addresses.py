@@ -97,7 +97,10 @@ def test_a_pasted_url_is_denied_with_the_corrected_name(
     ],
 )
 def test_a_denial_says_what_a_non_model_address_refers_to(pasted: str, named: str) -> None:
-    """A corrected spelling would send the reader to a repository that does not exist."""
+    """A `repository` that is the URL of a dataset, a bucket or the like is denied as such.
+
+    Suggesting another spelling would send the user to a repository that does not exist.
+    """
     source = {"huggingFace": {"repository": pasted, "revision": "main"}}
     (denial,) = validate_artifact({"source": source}, image_volumes=True)
     assert denial.message.startswith(f"names {named}")

@@ -181,7 +181,10 @@ def test_only_the_worker_writes_artifact_status() -> None:
 
 
 def test_a_token_without_a_node_name_requires_a_pod_lookup() -> None:
-    """Tokens of Kubernetes 1.29 name no node. A token that names several is treated the same."""
+    """If a plugin's token names no single node, admission must look up the node of its Pod.
+
+    Tokens of Kubernetes 1.29 name no node.
+    """
     assert store_status_denials(Requester(PLUGIN, POD), "node-a", PLUGIN) == BoundPod(
         "plugin-x", "uid-1"
     )
@@ -232,5 +235,8 @@ def test_the_tokens_pod_must_exist_with_its_uid_on_the_same_node(
 
 
 def test_a_verdict_that_awaits_the_pod_lookup_is_truthy_like_a_denial() -> None:
-    """A caller that only tests `if denials:` must refuse the write, not skip the lookup."""
+    """`store_status_denials` returns a true value if the requester's Pod must still be checked.
+
+    A caller that only tests `if denials:` must refuse the write, not skip the lookup.
+    """
     assert store_status_denials(Requester(PLUGIN, POD), "node-a", PLUGIN)

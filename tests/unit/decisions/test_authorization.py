@@ -70,7 +70,7 @@ def artifact(
 
 
 def test_a_request_that_keeps_every_rule_is_granted() -> None:
-    """The grant carries what the attempt needs and takes the digest from the API, not the Pod."""
+    """A valid mount request is granted with the artifact's digest, source, patterns and commit."""
     grant = authorize(REQUEST, KUBELET, artifact())
     assert grant.digest == DIGEST
     assert grant.artifact_uid == "uid-1"

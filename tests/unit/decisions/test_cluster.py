@@ -22,5 +22,5 @@ from gpustack_delivery.decisions.admission import mounts_images
     ],
 )
 def test_images_are_mounted_from_1_35_on(version: object, *, mounts: bool) -> None:
-    """An unknown version counts as too old."""
+    """Image volumes need Kubernetes 1.35, and an unknown version counts as too old."""
     assert mounts_images(version) is mounts

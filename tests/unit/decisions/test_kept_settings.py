@@ -59,9 +59,9 @@ def test_which_settings_stay_in_force_without_their_secret_or_key(later, lost):
 
 
 def test_a_value_that_moves_to_its_seed_is_not_lost():
-    """A Setting that moves from the Secret to its seed is not reported as missing.
+    """A Setting that moves from the Secret to its environment variable is not reported as lost.
 
-    The backup still records it, so a later worker notices if the seed is removed too.
+    The Settings' backup still records it, so a later worker notices if the variable is removed too.
     """
     seeds = {settings.CA_BUNDLE.seed_variable: "hub-ca"}
     assert not after(StoredSettings("uid", BOTH), StoredSettings("uid"), environment=seeds).lost
@@ -73,7 +73,7 @@ def test_a_value_that_moves_to_its_seed_is_not_lost():
     [(settings.TRUST_EXPECTED_DIGEST, "true"), (settings.REFUSED_SOURCE, "Keep")],
 )
 def test_a_strict_value_does_not_fall_back_to_a_loose_seed(setting, loose):
-    """A security Setting removed from the Secret stays in force only if its seed is less strict."""
+    """A security Setting deleted from the Secret is kept if the environment's value is laxer."""
     seeds = {setting.seed_variable: loose}
     gone = StoredSettings("uid")
     strict = StoredSettings("uid", {setting.name: setting.default})
@@ -143,12 +143,19 @@ def test_an_invalid_protection_does_not_fall_back_to_the_default(mistyped, block
     ],
 )
 def test_no_proxy_stays_in_force_as_long_as_its_proxy(later, lost):
-    """Otherwise internal sources would be reached through the proxy."""
+    """If the proxy Setting stays in force after its removal from the Secret, so does no-proxy.
+
+    Otherwise internal sources would be reached through the proxy.
+    """
     assert after(StoredSettings("uid", PROXIED), *later).lost_values == lost
 
 
 def test_no_proxy_is_dropped_when_a_seeded_proxy_is_switched_off():
-    """Otherwise the alert for a lost Setting would go on without any proxy."""
+    """Blanking the proxy Setting also drops the no-proxy value that was kept from the backup.
+
+    This holds even if the environment names a proxy. Otherwise the alert for a lost Setting would
+    go on without any proxy.
+    """
     seeds = {settings.HTTPS_PROXY.seed_variable: "http://seed.example"}
     history = [StoredSettings("uid", one) for one in (PROXIED, {}, {PROXY: ""})]
     assert not after(*history, environment=seeds).lost
@@ -166,7 +173,7 @@ GROUPS = {
 
 
 def histories(group):
-    """Yield (backup, Secret, seeds, result of `in_force`) for each state that a group can reach."""
+    """Yield (backup, Secret, environment, `in_force` result) for each state of related Settings."""
     choices, seeded = GROUPS[group]
     keys = [[{}, *({name: text} for text in texts)] for name, texts in choices.items()]
     secrets = [StoredSettings(uid, a | b) for uid, a, b in product("ab", *keys)]

@@ -39,7 +39,10 @@ def errors(**fields):
 
 @pytest.mark.parametrize("body", OF_PROXIES)
 def test_an_error_from_a_proxy_is_an_outage(body):
-    """The status code alone decides only for model hubs, and for a 401 from a registry's login."""
+    """An error response with a proxy's body counts as an outage, not as a denial.
+
+    The exceptions are 401, 403 and 404 from a model hub, and 401 from a registry's login.
+    """
     refusals = {
         (server, status)
         for server in ServerKind

@@ -139,7 +139,7 @@ def test_a_named_repository_is_never_replaced_by_a_generated_model(
 
 
 def test_a_failed_download_ends_in_one_line(hub: HuggingFaceHub) -> None:
-    """The node's reason is shown at once, and its backoff is not waited for."""
+    """The demo prints the node's error in one line and exits, without waiting for a retry."""
     hub.faults.add(Status(404), path="model.safetensors", method="GET")
     status, _, stderr = demo("org/open")
     assert (status, stderr.count("\n")) == (1, 1)

@@ -10,7 +10,7 @@ from conformance.demo.screen import Screen
 
 
 def test_a_bar_ends_with_the_average_speed() -> None:
-    """The speed has the unit of the sizes, and covers the whole download."""
+    """A finished progress bar shows the speed of the whole download, in MiB/s for sizes in MiB."""
     now, output = [100.0], StringIO()
     screen = Screen(Console(file=output, width=100, get_time=lambda: now[0]))
     with screen.progress_bar("node-a") as progress_bar:

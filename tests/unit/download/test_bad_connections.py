@@ -188,7 +188,7 @@ def test_a_source_that_is_or_becomes_slow_gets_no_extra_request(tmp_path: Path, 
 
 @pytest.mark.parametrize("streams", [2, 4, 8])
 def test_a_source_that_answers_late_gets_no_extra_request(tmp_path: Path, streams: int) -> None:
-    """A request that waits for its response is not slow just because others already have theirs."""
+    """Requests that wait 6 to 12 seconds for a response are not aborted as slower than the rest."""
     source = PooledSource(tmp_path, streams=streams)
     latencies = cycle([8, 6, 12, 7, 10])
     source.latency = lambda: next(latencies)
@@ -218,7 +218,10 @@ def test_a_file_that_is_slow_on_every_connection_causes_few_reconnects(tmp_path:
 
 @pytest.mark.parametrize("status", [200, 400, 416, 500, 501])
 def test_ranges_are_still_used_after_two_bad_responses(serve: Serve, status: int) -> None:
-    """Amazon S3 answers 400 while a token has expired, and a cache may ignore a range."""
+    """A range request that twice gets an error or the whole file is retried at the same offset.
+
+    Amazon S3 answers 400 while a token has expired, and a cache may ignore a range.
+    """
     odd = [status] * 2
 
     def handler(seen: ReceivedRequest, wire: ResponseWriter) -> None:

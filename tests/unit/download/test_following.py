@@ -116,7 +116,10 @@ def test_large_buffers_leave_fewer_streams_within_a_memory_limit() -> None:
 def test_large_buffers_do_not_lengthen_slow_requests(
     engine: EngineHarness, speed: float, limit: int
 ) -> None:
-    """During a long request, peers would see so few new bytes that they suspect a stall."""
+    """Requests to a slow or throttled hub stay small, even if the buffers could hold more.
+
+    During a long request, peers would see so few new bytes that they suspect a stall.
+    """
     content = pattern(40 * PIECE)
     hub = MemorySource(engine.clock, {"f": content}, name="", streams=8, bytes_per_second=speed)
     engine.workers.buffer_pieces = 4

@@ -107,7 +107,10 @@ def test_bandwidth_holds_across_downloads(serve: Serve) -> None:
     ("rate", "at_once"), [(1 << 10, 32 << 10), (1 << 20, 32 << 10), (200 << 20, 1 << 20)]
 )
 def test_a_high_bandwidth_is_used_in_large_reads(rate: int, at_once: int) -> None:
-    """Thousands of small reads per second would hold the GIL and delay mount calls."""
+    """The bandwidth limiter grants 32 KiB at a time at low rates, and 1 MiB at a high rate.
+
+    Thousands of small reads per second would hold the GIL and delay mount calls.
+    """
     limits = Bandwidth(ManualClock(), bytes_per_second=rate)
     assert limits.take(4 << 20, lambda: True) == at_once
 

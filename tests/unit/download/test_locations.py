@@ -52,7 +52,7 @@ class Client:
         return 0.0
 
     def read(self, location: FileLocation, *offsets: int) -> None:
-        """Request one byte at each offset, which must arrive."""
+        """Request one byte of the file at each offset, and assert that it arrives."""
         for offset in offsets:
             stream, _ = location.open(self, {"Range": f"bytes={offset}-{offset}"})
             with closing(stream):

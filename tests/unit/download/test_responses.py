@@ -128,7 +128,7 @@ def test_a_wrong_total_in_content_range_is_an_integrity_mismatch(serve: Serve, t
 
 @pytest.mark.parametrize("way", ["unknown total", "chunked", "too long"])
 def test_unusual_206_is_accepted(serve: Serve, way: str) -> None:
-    """The total may be `*`, the length may be missing, and bytes past the range are dropped."""
+    """A 206 may have `*` as its Content-Range total, be chunked, or send surplus bytes."""
 
     def handler(seen: ReceivedRequest, wire: ResponseWriter) -> None:
         first, last = seen.byte_range
@@ -290,7 +290,7 @@ def test_flipped_byte_is_found(serve: Serve, at: int) -> None:
 
 
 def test_flipped_byte_of_a_small_file_is_found(serve: Serve) -> None:
-    """A small file takes another path: it is hashed on the stream's own thread."""
+    """A corrupt small file is an IntegrityMismatch too, although other code hashes small files."""
     content = pattern(100)
     engine, _ = serve(ranges_of(content[::-1]))
     assert engine.fetch_fault(entry("f", content)).reason is FailureReason.INTEGRITY_MISMATCH

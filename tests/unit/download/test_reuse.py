@@ -73,7 +73,10 @@ def test_removing_a_tree_frees_only_its_unshared_files(node: NodeHarness, first:
 def test_a_file_that_the_hub_does_not_send_is_not_linked(
     node: NodeHarness, first: str, reason: FailureReason
 ) -> None:
-    """Access to the listing is not access to the files."""
+    """A cached file is not reused for another model if the hub refuses to send a sample of it.
+
+    Access to the listing is not access to the files.
+    """
     node.hub.sample_fault = AttemptFault(reason, "HTTP 403")
     second = second_revision(node)
     assert sorted(node.hub.fetched) == sorted(SECOND)
@@ -81,7 +84,10 @@ def test_a_file_that_the_hub_does_not_send_is_not_linked(
 
 
 def test_a_file_whose_sample_differs_is_not_linked(node: NodeHarness, first: str) -> None:
-    """A hub cannot get a local file by listing its digest."""
+    """A cached file is not reused if a few bytes fetched from the hub differ from it.
+
+    Otherwise a hub could obtain any cached file by listing its digest.
+    """
     node.hub.sample = lambda *_: bytes(4096)  # type: ignore[method-assign]
     digest = second_revision(node)
     assert sorted(node.hub.fetched) == sorted(SECOND)
@@ -91,7 +97,10 @@ def test_a_file_whose_sample_differs_is_not_linked(node: NodeHarness, first: str
 def test_hashing_a_local_file_counts_as_progress(
     node: NodeHarness, first: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Hashing a large model takes minutes, and waiting calls need an estimate."""
+    """The progress in a mount call's message includes cached files that are hashed for reuse.
+
+    Hashing a large model takes minutes, and waiting calls need an estimate.
+    """
     hashed = threading.Event()
     go_on = threading.Event()
 
@@ -159,7 +168,10 @@ def begin_second_revision(node: NodeHarness) -> str:
 def test_an_idle_download_keeps_no_links_to_another_tree(
     node: NodeHarness, first: str, monkeypatch: pytest.MonkeyPatch, *, killed: bool
 ) -> None:
-    """Otherwise removing that tree would free no space."""
+    """A stopped or killed download drops its hard links to the files of another cached model.
+
+    Otherwise removing that model would free no space.
+    """
     digest = begin_second_revision(node)
     weights = node.tree(first) / "w/model.bin"
     if killed:

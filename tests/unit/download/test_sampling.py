@@ -103,7 +103,7 @@ def test_a_sample_is_retried_after_a_temporary_failure(status, headers, times, p
 
 
 def test_a_hub_that_ignores_ranges_is_asked_once() -> None:
-    """A retry would get the same body, too large to read for a sample."""
+    """If the hub answers a request for a few bytes with a large whole file, there is no retry."""
     with Origin(lambda seen, wire: wire.respond(200, bytes(2 << 20))) as hub:
         with pytest.raises(AttemptFault):
             sample(hub.url, entry=replace(ENTRY, size_bytes=2 << 20))

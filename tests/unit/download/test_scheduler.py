@@ -159,7 +159,10 @@ def test_one_file_keeps_every_stream_busy(engine: EngineHarness) -> None:
     [(0.25, 8, [*range(1, 9)]), (0.01, 8, [1] * 8), (0.25, 4, [1] * 8), (0.25, 30, [1] * 8)],
 )
 def test_first_requests_to_a_distant_source_differ_in_length(engine, latency, memory, pieces):
-    """They are equal only if latency is low, memory is scarce, or the whole file fits in memory."""
+    """With high latency, the first eight parallel range requests have increasing lengths.
+
+    They are equal only if latency is low, memory is scarce, or the whole file fits in memory.
+    """
     engine.scheduler.budget = Budget(8, memory * SEGMENT)
     hub = hub_of(engine, ONE, speed=PIECE)
     hub.answer_seconds = latency
@@ -265,7 +268,10 @@ def test_a_peer_is_asked_only_for_what_it_has(engine: EngineHarness) -> None:
 def test_nothing_is_read_ahead_from_a_peer_that_is_still_downloading(
     engine: EngineHarness, missing: int, requests: int
 ) -> None:
-    """Bytes that are read ahead cannot be passed on yet, which would delay every later node."""
+    """A file is read with one request at a time from a peer that does not have all of it yet.
+
+    Bytes that are read ahead cannot be passed on yet, which would delay every later node.
+    """
     peer = MemorySource(engine.clock, ONE)
     peer.prefixes["f"] = len(CONTENT) - missing
     peer.silent_from = 0
@@ -277,7 +283,10 @@ def test_nothing_is_read_ahead_from_a_peer_that_is_still_downloading(
 
 
 def test_requests_to_a_slow_source_stay_short(engine: EngineHarness) -> None:
-    """Bytes that are read ahead cannot be passed on to peers until the request before ends."""
+    """Each range request to a slow hub asks for only `PIECE` bytes.
+
+    Bytes that are read ahead cannot be passed on to peers until the request before ends.
+    """
     hub = hub_of(engine, ONE, speed=PIECE)
     engine.fetch(*entries(ONE))
     assert {wanted.end - wanted.start for wanted in hub.asked} == {PIECE}
@@ -334,7 +343,7 @@ def test_withheld_files_are_left_to_peers(engine: EngineHarness) -> None:
 
 @pytest.mark.parametrize("silent", [False, True])
 def test_a_late_range_goes_to_a_faster_source(engine: EngineHarness, *, silent: bool) -> None:
-    """A peer at a hundredth of the speed costs seconds, not the 100 that its range would take."""
+    """A fast peer takes over the byte range of a very slow or silent peer within seconds."""
     fast = MemorySource(engine.clock, ONE, name="fast", bytes_per_second=SEGMENT)
     slow = MemorySource(engine.clock, ONE, name="slow", bytes_per_second=SEGMENT / 100)
     if silent:
@@ -357,7 +366,10 @@ def test_a_source_that_was_late_still_sends_what_no_other_source_has(engine):
 
 
 def test_a_new_source_takes_over_a_range_from_a_slow_one(engine):
-    """A small model is one request, so the new source's speed would otherwise never be measured."""
+    """A peer that is added in mid-download takes over the running request of a slow peer.
+
+    A small model is one request, so the new source's speed would otherwise never be measured.
+    """
     files = {"f": CONTENT[: 4 * SEGMENT]}
     slow = MemorySource(engine.clock, files, name="slow", bytes_per_second=SEGMENT / 100)
     running = engine.start(*entries(files), steer=from_peers(slow))
@@ -459,7 +471,7 @@ def test_cancellation_keeps_what_has_arrived_in_order(engine: EngineHarness) -> 
 
 
 def test_a_source_that_is_down_is_not_asked_for_every_file(engine: EngineHarness) -> None:
-    """A range that waits for its retry keeps its stream, so eight streams try only eight files."""
+    """With eight parallel requests, a download from a silent hub fails after trying eight files."""
     files = dict.fromkeys(map(str, range(100)), b"x")
     hub = hub_of(engine, files)
     hub.silent_from = 0

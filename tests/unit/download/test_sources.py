@@ -77,7 +77,7 @@ def test_expired_signed_url_is_resolved_again(serve: Serve, status: int) -> None
 @pytest.mark.parametrize("size", [100, SMALL_FILE_BYTES + 1])
 @pytest.mark.parametrize("way", ["refuses", "hangs up", "breaks off"])
 def test_a_failure_names_the_host_of_the_redirect(serve: Serve, way: str, size: int) -> None:
-    """The hub has accepted the credential, so the message must not blame it."""
+    """If the CDN that the hub redirects to fails, the error blames the CDN, not the credential."""
 
     def cdn_handler(seen: ReceivedRequest, wire: ResponseWriter) -> str:
         if way == "refuses":

@@ -63,7 +63,7 @@ def test_a_download_survives_connection_resets(
 def test_a_large_file_costs_one_request_to_the_hub(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A connection that breaks once is no reason to ask again."""
+    """The hub is asked once for the file's CDN URL, which is reused after a connection breaks."""
     monkeypatch.setattr(locations, "SMALL_FILE_BYTES", SEGMENT)
     content = pattern(SEGMENT * 20)
     with HuggingFaceHub() as hub:

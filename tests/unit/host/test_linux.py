@@ -76,7 +76,7 @@ def test_table_that_cannot_be_read_is_a_host_fault(tmp_path: Path) -> None:
 def test_a_hung_mount_call_blocks_no_other(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, call: str
 ) -> None:
-    """Other targets and the table stay usable while one filesystem hangs."""
+    """While a mount or unmount hangs, other paths can be used and the mount table can be read."""
     mounts = KernelMounts()
     answering = threading.Event()
     entered = threading.Event()

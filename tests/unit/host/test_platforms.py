@@ -13,7 +13,7 @@ from gpustack_delivery.host.linux import KernelDisk
 
 
 def test_a_failed_full_sync_is_not_hidden_by_a_plain_one(tmp_path, monkeypatch):
-    """Only a filesystem that lacks the call gets `fsync` instead."""
+    """An I/O error of macOS's F_FULLFSYNC is raised, with no fallback to `fsync`."""
     monkeypatch.setattr(fcntl, "F_FULLFSYNC", 51, raising=False)
     monkeypatch.setattr(fcntl, "fcntl", Mock(side_effect=OSError(errno.EIO, "failed")))
     with pytest.raises(HostFault, match="EIO"):

@@ -13,7 +13,7 @@ from spec_tests.waiting import eventually
 
 
 def listener() -> int:
-    """Return the signal thread's ID; pytest's other threads do not block the signals."""
+    """Return the ID of the thread that waits for shutdown signals, to send a signal only to it."""
     return next(each.ident or 0 for each in threading.enumerate() if each.name == "shutdown")
 
 

@@ -163,12 +163,15 @@ def encrypted(encoding: Encoding, form: PrivateFormat) -> bytes:
     ids=lambda value: value[:24] if isinstance(value, str) and "BEGIN" not in value else "",
 )
 def test_unusable_keys_are_explained(source: str | bytes, expected: str) -> None:
-    """An encrypted key must not reach OpenSSL, which would prompt for its passphrase."""
+    """`read_key` says why it rejects a private key, such as a passphrase or truncation.
+
+    An encrypted key must not reach OpenSSL, which would prompt for its passphrase.
+    """
     with pytest.raises(ValueError, match=expected):
         read_key(source)
 
 
 def test_the_public_roots_are_read() -> None:
-    """Some public roots have the serial number 0, which `cryptography` has deprecated."""
+    """All of certifi's CAs are parsed, even those with the deprecated serial number 0."""
     bundle = Path(certifi.where()).read_bytes()
     assert len(read_certificates(bundle)) == bundle.count(b"BEGIN CERTIFICATE")

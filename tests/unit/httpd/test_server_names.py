@@ -34,7 +34,10 @@ def client_hello(name: str | None) -> bytes:
     ids=["named", "nameless", "cut short", "plain HTTP", "nothing"],
 )
 def test_the_name_is_found_in_bytes_that_trickle(sent: bytes, name: str) -> None:
-    """A ClientHello with a post-quantum key takes two segments; no byte is consumed."""
+    """`peek_server_name` finds the SNI name in a ClientHello sent byte by byte, and consumes none.
+
+    A real ClientHello with a post-quantum key takes two TCP segments.
+    """
     with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor() as pool:
         client = socket.create_connection(listener.getsockname())
         client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)

@@ -133,7 +133,7 @@ def test_a_private_key_appears_in_no_repr_and_leaves_no_file(
 
 
 def memory_file(name: str) -> int:
-    """Do what `os.memfd_create` does, which the image's Python has and conda's lacks."""
+    """Return the descriptor of a new in-memory file; conda's Python lacks `os.memfd_create`."""
     return ctypes.CDLL(None).memfd_create(name.encode(), 0)
 
 
@@ -217,7 +217,7 @@ def test_a_file_slice_arrives_whole_over_tls(authority: Authority, tmp_path: Pat
 
 
 def test_a_client_that_stops_reading_a_file_is_dropped(tmp_path: Path) -> None:
-    """The kernel's timeout ends the write, and `ssl` does not repeat it."""
+    """The write timeout ends a file response over TLS, and `ssl` does not retry the write."""
     file = (tmp_path / "file").open("w+b")
     size = 64 << 20
     done = threading.Event()

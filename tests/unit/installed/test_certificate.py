@@ -35,7 +35,7 @@ def served_certificates(installation: Installation) -> list[str]:
 
 
 def both_ports_work(installation: Installation) -> bool:
-    """Return whether an invalid object passes the public API and is denied by the webhook."""
+    """Return whether the public API and the webhook both answer, by posting an invalid artifact."""
     installation.clock.advance(1)
     source = {"huggingFace": {"repository": "a b", "revision": "main"}}
     body = {"apiVersion": PUBLIC, "kind": "ModelArtifact", "metadata": {"name": "x"}}

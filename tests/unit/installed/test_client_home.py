@@ -67,7 +67,10 @@ def advice(installation: Installation, pod: Json) -> list[str]:
 def test_only_a_pod_that_fails_gets_the_warning_event(
     installation: Installation, source: Json, metadata: Json
 ) -> None:
-    """The spec alone does not prove a mistake, because the image may set HF_HUB_CACHE."""
+    """Of two Pods that mount a model over HF_HOME, only the one that crashes gets an Event.
+
+    The spec alone does not prove a mistake, because the image may set HF_HUB_CACHE.
+    """
     works, fails = (create(installation, source, metadata) for _ in range(2))
     assert fails["metadata"]["labels"] == metadata.get("labels", {}) | {LABEL: "true"}
     report(installation, works, {"running": {}})
@@ -89,7 +92,10 @@ def test_only_the_first_of_two_webhooks_warns() -> None:
 
 
 def test_a_pod_with_an_existing_claim_gets_no_label(installation: Installation) -> None:
-    """A real claim is writable, even if its name could mean an artifact."""
+    """A Pod that mounts a real PVC over HF_HOME does not get the `mounted-at-hf-home` label.
+
+    A real claim is writable, even if its name could mean an artifact.
+    """
     metadata = {"name": "model-artifact.real", "namespace": "team-a"}
     spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
     claim = {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata}

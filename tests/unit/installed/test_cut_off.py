@@ -220,7 +220,10 @@ def warm() -> Iterator[WarmNode]:
 def test_a_node_stops_counting_as_ready_only_during_a_long_api_outage(
     warm: WarmNode, capsys: Capture, fault: str, *, cut_off: bool
 ) -> None:
-    """Five minutes of outage count; 90 seconds, throttling and a flapping link do not."""
+    """A node that is cut off from the API server for five minutes no longer counts as ready.
+
+    An outage of 90 seconds, throttling and a flapping link change nothing.
+    """
     client = warm.env.cluster.client
     warm.live(90, fault)
     warm.live(60)
@@ -248,7 +251,7 @@ def change_leader(env: Installation) -> None:
 
 
 def test_an_upgrade_changes_no_status(warm: WarmNode, capsys: Capture) -> None:
-    """The plugin's Pod is first missing and then unready, and the leading worker changes."""
+    """Artifacts and prefetches are not rewritten while the plugin and the leader are replaced."""
     env = warm.env
     client = warm.env.cluster.client
     before = client.list(API, "ModelArtifact"), client.list(API, "ModelPrefetch")
@@ -301,7 +304,10 @@ def test_a_node_that_is_down_does_not_count_as_ready_until_it_is_back(
 
 
 def test_a_restarting_plugin_changes_no_status(warm: WarmNode) -> None:
-    """Every plugin watches the artifacts, so a rollout must not rewrite them for each node."""
+    """Artifacts and prefetches are not rewritten when a plugin is unready for 30 seconds.
+
+    Every plugin watches the artifacts, so a rollout must not rewrite them for each node.
+    """
     client = warm.env.cluster.client
     before = client.list(API, "ModelArtifact"), client.list(API, "ModelPrefetch")
     for ready in (False, True, False, True):

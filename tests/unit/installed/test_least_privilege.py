@@ -11,7 +11,10 @@ RBAC = "rbac.authorization.k8s.io"
 
 
 def test_the_cluster_wide_permissions_are_exactly_the_expected_ones():
-    """A new permission must also be added to the security page."""
+    """The least-privilege ClusterRoles grant only the listed rights on built-in resources.
+
+    A new permission must also be added to docs/security.md.
+    """
     roles = [one for one in ours(LEAST_PRIVILEGE).values() if one["kind"] == "ClusterRole"]
     reading = {"get": "read", "list": "read", "watch": "read"}
     granted = {

@@ -86,7 +86,10 @@ def test_a_claim_that_names_an_artifact_is_replaced_by_a_csi_volume(installation
 
 
 def test_a_pod_whose_containers_do_not_mount_the_claim_gets_no_node_preference(installation):
-    """KServe's scheduler is such a Pod. It must be schedulable, and needs no cached model."""
+    """A model claim that no container mounts becomes a CSI volume, but adds no node affinity.
+
+    KServe's scheduler is such a Pod. It must be schedulable, and needs no cached model.
+    """
     body = pod(claim("model-artifact.tiny"), containers=[{"name": "main", "image": "x"}])
     spec = stored(installation, body)
     assert "csi" in spec["volumes"][1]
@@ -94,7 +97,10 @@ def test_a_pod_whose_containers_do_not_mount_the_claim_gets_no_node_preference(i
 
 
 def test_an_existing_claim_is_not_replaced_unless_it_is_terminating(installation):
-    """A terminating claim would keep a new Pod pending forever."""
+    """A volume that names a real PVC becomes a model volume only if that PVC is being deleted.
+
+    A terminating claim would keep a new Pod pending forever.
+    """
     client = installation.cluster.client
     name = "model-artifact-hf.tiny"
     metadata = {"name": name, "namespace": "team-a", "finalizers": ["example.com/hold"]}

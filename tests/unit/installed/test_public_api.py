@@ -212,7 +212,7 @@ def get_directly(
     headers: Mapping[str, str],
     path: str = ARTIFACTS,
 ) -> tuple[int, Json]:
-    """Send a GET to the worker, with an optional client certificate."""
+    """Send a GET to the worker with the client certificate `pair`; return status and JSON body."""
     host, port = installation.cluster.webhooks.routes[NAMESPACE, "gpustack-delivery-public-api"]
     context = unverified_tls_context()
     if pair is not None:
@@ -253,7 +253,11 @@ def test_a_user_may_be_in_thousands_of_groups(installation: Installation) -> Non
 
 
 def test_webhook_callers_are_not_asked_for_a_certificate(installation: Installation) -> None:
-    """The API server may present a certificate of another CA to webhooks on the shared port."""
+    """A client that asks for the webhooks' host name can connect with any certificate.
+
+    The API server may have one of another CA. It gives no access to the public API on the same
+    port.
+    """
     routes = installation.cluster.webhooks.routes
     assert routes[NAMESPACE, WORKER] == routes[NAMESPACE, "gpustack-delivery-public-api"]
     name = f"{WORKER}.{NAMESPACE}.svc"

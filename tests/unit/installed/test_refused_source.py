@@ -8,7 +8,10 @@ from tests.unit.installed.installation import API, FILES, installed
 
 
 def test_nodes_keep_and_share_what_the_hub_refuses() -> None:
-    """New Pods start on the node that has the model and on one that never had it."""
+    """With the refused-source Setting at Keep, a model that the hub has deleted still mounts.
+
+    New Pods start on the node that has the model and on one that never had it.
+    """
     port = {"modelManager": {"port": free_port()}}
     with installed(port, settings={REFUSED_SOURCE.name: "Keep"}) as installation:
         for name in ("node-a", "node-b"):

@@ -28,7 +28,7 @@ ROWS = []
 
 
 def row(right):
-    """Register a test as covering one row of the security page's table."""
+    """Return a decorator that marks a test as covering the row for `right` in docs/security.md."""
     ROWS.append(right)
     return lambda test: test
 
@@ -203,7 +203,10 @@ def test_a_prefetch_needs_a_binding(team):
 
 @row("write Roles and RoleBindings")
 def test_a_role_gets_s3_keys_only_for_a_service_account_of_its_own_namespace(team):
-    """Unlike Kubernetes, the emulator does not check that a Role's author has its permissions."""
+    """A tenant who writes Roles cannot get S3 keys for another namespace's ServiceAccount.
+
+    Unlike Kubernetes, the emulator does not check that a Role's author has its permissions.
+    """
     user = team.user("gus", rule(RBAC, "roles rolebindings", "create"))
     create(team.admin, "v1", "ServiceAccount", "builder", namespace="team-b")
     for account in ("dev", "builder"):

@@ -84,7 +84,10 @@ def test_doctor_offers_to_reset_a_mistyped_endpoint(capsys, public_api):
 
 
 def test_doctor_does_not_store_an_address_whose_key_was_removed(capsys):
-    """Doctor cannot tell whether the address was a typo, so it describes both remedies."""
+    """If the hub endpoint is deleted from the Settings, `doctor` gives no command to restore it.
+
+    Doctor cannot tell whether the address was a typo, so it describes both remedies.
+    """
     with installed() as run:
         remove(run, ENDPOINT)
         (finding,) = findings(run, capsys)
@@ -95,7 +98,10 @@ def test_doctor_does_not_store_an_address_whose_key_was_removed(capsys):
 
 
 def test_doctor_resets_both_watermarks_at_once(capsys):
-    """Resetting only the high watermark would put it below the low one."""
+    """If both watermark Settings are lost, `doctor` suggests one command that resets both.
+
+    Resetting only the high watermark would put it below the low one.
+    """
     high = "model-store-high-watermark"
     low = "model-store-low-watermark"
     with installed(settings={high: "95", low: "90"}) as run:
@@ -123,7 +129,10 @@ def test_doctor_resets_both_watermarks_at_once(capsys):
 
 @pytest.mark.parametrize("undone_by", ["removing the key", "deleting the Secret"])
 def test_doctor_does_not_store_a_mistyped_policy(capsys, undone_by):
-    """Doctor must not offer to reset the policy either, as it may protect other namespaces."""
+    """If the signature policy is deleted, `doctor` gives advice but no command that changes it.
+
+    The policy may have had a typo, or may protect other namespaces.
+    """
     with installed(settings={POLICY: policy(Key("a").signer, namespaces=["prodution"])}) as run:
         if undone_by == "removing the key":
             remove(run, POLICY)
@@ -190,7 +199,7 @@ def test_a_policy_that_names_a_missing_namespace_gets_a_warning(capsys):
 
 
 def test_a_new_leader_looks_for_the_signatures_of_new_signers():
-    """A signer added while no worker runs is noticed, as when the chart's `worker.env` changes."""
+    """A signer added to the policy while no worker runs later appears in the artifact's status."""
     old = Key("old")
     new = Key("new")
     with installed(settings={POLICY: policy(old.signer)}) as run:

@@ -102,7 +102,7 @@ def test_a_pod_with_complete_volumes_is_not_sent_to_the_webhook(installation: In
 def test_an_invalid_volume_is_denied_in_one_line(
     installation: Installation, body: Json, message: str
 ) -> None:
-    """The artifact is missing, in another namespace, misnamed, or has another UID."""
+    """A Pod is denied if its artifact is missing, elsewhere or misnamed, or has another UID."""
     refusal = installation.refused(body)
     assert refusal.code == 422
     assert 'admission webhook "volumes.mutate.worker.gpustack.ai" denied the request' in str(
@@ -113,7 +113,7 @@ def test_an_invalid_volume_is_denied_in_one_line(
 
 
 def test_an_artifact_that_is_not_resolved_yet_is_refused(installation: Installation) -> None:
-    """The denial lists the errors of all volumes."""
+    """A Pod with an unresolved and a missing artifact is denied, and the message names both."""
     installation.artifact("later", "team-a", "acme/absent")
     refusal = installation.refused(pod("p", "later", "missing"))
     assert "the ModelArtifact later is not resolved yet" in refusal.message

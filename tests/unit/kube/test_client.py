@@ -114,7 +114,7 @@ def test_a_service_account_sends_its_bearer_and_notices_a_rotation(
 
 
 def test_a_token_file_that_vanished_is_an_unreachable_api(kube: KubeClient, tmp_path: Path) -> None:
-    """The error is retryable, since the token's volume may be being updated."""
+    """A missing token file raises the retryable `Unreachable`, as kubelet may be replacing it."""
     (tmp_path / "token").unlink()
     with pytest.raises(Unreachable, match="service account token"):
         kube.get(CONFIG_MAPS, "a", "ns")
@@ -186,7 +186,7 @@ def test_each_call_has_its_method_path_query_and_body(api: Api, kube: KubeClient
 def test_a_page_has_the_kind_of_its_items_and_the_continue_token(
     api: Api, kube: KubeClient
 ) -> None:
-    """Items of built-in lists lack their kind on the wire."""
+    """`list_page` adds each item's `kind`, which the API server omits for built-in resources."""
     api.respond = lambda _request: json_response(
         {"metadata": {"resourceVersion": "7", "continue": "x"}, "items": [OBJECT]}
     )
@@ -248,7 +248,7 @@ def test_retry_after_is_parsed_and_capped(api: Api, kube: KubeClient) -> None:
 
 
 def test_a_response_that_is_not_an_object_is_unreachable(api: Api, kube: KubeClient) -> None:
-    """A captive portal answers everything with 200."""
+    """A 200 whose body is no JSON object, as from a captive portal, raises `Unreachable`."""
     for body in (b"<html>", b"[]"):
         api.respond = lambda _request, body=body: Response(200, [], body)  # type: ignore[misc]
         with pytest.raises(Unreachable, match="not a JSON object"):

@@ -45,7 +45,7 @@ def test_cluster_scoped_objects_have_their_events_in_default() -> None:
 
 
 def test_an_expired_event_is_recreated() -> None:
-    """The API server deletes Events after an hour."""
+    """An Event that recurs after the API server has deleted it is created again with count 1."""
     kube = EmulatedKube()
     events = EventRecorder(kube, ManualClock())
     events.record(MODEL_ARTIFACTS, ARTIFACT, WARNING, "Bad", "why")

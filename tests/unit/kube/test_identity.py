@@ -14,7 +14,7 @@ from tests.unit.kube.test_client import OBJECT, Api
 def test_in_cluster_requests_bypass_the_proxy(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """HTTPS_PROXY in a Pod is meant for the hubs."""
+    """Requests to the API server ignore HTTPS_PROXY, which is meant for the model hubs."""
     monkeypatch.delenv("NO_PROXY", raising=False)
     monkeypatch.delenv("no_proxy", raising=False)
     api = Api()

@@ -119,7 +119,10 @@ def test_a_wrong_entry_is_named(
 
 @pytest.mark.parametrize("key", ["client-certificate", "tokenFile"])
 def test_the_error_names_a_file_in_an_inaccessible_folder(key, good, tmp_path, monkeypatch):
-    """A kubeconfig that was copied from root may still name files in root's home."""
+    """If a kubeconfig refers to an unreadable file, the error gives its key, path and cause.
+
+    A kubeconfig that was copied from root may still name files in root's home.
+    """
     closed = tmp_path / "closed/file"
     fail(monkeypatch, "stat", closed, errno.EACCES)
     path = tmp_path / "config"
@@ -144,7 +147,7 @@ def test_any_wrong_value_anywhere_is_used_or_refused(good: dict[str, Any], tmp_p
 
 
 def test_several_files_are_one_kubeconfig(good: dict[str, Any], tmp_path: Path) -> None:
-    """An error names its own file, and a missing file is skipped."""
+    """A list of kubeconfig files is merged; a missing file is skipped, and an invalid one named."""
     first = tmp_path / "first"
     second = tmp_path / "second"
     first.write_text(yaml.safe_dump({"users": good["users"], "clusters": {}}))
@@ -178,7 +181,6 @@ def with_user(good: dict[str, Any], path: Path, user: dict[str, Any]) -> str:
 def test_trailing_whitespace_is_stripped_from_a_token(
     end: str, key: str, good: dict[str, Any], tmp_path: Path
 ) -> None:
-    """Editors add a newline."""
     (tmp_path / "tok").write_text(TOKEN + end)
     value = TOKEN + end if key == "token" else "tok"
     user = {key: value}
@@ -190,7 +192,7 @@ def test_trailing_whitespace_is_stripped_from_a_token(
 def test_an_invalid_token_is_rejected_and_not_quoted(
     odd: str, good: dict[str, Any], tmp_path: Path
 ) -> None:
-    """On a reload, the previous token stays in use."""
+    """A token that is no valid HTTP header value is an error; a reload keeps the previous token."""
     path = tmp_path / "config"
     token = tmp_path / "tok"
     token.write_text(f"a{odd}{TOKEN}")
@@ -318,14 +320,20 @@ def with_files(good: dict[str, Any], folder: Path, files: dict[str, bytes]) -> s
 def test_an_unusable_certificate_is_named(
     good: dict[str, Any], tmp_path: Path, name: str, content: bytes, cause: str
 ) -> None:
-    """The check precedes any connection, where OpenSSL would prompt or blame the server."""
+    """Loading a kubeconfig with a bad key, certificate or CA fails with the file and the cause.
+
+    If that were left to the first connection, OpenSSL would prompt or blame the server.
+    """
     assert f"{tmp_path / name} {cause}" in refusal(with_files(good, tmp_path, {name: content}))
 
 
 def test_only_files_that_openssl_cannot_read_are_converted(
     good: dict[str, Any], tmp_path: Path
 ) -> None:
-    """A plain file is still read at each connection, so its rotation is picked up."""
+    """A CA file in UTF-16 is converted to plain PEM, while a plain key file is used in place.
+
+    A plain file is still read at each connection, so its rotation is picked up.
+    """
     path = with_files(good, tmp_path, {"ca": PAIR.certificate_pem.encode("utf-16")})
     settings = Kubeconfig(path).settings
     assert Path(str(settings.ssl_ca_cert)).read_text("ascii") == PAIR.certificate_pem

@@ -33,7 +33,7 @@ class FakeResponse:
 
 
 def test_a_read_timeout_ends_a_watch_without_an_error() -> None:
-    """A server may send no bookmarks for a kind that does not change."""
+    """An idle watch ends normally, as a server may send nothing for a kind that does not change."""
     with PoolManager() as pools:
         pool = pools.connection_from_url("https://api.test")
         response = FakeResponse(ReadTimeoutError(pool, "/api/v1/nodes", "Read timed out."))
@@ -42,7 +42,10 @@ def test_a_read_timeout_ends_a_watch_without_an_error() -> None:
 
 
 def test_a_forwarded_response_distinguishes_a_read_timeout() -> None:
-    """The public API must tell an idle watch from a broken connection."""
+    """A read timeout raises `ReadTimeout`, and a broken connection plain `Unreachable`.
+
+    The public API must tell an idle watch from a broken connection.
+    """
     with PoolManager() as pools:
         silence = ReadTimeoutError(pools.connection_from_url("https://api.test"), "/", "late")
     for error, fault in ((silence, ReadTimeout), (ProtocolError("broke"), Unreachable)):

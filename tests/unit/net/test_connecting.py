@@ -85,7 +85,10 @@ def test_the_reachable_address_is_found_and_remembered(
 @pytest.mark.slow
 @pytest.mark.parametrize("scheme", ["http", "https"])
 def test_an_address_that_timed_out_is_tried_last(host: Host, scheme: str) -> None:
-    """Some firewalls accept a connection and then drop its traffic."""
+    """After a request times out, the next connection goes to the host's other IP address.
+
+    Some firewalls accept a connection and then drop its traffic.
+    """
     mute = [host.good(), host.good()]
     http = Http(environment={}, timeout_seconds=5)  # a busy machine must get as far as connecting
     for port in (*mute, *mute):
@@ -144,7 +147,7 @@ def test_an_abort_ends_every_attempt(host: Host) -> None:
 def test_an_abort_ends_the_attempt_that_outlives_a_refused_one(
     host: Host, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The first address is still connecting when the last one fails."""
+    """An abort ends a hanging connect to one IP address after the host's other one has refused."""
     host.dead()
     host.closed()
     open_request = OpenRequest()

@@ -182,7 +182,10 @@ def test_aborting_a_finished_request_has_no_effect(http: Http) -> None:
 def test_a_request_is_repeated_if_the_server_closes_a_reused_connection(
     http: Http, via: str
 ) -> None:
-    """MinIO sometimes resets the next request after a refusal, and any server ends idle ones."""
+    """The request succeeds on a new connection if the server hangs up on a kept-alive one.
+
+    MinIO sometimes does so after a refusal, and any server closes idle connections.
+    """
 
     def answer(seen: ReceivedRequest, wire: ResponseWriter) -> str | None:
         if len(origin.seen) == 2:
@@ -209,7 +212,7 @@ def test_a_request_is_not_repeated_if_the_server_closes_a_new_connection(
 def test_a_request_is_repeated_if_a_reused_tls_connection_was_reset(
     via: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The reset arrives right after the pool has found the connection alive."""
+    """The request succeeds even if the reset comes just after the pool checked the connection."""
     context, ca_pem = tls_context_and_ca()
     taken = threading.Event()
 

@@ -38,7 +38,11 @@ with_shared_openssl = pytest.mark.skipif(
 
 
 def test_the_product_reads_no_unlisted_private_name() -> None:
-    """A new name needs a version bound or a fallback, a test, and a row in decision 0002."""
+    """The product uses only the listed underscore names of urllib3 and the standard library.
+
+    A new one needs a version bound or a fallback, a test, and a row in
+    docs/decisions/0002-dependencies.md.
+    """
     defined = set()
     used = set()
     for source in sources("gpustack_delivery"):
@@ -153,7 +157,7 @@ def test_a_socket_without_sslobj_gets_no_record_reader() -> None:
 
 
 def test_flags_may_stand_between_positional_values() -> None:
-    """The parser learns from a private list of argparse that it takes several values."""
+    """`Parser` accepts `a --quiet b`, for which it relies on a private attribute of argparse."""
     parser = Parser()
     parser.add_argument("names", nargs="*")
     parser.add_argument("--quiet", action="store_true")

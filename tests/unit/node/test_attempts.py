@@ -39,7 +39,10 @@ def test_concurrent_mounts_join_one_attempt_and_bring_their_own_credentials(
 
 
 def test_a_refused_artifact_falls_back_to_the_next(node: NodeHarness) -> None:
-    """Each repository is listed with its own artifact's token."""
+    """If the hub denies one artifact, the download uses another one that has the same digest.
+
+    Each repository is listed with its own artifact's token.
+    """
     digest = node.add_artifact()
     node.add_artifact("copy", "team-b", repository="other/copy")
     both_joined = threading.Event()
@@ -75,7 +78,10 @@ def test_a_slow_source_is_replaced_by_that_of_another_namespace(node: NodeHarnes
 def test_the_next_artifact_needs_no_second_reservation(
     node: NodeHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A gated repository can be listed and refuses its files only after space is reserved."""
+    """A download that switches to another artifact of its digest reserves disk space only once.
+
+    A gated repository can be listed and refuses its files only after space is reserved.
+    """
     files = {"weights": b"w" * 6000}
     digest = node.add_artifact(files=files)
     node.add_artifact("copy", "team-b", repository="other/copy", files=files)
@@ -155,7 +161,10 @@ def test_an_invalid_spec_is_recorded_once_per_digest(node: NodeHarness) -> None:
 
 @pytest.mark.parametrize("token", ["", "wrong"])
 def test_a_denial_says_when_no_token_was_sent(node: NodeHarness, token: str) -> None:
-    """An artifact's Secret reaches the node only if the volume names it too."""
+    """An AccessDenied error mentions `nodePublishSecretRef` only if the mount call had no token.
+
+    An artifact's Secret reaches the node only if the volume names it too.
+    """
     digest = node.add_artifact()
     node.hub.fault_of_token = lambda _: HubFault(ResolutionReason.ACCESS_DENIED, "HTTP 401")
     node.start()

@@ -115,7 +115,10 @@ def test_a_replaced_tree_gets_a_new_grace_period(
 
 
 def test_pins_survive_a_recreated_node_store(node: NodeHarness) -> None:
-    """A recreated NodeModelStore has no pins until the worker writes them."""
+    """A pinned model is kept for a grace period after its NodeModelStore is recreated.
+
+    A recreated NodeModelStore has no pins until the worker writes them.
+    """
     digest = add_model(node, "a")
     node.configure(watermarks=WATERMARKS, pinned=[digest])
     node.start()
@@ -163,7 +166,10 @@ def test_a_tree_that_is_mounted_after_it_was_chosen_stays(
 def test_a_skipped_collection_removes_nothing_and_reports_why(
     node: NodeHarness, cause: str
 ) -> None:
-    """Even a stale partial stays, and an earlier spec's watermarks are not used."""
+    """Without a readable mount table or a valid spec, garbage collection is skipped.
+
+    Even a stale partial download stays, and an earlier spec's watermarks are not used.
+    """
     node.configure(watermarks={"highPercent": 20, "lowPercent": 1})
     node.hub.gate.clear()
     partial = add_model(node, "p")
@@ -199,7 +205,7 @@ def test_a_skipped_collection_removes_nothing_and_reports_why(
 
 
 def test_a_model_larger_than_the_disk_removes_nothing(node: NodeHarness) -> None:
-    """Emptying the cache would not make it fit."""
+    """A model that can never fit fails with InsufficientCapacity, and evicts no cached model."""
     old = add_model(node, "old", 30 * KIB)
     huge = add_model(node, "huge", 90 * KIB)
     node.start()
@@ -225,7 +231,7 @@ def unused_models(node: NodeHarness, *names: str, reporting: bool = False) -> li
 
 
 def test_bytes_written_during_a_collection_count_once(node: NodeHarness) -> None:
-    """Another download's progress is no longer reserved once it is part of the usage."""
+    """Bytes that are downloaded during garbage collection count as used, not also as reserved."""
     (old,) = unused_models(node, "old")
 
     def written() -> int:
@@ -259,7 +265,10 @@ def test_unused_trees_are_removed_when_inodes_are_short(
 
 
 def test_a_tree_without_its_marker_goes_once_no_pod_mounts_it(node: NodeHarness) -> None:
-    """The manual repairs a tree by deleting its `marker` file, possibly while a Pod mounts it."""
+    """A cached model whose `marker` file was deleted is collected only after its last unmount.
+
+    The manual advises deleting that file to repair a model.
+    """
     tree = node.tree(node.start_with_mount())
     (tree.parent / "marker").unlink()
     node.restart()
@@ -271,7 +280,7 @@ def test_a_tree_without_its_marker_goes_once_no_pod_mounts_it(node: NodeHarness)
 
 
 def test_a_tree_that_is_pinned_after_it_was_chosen_stays(node: NodeHarness) -> None:
-    """A spec may be applied while a download's thread collects."""
+    """A model that is pinned while garbage collection is already running is not removed."""
     first, second = unused_models(node, "a", "b")
     configuration = node.plugin._collector._configuration
     assert configuration.spec is not None
@@ -290,7 +299,7 @@ def test_a_tree_that_is_pinned_after_it_was_chosen_stays(node: NodeHarness) -> N
 def test_an_unremovable_tree_does_not_end_the_collection(
     node: NodeHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The oldest tree, which every collection tries first, may be immutable or a mount point."""
+    """If the oldest cached model cannot be removed, garbage collection removes the next one."""
     first, second = unused_models(node, "a", "b")
     rename = Path.rename
 
@@ -340,7 +349,10 @@ def test_a_collection_does_not_delay_a_finished_download(node: NodeHarness) -> N
 
 
 def test_a_pin_protects_its_tree_before_its_spec_is_applied(node: NodeHarness) -> None:
-    """The thread that applies a spec may be collecting, or waiting for another collection."""
+    """A running garbage collection respects a new pin as soon as the plugin's watch delivers it.
+
+    The thread that applies a spec may be collecting, or waiting for another collection.
+    """
     first, second = unused_models(node, "a", "b", reporting=True)
     with slow_collection(node, first):
         node.configure(generation=3, watermarks=WATERMARKS, pinned=[second])

@@ -58,7 +58,10 @@ def test_a_disk_without_a_free_block_names_other_data() -> None:
 
 @pytest.mark.parametrize(("other_gib", "advised"), [(5, False), (30, True)])
 def test_reserved_blocks_alone_get_no_advice(node: NodeHarness, other_gib: int, advised) -> None:
-    """A dedicated ext4 disk has five percent for root, which nobody can remove."""
+    """CapacityLow advises a dedicated disk if other data takes 30% of it, but not for 5%.
+
+    A dedicated ext4 disk has five percent for root, which nobody can remove.
+    """
     node.disk.total_bytes = 100 * GIB
     node.disk.used_bytes = other_gib * GIB
     node.configure(watermarks={"highPercent": 4, "lowPercent": 3})
@@ -70,11 +73,11 @@ def test_reserved_blocks_alone_get_no_advice(node: NodeHarness, other_gib: int, 
 
 @pytest.mark.parametrize("stored_gib", [90, 89.5, 91])
 def test_a_disk_full_of_models_gets_no_note_about_other_data(stored_gib: float) -> None:
-    """A compressing filesystem can even use less than the cache holds."""
+    """The note is empty if disk usage is about the cache's size, or less due to compression."""
     assert other_data_note(FilesystemUsage(100 * GIB, 90 * GIB), int(stored_gib * GIB)) == ""
 
 
 def test_a_growing_log_does_not_change_the_note_about_other_data() -> None:
-    """Each change would be a write of the node's status."""
+    """The size of other data is rounded, so that slight growth causes no write of the status."""
     notes = {other_data_note(FilesystemUsage(100 * GIB, 90 * GIB + n), 0) for n in (0, GIB // 2)}
     assert len(notes) == 1

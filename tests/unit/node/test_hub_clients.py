@@ -48,6 +48,6 @@ def test_each_kind_of_source_has_its_hub(factory: HubClientFactory) -> None:
 def test_an_invalid_hub_configuration_is_refused_when_it_is_applied(
     factory: HubClientFactory, access: HubAccess, bundle: str
 ) -> None:
-    """The factory raises, before any download uses the client."""
+    """Creating a hub client with a SOCKS proxy or a bad CA bundle raises `ConfigurationFault`."""
     with pytest.raises(ConfigurationFault):
         factory(access, bundle)

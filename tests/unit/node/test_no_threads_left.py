@@ -103,7 +103,7 @@ def test_a_mount_reports_that_no_download_can_start(node: NodeHarness, limit: Th
 
 
 def test_a_listing_does_not_start_without_its_timeout_thread(limit: ThreadLimit) -> None:
-    """The call raises before its request, and later calls work."""
+    """If its timer thread cannot start, `hub_call` raises before any request. Later calls work."""
     timeouts = HubTimeouts(ManualClock())
     limit.allow(0)
     with pytest.raises(HostFault, match=MESSAGE), timeouts.hub_call():
@@ -115,7 +115,10 @@ def test_a_listing_does_not_start_without_its_timeout_thread(limit: ThreadLimit)
 
 
 def test_calls_need_no_new_threads(node: NodeHarness, limit: ThreadLimit) -> None:
-    """Failing to start a thread for a call would kill the gRPC server."""
+    """Many concurrent mount calls succeed while the CSI server can start no thread.
+
+    Failing to start a thread for a call would kill the gRPC server.
+    """
     digest = node.start_with_mount()
     limit.allow(0, node.socket.name)
     pods = [f"u{number}" for number in range(2, WORKERS + 8)]

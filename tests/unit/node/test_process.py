@@ -67,7 +67,7 @@ def test_a_process_exits_cleanly_on_sigterm_and_starts_again_after_sigkill(
 def test_one_thread_receives_the_stop_signals_and_core_files_are_disabled(
     node: NodeHarness, kubeconfig: Path
 ) -> None:
-    """A core file could leak credentials."""
+    """All plugin threads but one block the stop signals, and no core file can leak credentials."""
     with plugin(node, kubeconfig) as process:
         tasks = list(Path(f"/proc/{process.pid}/task").iterdir())
         assert len(tasks) > 5

@@ -29,7 +29,7 @@ def digest(node: NodeHarness) -> str:
 
 
 def test_a_restarted_plugin_resumes_without_a_mount_call(node: NodeHarness, digest: str) -> None:
-    """The first call after the restart waits for the download: the volume was pending before."""
+    """The download resumes at startup, and the waiting Pod's next mount call waits for its end."""
     node.start()
     eventually(lambda: node.hub.fetching == 1, "the download")
     call = start_waiting_call(node, digest)
@@ -78,7 +78,10 @@ def test_nothing_is_downloaded_for_a_pod_that_is_gone(node: NodeHarness, digest:
 
 
 def test_an_artifact_with_a_secret_waits_for_kubelet(node: NodeHarness, digest: str) -> None:
-    """Without the credential an attempt would fail and start a backoff."""
+    """After a restart, a private model's download resumes only when a mount call brings the token.
+
+    Without the credential an attempt would fail and start a backoff.
+    """
     artifact = node.kube.get(MODEL_ARTIFACTS, "qwen", "team-a")
     artifact["spec"]["source"]["huggingFace"]["secretRef"] = {"name": "token"}
     node.kube.put(MODEL_ARTIFACTS, artifact)
@@ -91,7 +94,7 @@ def test_an_artifact_with_a_secret_waits_for_kubelet(node: NodeHarness, digest: 
 
 
 def test_a_corrected_hub_configuration_is_tried_at_once(node: NodeHarness) -> None:
-    """The backoff ends, and the download starts without a mount call."""
+    """A new hub endpoint restarts a failed download, without its backoff or a new mount call."""
     digest = node.add_artifact()
     node.hub.listing_fault = HubFault(ResolutionReason.SOURCE_UNAVAILABLE, "HTTP 503")
     node.start()

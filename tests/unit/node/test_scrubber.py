@@ -185,7 +185,10 @@ def test_a_small_file_does_not_wait_for_a_large_one_of_another_tree(node: NodeHa
 
 
 def test_a_paused_check_keeps_no_file_open(node, monkeypatch):
-    """Deleting an open file frees no space, so a collection would remove further trees."""
+    """The background integrity check closes a file whenever it pauses between two reads.
+
+    Deleting an open file frees no space, so a collection would remove further trees.
+    """
     digest = node.add_artifact(files={"w": noise((2 << 20) + 5)})
     open_in_pause = []
 
@@ -216,7 +219,10 @@ def test_a_removal_in_the_pause_of_a_check_is_no_damage(node):
 
 
 def test_a_view_that_loses_a_file_during_a_check_does_not_discard_the_tree(node):
-    """A view is the tree in the Hugging Face cache layout, and is rebuilt without a download."""
+    """A file that vanishes from a model's Hugging Face cache layout is no damage to the model.
+
+    That layout, the view, can be rebuilt without a download.
+    """
     digest = node.start_with_mount({"m.onnx": noise(2 << 20)})
     node.mount(digest, "u2", layout="HuggingFaceCache")
     trees = node.plugin._cache.trees
@@ -228,7 +234,10 @@ def test_a_view_that_loses_a_file_during_a_check_does_not_discard_the_tree(node)
 
 
 def test_only_small_reads_pause_for_longer_than_the_rate_asks(node, monkeypatch):
-    """A minimum pause after every read would limit the check of large files to 100 MiB/s."""
+    """The background integrity check applies its minimum pause of 10 ms only after small reads.
+
+    A minimum pause after every read would limit the check of large files to 100 MiB/s.
+    """
     digest = node.add_artifact(files={"small": b"s", "w": noise(2 << 20)})
     pauses = []
     pause = scrubber.Scrubber._pause
@@ -299,7 +308,7 @@ def test_a_check_reads_past_the_page_cache(node: NodeHarness) -> None:
 
 @pytest.mark.needs("direct-writes")
 def test_a_refused_direct_read_is_no_damage(tmp_path, monkeypatch):
-    """A filesystem may accept O_DIRECT and then fail the read with EINVAL."""
+    """A file still verifies if its filesystem accepts O_DIRECT but fails the read with EINVAL."""
 
     class Refusing(io.FileIO):
         def readinto(self, buffer):
@@ -314,7 +323,7 @@ def test_a_refused_direct_read_is_no_damage(tmp_path, monkeypatch):
 
 
 def test_a_long_check_keeps_its_files_in_order_and_in_little_memory():
-    """As objects, 20,000 entries take more than 5 MB for as long as the check lasts."""
+    """The queue of files to check holds 20,000 entries in 2.5 MB; objects would take over 5 MB."""
 
     def entries():
         for number in range(20_000):

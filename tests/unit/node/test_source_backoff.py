@@ -38,7 +38,7 @@ def only_good(token: Token | None) -> HubFault | None:
 def test_an_artifact_that_gains_a_commit_skips_its_backoff_even_after_a_restart(
     node: NodeHarness,
 ) -> None:
-    """The artifact had only its expected digest, until the hub came back."""
+    """A download that failed with only an `expectedDigest` is retried once the hub resolves it."""
     digest = node.add_artifact(revision="")
     node.start()
     fail(node, digest)
@@ -78,7 +78,10 @@ def test_the_backoff_of_one_artifact_does_not_delay_another_with_its_own_token(
 
 
 def test_a_corrected_token_waits_only_the_first_minute(node: NodeHarness) -> None:
-    """A Pod with a wrong token cannot starve another Pod of the same artifact."""
+    """A mount call with a new token is tried a minute after a denial, despite a longer backoff.
+
+    A Pod with a wrong token cannot starve another Pod of the same artifact.
+    """
     digest = node.add_artifact()
     node.hub.fault_of_token = only_good
     node.start()

@@ -55,7 +55,10 @@ def test_a_plugin_reports_a_stall_until_it_ends(node: NodeHarness) -> None:
 
 
 def test_a_refused_pod_counts_as_blocked_until_it_mounts_or_stops_asking(node: NodeHarness) -> None:
-    """kubelet does not tell the plugin that a Pod which never mounted is gone."""
+    """The metric of blocked Pods drops a Pod when it mounts, or 200 seconds after its last call.
+
+    kubelet does not tell the plugin that a Pod which never mounted is gone.
+    """
     digest = node.start_with_mount()
     for pod in ("mended", "deleted", "deleted"):
         node.publish("sha256:" + "0" * 64, pod)

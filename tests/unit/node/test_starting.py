@@ -30,7 +30,7 @@ def assert_start_fails(node: NodeHarness, match: str, **options: Any) -> None:
 
 
 def test_a_new_cache_root_gets_its_layout_file(node: NodeHarness) -> None:
-    """`lost+found` and the temporary file of an interrupted first start are ignored."""
+    """A folder with only `lost+found` and a leftover `layout.tmp` is initialized as a new cache."""
     (node.cache / "lost+found").mkdir(parents=True)
     (node.cache / "layout.tmp").write_text("gpu")
     node.start()
@@ -57,7 +57,10 @@ def test_a_root_that_holds_something_else_is_refused_untouched(
     "name", ["published", "partial", "trash", "ledger", "ledger/refs", "ledger/digests"]
 )
 def test_a_root_with_a_symlink_is_refused_untouched(node: NodeHarness, name: str) -> None:
-    """Cleanup would follow the symlink and delete other files."""
+    """The plugin does not start if one of the cache's own folders is a symlink.
+
+    Cleanup would follow the symlink and delete other files.
+    """
     node.start()
     node.stop()
     precious = node.root / "elsewhere" / ("a" * 64) / "1"
@@ -94,7 +97,7 @@ def test_a_regular_file_at_the_socket_path_is_not_removed(node: NodeHarness) -> 
 
 
 def test_only_a_stale_socket_is_replaced(node: NodeHarness) -> None:
-    """The kernel leaves the file when a process dies."""
+    """The plugin replaces a leftover CSI socket, but does not start if a process listens on it."""
     node.socket.parent.mkdir(parents=True)
     listener = socket.socket(socket.AF_UNIX)
     listener.bind(str(node.socket))
@@ -191,7 +194,7 @@ def test_publication_syncs_before_it_renames(node: NodeHarness) -> None:
 
 
 def test_a_missing_kubelet_folder_is_not_created(node: NodeHarness) -> None:
-    """A mistyped path would go unnoticed, and every mount would be refused."""
+    """The start fails if `--kubelet-dir` does not exist, so that a mistyped path is noticed."""
     node.kubelet = node.root / "kubelte"
     before = all_paths(node.root)
     assert_start_fails(node, "--kubelet-dir .*/kubelte is not a folder")

@@ -94,14 +94,20 @@ def test_lookups_in_a_large_fleet_share_one_list_request(cluster: Cluster) -> No
 
 
 def test_a_node_queries_the_api_server_if_no_plugin_lists_for_it(cluster: Cluster) -> None:
-    """In a large cluster a few plugins list peers for all nodes, but may be down or too old."""
+    """A node finds its peers through the API server if no other plugin can supply the list.
+
+    In a large cluster a few plugins list peers for all nodes, but may be down or too old.
+    """
     fill(cluster)
     assert len(directory_of(cluster).look_up(DIGEST).ready) == SMALL_FLEET + 4
 
 
 @pytest.mark.slow
 def test_a_node_waits_for_a_slow_listing_plugin(cluster):
-    """If every node sent its own list request, an overloaded API server would get slower still."""
+    """If the plugin that supplies the peer list is silent, the lookup fails without an API list.
+
+    If every node sent its own list request, an overloaded API server would get slower still.
+    """
     fill(cluster)
     put_plugin(cluster.kube, "a", cluster.enter_context(SilentServer()).port)
     with pytest.raises(AttemptFault, match="no other plugin lists"):
@@ -127,7 +133,7 @@ def test_a_lookup_fails_if_the_api_server_fails_the_listing_plugin(cluster: Clus
 
 
 def test_a_cancelled_lookup_blames_no_lister(cluster: Cluster) -> None:
-    """The plugin that was asked to list peers gets no cooldown, and the API server is not asked."""
+    """A cancelled peer lookup marks no plugin as failed, and does not ask the API server."""
     lister = cluster.node("a")
     fill(cluster)
     directory = directory_of(cluster)
@@ -141,7 +147,10 @@ def test_a_cancelled_lookup_blames_no_lister(cluster: Cluster) -> None:
 
 
 def test_a_roster_reveals_no_digest(cluster: Cluster) -> None:
-    """A list of peers names no other digest, since a digest and a peer token unlock a tree."""
+    """The peer list for one digest says nothing about the other models that the nodes have.
+
+    A digest and a peer token are enough to download a model.
+    """
     node = cluster.node("a")
     node.hold()
     cluster.node("b")

@@ -23,7 +23,7 @@ ALONE_SECONDS = 40
 
 @pytest.fixture
 def line(cluster, monkeypatch):
-    """Four nodes in the order of their line. The hub gives each of them four slow connections."""
+    """Return four nodes with slow hub connections, in the order in which they pass the model on."""
     monkeypatch.setattr(shares, "SMALLEST_SHARE_BYTES", PIECE)
     monkeypatch.setattr(shares, "_LONGEST_LEAD_BYTES", 5 * PIECE)
     nodes = sorted(cluster.nodes(4), key=lambda node: rank(MANIFEST.digest, node.name))
@@ -98,7 +98,10 @@ def test_older_plugins_get_no_share(cluster, line, monkeypatch):
 def test_long_reports_slow_the_polls_of_a_head_and_its_helpers(
     cluster, line, monkeypatch, pace_seconds
 ):
-    """Progress reports of many files are polled less often, but helpers still keep their shares."""
+    """Peers poll each other's progress less often if the report lists many files.
+
+    They still split the download from the hub among themselves.
+    """
     monkeypatch.setattr(served_downloads, "_FILES_PER_SECOND", len(SHARDS) / pace_seconds)
     reports = []
     progress = ServedDownload._progress

@@ -24,7 +24,10 @@ def test_unchanged_files_come_from_the_node_with_the_earlier_revision(cluster: C
 
 
 def test_no_file_is_reused_if_the_hub_refuses_the_credential(cluster: Cluster) -> None:
-    """A listing with a file's digest is no proof of access."""
+    """Files of a peer's other model are reused only if the hub lets the node read a sample.
+
+    A listing with a file's digest is no proof of access.
+    """
     holder, cold = cluster.nodes(2)
     holder.hold()
     cluster.sample_fault = AttemptFault(FailureReason.ACCESS_DENIED)
@@ -34,7 +37,10 @@ def test_no_file_is_reused_if_the_hub_refuses_the_credential(cluster: Cluster) -
 
 
 def test_no_file_is_reused_if_the_hub_has_only_its_digest(cluster: Cluster) -> None:
-    """The hub's sample differs from the peer's file, so the hub's copy is fetched and rejected."""
+    """A hub that lists the digest of a peer's file but has other bytes does not get it reused.
+
+    The hub's copy is fetched instead, and fails with IntegrityMismatch.
+    """
     holder, cold = cluster.nodes(2)
     holder.hold()
     hub_of(cold).files = {path: bytes(len(content)) for path, content in NEXT.items()}

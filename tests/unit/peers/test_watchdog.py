@@ -59,7 +59,10 @@ def test_silent_peers_are_not_awaited_one_after_the_other(cluster, peers):
 def test_peers_that_respond_but_send_no_files_are_abandoned_quickly(
     cluster, monkeypatch, way, ready
 ):
-    """Six nodes would take a minute if they detected the failure one after another."""
+    """All nodes finish within `PROMISED_SECONDS` although their peers' transfers hang or crawl.
+
+    Six nodes would take a minute if they detected the failure one after another.
+    """
     nodes = [cluster.node(f"node-{number}") for number in range(6)]
     break_ranges(cluster, monkeypatch, way)
     for node in nodes[:ready]:

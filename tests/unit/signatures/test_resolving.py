@@ -96,7 +96,7 @@ def test_a_signature_is_verified_once_and_without_the_weights() -> None:
 
 
 def test_the_signer_is_not_read_from_a_message() -> None:
-    """The artifact stays resolved without its hub, however the condition is worded."""
+    """An artifact stays signed during a hub outage even if its condition's message is reworded."""
     with running(SignedHub(FILES)) as run:
         run.create()
         run.hub.down()
@@ -110,7 +110,7 @@ def test_the_signer_is_not_read_from_a_message() -> None:
 
 @pytest.mark.parametrize("revision", ["main", COMMIT])
 def test_the_status_lists_the_new_signer_during_a_key_rotation(revision: str) -> None:
-    """The new signature is in a later commit, and counts only for the same files."""
+    """A new key's signature in a later commit adds its signer, if it signs the same files."""
     new = Key("next")
     hub = SignedHub(FILES)
     later = SignedHub({})
@@ -162,7 +162,10 @@ def test_weights_cannot_hide_under_a_name_that_is_exempt_from_signing(
 def test_signers_recorded_by_an_earlier_release_are_verified_again(
     attributes, allowed, after
 ) -> None:
-    """That release exempted some file names from signing, whatever the files' size."""
+    """A Signed condition from an earlier release is not trusted without a new verification.
+
+    That release exempted some file names from signing, whatever the files' size.
+    """
     hub = SignedHub(FILES | {".gitattributes": attributes})
     with running(hub, "") as run:
         run.create(allowPatterns=[allowed])
@@ -178,7 +181,7 @@ def test_signers_recorded_by_an_earlier_release_are_verified_again(
 
 
 def test_seeking_a_second_signer_does_not_replace_the_check_of_access() -> None:
-    """Lost access is reported although the listing for further signatures still succeeds."""
+    """Revalidation reports AccessDenied even if its search for further signatures succeeds."""
     with running(SignedHub(FILES), trusting(KEY, Key("other"))) as run:
         run.create()
         run.hub.probe_fault = DENIED
@@ -190,7 +193,7 @@ def test_seeking_a_second_signer_does_not_replace_the_check_of_access() -> None:
     ("path", "why"), [("result.sigstore", "rename it"), (".kaggle/signing.json", "keyless")]
 )
 def test_a_signature_under_another_name_is_pointed_out(path: str, why: str) -> None:
-    """NGC and Kaggle use other file names for their signatures."""
+    """The status explains why NGC's or Kaggle's signature file does not count as `model.sig`."""
     with running(FakeHub({"weights.bin": 1, path: 1})) as run:
         run.create()
         assert why in message(run)
@@ -220,7 +223,10 @@ def test_a_file_that_differs_from_the_signature_is_named(
 
 
 def test_a_hub_cannot_show_the_signed_file_and_list_another() -> None:
-    """Nodes verify downloads against the listing, so they would accept the unsigned file."""
+    """A model does not resolve if the hub serves the signed file but lists another file's hash.
+
+    Nodes verify downloads against the listing, so they would accept the unsigned file.
+    """
     hub = SignedHub(FILES | {"config.json": b"[]\n"})
     hub.files |= FILES
     with running(hub) as run:

@@ -58,7 +58,7 @@ def answer(web: responses.RequestsMock, url: str, status: int, **headers: str) -
 def test_a_successful_head_is_confirmed_with_a_get(
     hub: Hub, web: responses.RequestsMock, check: Callable[[Hub], None], status: int
 ) -> None:
-    """A mirror may answer a HEAD from its cache, whatever the token."""
+    """The access check also reads a byte, as a mirror may answer HEAD from its cache for anyone."""
     url = hub.file_url(NAME, COMMIT, WEIGHTS)
     web.head(url, headers={"X-Repo-Commit": COMMIT})
     web.get(url, status=status)
@@ -73,7 +73,7 @@ def test_a_successful_head_is_confirmed_with_a_get(
 def test_access_to_a_renamed_repository_is_checked_at_its_new_name(
     hub: Hub, web: responses.RequestsMock, check: Callable[[Hub], None]
 ) -> None:
-    """The redirect from the former name says nothing about the token."""
+    """The access check follows the redirect with the token, and reports the denial behind it."""
     renamed = hub.file_url("org/new", COMMIT, WEIGHTS)
     answer(web, hub.file_url(NAME, COMMIT, WEIGHTS), 307, Location=renamed.removeprefix(HUB))
     answer(web, renamed, 403)
@@ -85,7 +85,7 @@ def test_access_to_a_renamed_repository_is_checked_at_its_new_name(
 def test_a_redirect_to_the_upstream_neither_proves_nor_denies_access(
     hub: Hub, web: responses.RequestsMock, check: Callable[[Hub], None]
 ) -> None:
-    """The upstream never sees the token."""
+    """If a mirror redirects to another hub, which gets no token, a 401 there is an outage."""
     url = hub.file_url(NAME, COMMIT, WEIGHTS)
     upstream = url.replace(HUB, "https://hub.example")
     answer(web, url, 308, Location=upstream)

@@ -180,7 +180,10 @@ def test_patterns_match_as_in_git(tmp_path: Path) -> None:
 
 
 def test_the_hub_clients_metadata_decides_the_hash_algorithm(tmp_path: Path) -> None:
-    """A download with patterns may lack `.gitattributes`."""
+    """`huggingface_hub`'s blob names and metadata files decide between SHA-256 and git's SHA-1.
+
+    A download with patterns may lack `.gitattributes`.
+    """
     blob = tmp_path / "blobs" / sha(b"a")[7:]
     records = tmp_path / "model" / ".cache" / "huggingface" / "download"
     for folder in (blob.parent, records):

@@ -17,7 +17,10 @@ def test_lower_case_proxy_variables_win_and_all_proxy_is_the_fallback() -> None:
 
 
 def test_a_socks_proxy_is_refused_only_where_it_would_be_used() -> None:
-    """Desktop proxy programs set a SOCKS proxy together with an HTTP proxy."""
+    """A SOCKS `all_proxy` is an error, unless `https_proxy` takes precedence over it.
+
+    Desktop proxy programs set a SOCKS proxy together with an HTTP proxy.
+    """
     socks = {"all_proxy": "socks5://a:1"}
     assert read_proxies(socks | {"https_proxy": "a:2"}) == {"HTTPS_PROXY": "a:2"}
     with pytest.raises(ConfigurationFault, match="SOCKS"):

@@ -221,7 +221,7 @@ def test_probe_passes_over_the_model_card(hub: Hub, web: responses.RequestsMock)
 def test_a_response_from_a_proxy_neither_proves_nor_denies_access(
     hub: Hub, web: responses.RequestsMock, status: int, headers: dict[str, str]
 ) -> None:
-    """A denial would revoke the artifact."""
+    """A web page or a login redirect counts as an outage, as a denial would revoke the artifact."""
     web.get(TREE, json=[file("a")])
     web.head(f"{HUB}/org/model/resolve/{COMMIT}/a", status=status, headers=headers)
     assert reason_of(CALLS["probe"], hub) is UNAVAILABLE

@@ -44,7 +44,7 @@ def hub(http: Http) -> Hub:
 def test_a_link_to_the_public_hub_is_rewritten_to_the_mirror(
     http: Http, web: responses.RequestsMock, endpoint: str, public: str
 ) -> None:
-    """Some mirrors pass the Link header on unchanged."""
+    """A listing's next page comes from the mirror even if its Link header names huggingface.co."""
     tree = f"/api/models/org/model/tree/{COMMIT}"
     link = f'<{public}{tree}?recursive=true&cursor=2>; rel="next"'
     web.get(f"{endpoint}{tree}?recursive=true", json=[file("1")], headers={"Link": link})
@@ -109,7 +109,10 @@ def test_a_truncated_listing_is_detected(hub: Hub, web: responses.RequestsMock, 
 def test_stale_revision_details_do_not_fail_a_listing(
     hub: Hub, web: responses.RequestsMock
 ) -> None:
-    """Only a listing that is a subset of the revision's names counts as truncated."""
+    """A file listing is accepted although the mirror's revision endpoint names other files.
+
+    Only a listing that is a subset of the revision's names counts as truncated.
+    """
     web.get(f"{MODELS}/revision/main", json={"sha": COMMIT, "siblings": [{"rfilename": "old"}]})
     web.get(TREE, json=[file("new")])
     (entry,) = hub.list_tree("org/model", hub.resolve("org/model", "main", None), None)
@@ -161,7 +164,7 @@ def test_without_tree_files_come_from_the_revision(
 def test_missing_digests_come_from_file_headers(
     hub: Hub, web: responses.RequestsMock, *, has_head: bool
 ) -> None:
-    """Many mirrors list only names, which is all that older clients need."""
+    """If a mirror lists only file names, hashes and sizes come from each file's HTTP headers."""
     etags = {"a": (3, {"ETag": f'"{BLOB}"'}), "b/c": (0, {"ETag": f'W/"{BLOB}"'})}
     large = {
         "X-Linked-Etag": f'"{SHA256}"',

@@ -272,7 +272,7 @@ def test_folders_are_listed_if_recursive_is_ignored(hub: Hub, web: responses.Req
 
 
 def test_a_denied_subfolder_is_unavailable(hub: Hub, web: responses.RequestsMock) -> None:
-    """The root could be listed with the same token, so this is not a denial."""
+    """A 403 for a subfolder counts as an outage, since the same token could list the root."""
     web.get(f"{MODELS}/repo/files", json=envelope({"Files": [tree("a")]}))
     web.get(f"{MODELS}/repo/files", status=403)
     assert reason_of(lambda: hub.list_tree("org/model", COMMIT, TOKEN)) is UNAVAILABLE

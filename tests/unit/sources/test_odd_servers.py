@@ -114,7 +114,7 @@ def test_addressing_style_and_region_are_derived_from_the_host(
     "bucket", ["b.example#", "b.example?", "u@b.example", "b.example:80", ".."]
 )
 def test_a_bucket_name_cannot_change_the_host(http: Http, bucket: str) -> None:
-    """The client checks the name itself, in case the webhook is missing."""
+    """The S3 client rejects a bucket name with URL syntax, even if no webhook has checked it."""
     hub = Buckets("lake=https://s3.example addressing=virtual", http)
     assert reason_of(hub.open, f"lake/{bucket}", None) is ResolutionReason.INVALID_MANIFEST
 
@@ -170,7 +170,7 @@ def test_a_manifest_must_have_its_digest(http: Http, web: responses.RequestsMock
 
 
 def test_a_gateways_page_proves_no_access(http: Http, web: responses.RequestsMock) -> None:
-    """A gateway may let listings through and answer for the content itself."""
+    """The access check fails if a bucket or registry sends an HTML page instead of a file."""
     blob = f"https://registry.example/v2/a/blobs/sha256:{HEX}"
     for method, url in (("GET", f"{BUCKET}/w"), ("GET", blob)):
         web.add(method, url, body="<html>Blocked</html>", content_type="text/html")

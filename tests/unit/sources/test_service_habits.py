@@ -72,7 +72,10 @@ def test_an_unusual_response_proves_access_if_its_size_matches(http, answer):
     ],
 )
 def test_a_redirect_proves_only_what_its_target_sends(http, status, headers, why):
-    """A gateway may redirect before anything has checked the caller."""
+    """The access check follows a registry's redirect, and fails unless the target sends the file.
+
+    A gateway may redirect before anything has checked the caller.
+    """
     with (
         Origin(lambda _, wire: wire.respond(status, b"other", **headers)) as edge,
         registry(
@@ -84,7 +87,10 @@ def test_a_redirect_proves_only_what_its_target_sends(http, status, headers, why
 
 
 def test_every_storage_host_is_checked(http):
-    """Docker Hub serves one repository from several hosts."""
+    """The access check fails if any file redirects to a host that is not allowed for the registry.
+
+    Docker Hub serves one repository from several hosts.
+    """
     other = ManifestEntry("x", FILE.size_bytes, f"sha256:{'cd' * 32}")
     with Origin(content) as named, Origin(content) as new:
 
@@ -104,7 +110,10 @@ def test_every_storage_host_is_checked(http):
 
 @pytest.mark.parametrize("form", ['{}, Basic realm="Gitea, too"', 'Basic realm="x",{}'])
 def test_login_works_with_two_challenges_and_a_multiline_password(http, form):
-    """Gitea offers both Basic and Bearer, and Google's password is a JSON key file."""
+    """A registry login works if both Basic and Bearer are offered and the password has newlines.
+
+    Gitea offers both Basic and Bearer, and Google's password is a JSON key file.
+    """
     password = '{\n  "type": "service_account"\n}'
     auth = base64.b64encode(f"_json_key:{password}".encode()).decode()
     secret = {".dockercfg": json.dumps({"r": {"auth": auth}})}
@@ -206,7 +215,10 @@ def test_a_checksum_file_elsewhere_cannot_feign_an_outage(http, status, headers)
 
 @pytest.mark.parametrize(("name", "path"), [("acme_Models", "acme_Models"), ("t:abc", "t%3Aabc")])
 def test_a_bucket_name_that_is_no_host_name_goes_in_the_path(http, name, path):
-    """Google allows underscores in bucket names, and Ceph prefixes them with a tenant."""
+    """A bucket name with `_` or `:` uses path-style URLs, even with `addressing=virtual`.
+
+    Google allows underscores in bucket names, and Ceph prefixes them with a tenant.
+    """
     folder = Buckets("r=https://s3.example addressing=virtual", http).open(f"r/{name}", None)
     assert folder.url("w") == f"https://s3.example/{path}/w"
 

@@ -121,7 +121,10 @@ def test_an_unremovable_reference_blocks_no_unmount(node: NodeHarness) -> None:
 def test_an_unreadable_folder_is_reported_with_its_error(
     node: NodeHarness, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, place: str
 ) -> None:
-    """A starting plugin waits for the folder, and an unreadable `partial` also stops collection."""
+    """If a cache folder cannot be listed at startup, Ready shows the error until it can be.
+
+    An unreadable `partial` folder also stops garbage collection.
+    """
     digest = node.start_with_mount()
     scandir = os.scandir
 
@@ -223,7 +226,7 @@ def test_a_cache_that_became_read_only_is_served() -> None:
 
 @pytest.mark.parametrize("change", ["a publication", "a removal"])
 def test_a_cache_hit_waits_for_no_sync(node: NodeHarness, change: str) -> None:
-    """On a busy disk the sync of another tree's rename may take seconds."""
+    """A cached model mounts while the fsync for adding or removing another model hangs."""
     digest = node.start_with_mount()
     trees = node.plugin._cache.trees
     other = node.add_artifact("other", repository="org/other", files={"f": b"other"})

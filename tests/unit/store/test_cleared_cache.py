@@ -102,7 +102,10 @@ def test_a_removed_root_is_recreated_and_locked(node: NodeHarness) -> None:
 
 
 def test_a_root_removed_under_a_bind_mount_needs_a_restart(tmp_path: Path) -> None:
-    """The container still sees the deleted folder, in which nothing can be created."""
+    """If the host deletes the cache folder, the plugin raises `RestartNeeded`.
+
+    The container still sees the deleted folder, in which nothing can be created.
+    """
     (tmp_path / "cache").mkdir()
     held = os.open(tmp_path / "cache", os.O_RDONLY)
     root = CacheRoot(Path(f"/proc/self/fd/{held}"), FakeDisk())

@@ -121,7 +121,10 @@ def test_a_symlink_in_place_of_the_top_folder_is_damage(node: NodeHarness, check
 def test_a_download_whose_modes_are_lost_is_not_published(
     node: NodeHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Every mount would find such a tree damaged, and download it again."""
+    """A download fails if the filesystem does not preserve file modes.
+
+    Otherwise every mount would find the model damaged, and download it again.
+    """
     node.start()
     cache = node.plugin._cache
     folder = Folder(node.root / "download", FILES)
@@ -136,7 +139,10 @@ def test_a_download_whose_modes_are_lost_is_not_published(
 
 
 def test_a_late_check_does_not_overwrite_a_newer_marker(node: NodeHarness) -> None:
-    """The tree's newer `marker` file may describe a replacement tree, or allow other namespaces."""
+    """An integrity check's result is dropped if the model's `marker` file changed meanwhile.
+
+    The newer file may describe a replacement copy, or allow other namespaces.
+    """
     digest = node.start_with_mount()
     trees = node.plugin._cache.trees
     current = trees.marker(digest)
@@ -147,7 +153,10 @@ def test_a_late_check_does_not_overwrite_a_newer_marker(node: NodeHarness) -> No
 def test_only_the_latest_failed_volumes_are_remembered(
     node: NodeHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """kubelet never unpublishes a failed volume, so only this limit bounds the memory."""
+    """The record of failed mounts has a size limit, and forgets the oldest failure first.
+
+    kubelet never unpublishes a failed volume, so only this limit bounds the memory.
+    """
     monkeypatch.setattr(waiting_volumes, "_REMEMBERED_FAILURES", 2)
     volumes = waiting_volumes.WaitingVolumes(CacheRoot(node.cache, node.disk), node.disk)
     for target in "abac":
@@ -216,7 +225,7 @@ def test_a_damaged_layout_file_is_refused_untouched(
 
 
 def test_only_one_of_two_concurrent_first_starts_gets_the_root(tmp_path: Path) -> None:
-    """The lock is acquired before the first write."""
+    """While one plugin initializes a new cache folder, a second one finds it locked."""
     disk = FakeDisk()
     syncing = threading.Event()
     resume = threading.Event()

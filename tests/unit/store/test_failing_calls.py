@@ -35,6 +35,9 @@ def test_no_failure_of_a_read_costs_an_intact_tree(check):
 
 
 def test_a_lost_write_of_a_marker_costs_no_tree():
-    """The first mount of an earlier release's tree rewrites its marker."""
+    """A cached model survives if the disk loses the write that updates its `marker` file.
+
+    The first mount of an earlier release's tree rewrites its marker.
+    """
     calls = failing_checks.run(failing_checks.mount, Injection("os.write", 1, "lost"))
     assert calls["os.write"] >= 1

@@ -65,7 +65,7 @@ def protected(fs: FakeFilesystem) -> Path:
 
 
 def test_a_write_protected_tree_is_deleted(protected: Path) -> None:
-    """`pull` and `import` may run without root, and then cannot ignore modes."""
+    """`delete_tree` removes read-only folders without root, as `pull` and `import` may have to."""
     protected.chmod(0o555)
     delete_tree(protected)
     assert not protected.exists()
@@ -73,7 +73,10 @@ def test_a_write_protected_tree_is_deleted(protected: Path) -> None:
 
 @pytest.mark.parametrize("call", ["chmod", "scandir", "unlink", "rmdir"])
 def test_a_deletion_finishes_when_another_process_is_ahead(tmp_path, monkeypatch, call):
-    """The plugin empties the trash while `gc --remove` deletes what it has moved there."""
+    """`delete_tree` succeeds although another process deletes a subfolder at the same time.
+
+    The plugin empties the trash while `gc --remove` deletes what it has moved there.
+    """
     tree = tmp_path / "tree"
     real = getattr(os, call)
     overtaken = []
@@ -94,7 +97,10 @@ def test_a_deletion_finishes_when_another_process_is_ahead(tmp_path, monkeypatch
 
 
 def test_a_write_protected_partial_is_moved_into_the_state_folder(protected: Path) -> None:
-    """An earlier release may have been killed while it made a finished download read-only."""
+    """The files of an unpublished download are taken over even if its folders are read-only.
+
+    An earlier release may have been killed while it made a finished download read-only.
+    """
     state = StateFolder(protected.parent, manifest_of({"d/listed": b""}))
     state.path.mkdir()
     (content,) = state.take_in(protected).values()
@@ -104,7 +110,7 @@ def test_a_write_protected_partial_is_moved_into_the_state_folder(protected: Pat
 def test_what_cannot_be_deleted_is_logged_and_left(
     protected: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Collection goes on with the next tree."""
+    """`try_delete_tree` logs a permission error and does not raise it, so collection can go on."""
     protected.parent.chmod(0o555)
     try_delete_tree(protected)
     assert protected.exists()

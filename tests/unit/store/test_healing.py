@@ -147,7 +147,7 @@ def test_a_time_in_the_future_hides_no_later_change(node):
 
 
 def test_a_reused_file_with_a_time_in_the_future_hides_no_later_change(node):
-    """The repaired tree links the reused file, and so inherits its modification time."""
+    """Damage is still detected after a repair has reused a file whose mtime is in the future."""
     digest = published(node)
     touch(node.tree(digest) / "other", 86_400)
     for pod in ("u2", "u3"):
@@ -187,7 +187,7 @@ def test_content_with_an_earlier_time_is_noticed_in_a_tree_of_an_earlier_release
 
 @pytest.mark.parametrize("code", [errno.EINVAL, errno.EDQUOT])
 def test_a_filesystem_that_refuses_the_owner_still_gets_models(node, monkeypatch, code):
-    """NFS may give all new files to one user, and reject any other with various errors."""
+    """A download succeeds although `fchown` fails, as it may on NFS with various errors."""
 
     def refuse(*_):
         raise OSError(code, os.strerror(code))
@@ -281,7 +281,10 @@ def test_the_trees_on_a_disk_that_is_mounted_late_are_kept(node):
 
 
 def test_collection_keeps_a_mounted_tree_that_is_discarded_meanwhile(node, monkeypatch):
-    """The collection read the mount table before the tree was moved to the trash."""
+    """A mounted model that moves to the trash during a garbage collection is not deleted.
+
+    The collection read the mount table before the tree was moved to the trash.
+    """
     digest = published(node)
     node.plugin._reporter.stop()
 

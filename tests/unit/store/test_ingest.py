@@ -138,7 +138,7 @@ def test_a_file_with_another_length_than_was_appended_begins_again(
 
 
 def test_only_entries_of_the_manifest_are_accepted(folder: Folder) -> None:
-    """A caller must not be able to supply a hash that fits its own bytes."""
+    """Bytes for a forged manifest entry are refused, even if they match that entry's hash."""
     forged = ManifestEntry("small", 1, "sha256:" + hashlib.sha256(b"x").hexdigest())
     with folder.open() as ingest, pytest.raises(ValueError, match="no piece of a listed file"):
         put(ingest, forged, 0, b"x")
@@ -157,7 +157,10 @@ def test_a_piece_from_before_a_restart_is_dropped(folder: Folder) -> None:
 
 
 def test_an_interrupted_piece_keeps_what_it_got(folder: Folder) -> None:
-    """The next ingest resumes at that byte; bytes behind a gap are not kept."""
+    """After a connection breaks, the download resumes at the first byte that did not arrive.
+
+    Bytes that had arrived beyond that gap are not kept.
+    """
     entry = folder.entries["w/large"]
 
     def interrupted(ingest: Ingest) -> None:
@@ -329,7 +332,7 @@ def test_memory_is_linear_in_the_length_of_paths(tmp_path: Path) -> None:
 
 
 def test_a_slow_disk_writes_only_the_newest_checkpoint(tmp_path: Path) -> None:
-    """No sender waits for a sync, and the checkpoints that fell due meanwhile are skipped."""
+    """Writes go on while an fsync hangs, and only the latest resume offset is saved afterwards."""
     folder = Folder(tmp_path, {"f": noise(21 * CHECKPOINT)})
     go_on = threading.Event()
     with folder.open() as ingest:
@@ -456,7 +459,10 @@ def test_a_reused_file_that_is_damaged_before_the_seal_is_not_sealed(
 
 
 def test_a_reused_file_survives_the_collection_of_its_tree(folder: Folder, copy: Copy) -> None:
-    """Making room for the download may remove the tree that the file was reused from."""
+    """A download finishes even if the cached file that it reused is deleted meanwhile.
+
+    Making room for the download may remove the tree that the file was reused from.
+    """
     with folder.open() as ingest:
         ingest.reuse(folder.entries["w/large"], copy)
         copy.path.unlink()
@@ -467,7 +473,7 @@ def test_a_reused_file_survives_the_collection_of_its_tree(folder: Folder, copy:
 def test_an_interrupted_start_does_not_wait_for_local_hashes(
     folder: Folder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Hashing the files of an earlier attempt can take many minutes."""
+    """Ctrl-C cancels the hashing of an earlier attempt's files, which can take many minutes."""
     folder.state.path.mkdir(parents=True)
     folder.state.new_try(folder.entries["w/large"]).write_bytes(LARGE)
     ingest = folder.open()

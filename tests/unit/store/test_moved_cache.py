@@ -52,7 +52,10 @@ def test_a_moved_cache_is_reported_until_it_is_back(node):
 
 
 def test_following_the_advice_on_a_missing_disk_loses_no_model(node):
-    """One model is on the disk, another beneath its mount point, and the hub has neither."""
+    """The steps in the CacheMoved condition recover all models after a start without the disk.
+
+    One model is on the disk, another beneath its mount point, and the hub has neither.
+    """
     on_the_disk = node.add_artifact()
     beneath = node.add_artifact("later", repository="org/later", files={"later.bin": b"later"})
     start_on(node, "/models")
@@ -100,7 +103,10 @@ AGAIN = replace(TREE, published_at=2000.0)
 def test_a_cache_counts_as_moved_only_if_models_were_left_behind(
     tmp_path, changed, before, after, required, told, *, stays
 ):
-    """A renumbered disk or copied cache is no move; deleting the location record accepts a move."""
+    """A cache at a new path or device is reported as moved only if it lacks its earlier models.
+
+    Deleting the file that records the cache's location clears the report.
+    """
     file = tmp_path / "place.json"
     said = []
     place = CachePlace(tmp_path, FakeDisk(), file, required=required, tell=said.append)
@@ -128,7 +134,10 @@ def test_with_an_earlier_releases_record_only_an_empty_cache_counts_as_moved(
 
 
 def test_the_plugin_restarts_when_its_required_mount_is_gone(node):
-    """The old container would keep using a disk that the node has unmounted."""
+    """The plugin asks for a restart when the node unmounts the disk that the cache must be on.
+
+    Its container would otherwise keep using that disk.
+    """
     required = Mock(path=node.root)
     node.start(required_mount=required)
     required.check.side_effect = DiskMissing("it is gone")

@@ -63,7 +63,10 @@ def test_nothing_changes_without_the_lock(node):
 
 @pytest.mark.parametrize("case", ["long path", "no socket file", "no ledger", "replaced root"])
 def test_a_command_reaches_the_plugin(node, monkeypatch, case):
-    """The removal proves the connection: only the plugin knows which models are pinned."""
+    """A removal request reaches the plugin even if the socket's path is too long, gone or replaced.
+
+    The removal proves the connection: only the plugin knows which models are pinned.
+    """
     if case == "long path":
         node.cache /= "x" * 200
     if case == "no socket file":
@@ -110,7 +113,7 @@ def test_a_starting_plugin_gives_up_on_a_lock_that_stays(node, monkeypatch, hold
 
 
 def test_a_lock_whose_holder_takes_no_requests_is_respected(node, monkeypatch):
-    """The plugin of an earlier release holds the lock, but has no socket."""
+    """A removal fails if an older plugin, which has no command socket, has locked the cache."""
     digest = unused_model(node)
     node.stop()
     monkeypatch.setattr(layout, "LOCK_WAIT_SECONDS", 0.2)
@@ -141,7 +144,7 @@ def test_a_request_that_is_not_understood_is_refused(node):
 
 
 def test_nothing_is_removed_while_the_pins_are_unknown(node, monkeypatch):
-    """The command repeats its request until its time is up, and then says why."""
+    """A removal is retried while the pinned models are unknown, and then fails with that reason."""
     digest = unused_model(node)
     node.stop()
     monkeypatch.setattr(client, "lock_tries", lambda: range(2))
@@ -153,7 +156,7 @@ def test_nothing_is_removed_while_the_pins_are_unknown(node, monkeypatch):
 
 
 def test_a_removal_whose_files_stay_is_no_success(node, monkeypatch):
-    """The administrator expects the space to be free."""
+    """Removing a model raises `HostFault` if its files cannot be deleted, as no space is freed."""
     digest = unused_model(node)
     monkeypatch.setattr("gpustack_delivery.store.trees.try_delete_tree", Mock(return_value=False))
     with pytest.raises(HostFault, match=f"files of {digest} are still in"):
@@ -161,7 +164,10 @@ def test_a_removal_whose_files_stay_is_no_success(node, monkeypatch):
 
 
 def test_a_stopping_plugin_does_not_report_a_tree_as_unmountable(node):
-    """It cuts its checks short, so the command must ask the next holder of the cache's lock."""
+    """A stopping plugin answers `NotReady` when a command asks whether a model can be mounted.
+
+    It cuts its checks short, so the command must ask the next holder of the cache's lock.
+    """
     digest = unused_model(node)
     node.plugin._cache.trees.checker.stop()
     with pytest.raises(NotReady, match="is stopping"):
@@ -169,7 +175,7 @@ def test_a_stopping_plugin_does_not_report_a_tree_as_unmountable(node):
 
 
 def test_a_repeated_or_outdated_request_changes_nothing(node):
-    """The import has been published already, or the tree has been removed."""
+    """Publishing an import twice, or restoring the modes of a removed model, is harmless."""
     digest = unused_model(node)
     owner = OwnerClient(node.cache)
     copy = copy_id(node.tree(digest).parent)
@@ -237,7 +243,10 @@ def test_a_command_does_not_ask_another_users_socket(node, monkeypatch):
 
 @pytest.mark.needs("root")
 def test_another_user_gets_no_answer(node, monkeypatch):
-    """The abstract socket address has no file permissions to protect it."""
+    """The plugin hangs up on another user who connects to its socket for cache commands.
+
+    The abstract socket address has no file permissions to protect it.
+    """
     monkeypatch.setattr(server, "file_address", Mock(side_effect=OSError(errno.ENOSPC, "")))
     node.start()
     node.plugin._reporter.stop()

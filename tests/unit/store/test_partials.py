@@ -60,7 +60,7 @@ def test_the_size_follows_a_download_and_is_scanned_once_after_it(
 
 
 def test_only_an_unfinished_import_is_ever_abandoned(tmp_path: Path, partials: Partials) -> None:
-    """A finished import of an earlier release waits to be published, however old it is."""
+    """Cleanup deletes an old `.part` import, but keeps a finished one that awaits publication."""
     finished, unfinished = (tmp_path / "imported" / f"{'0' * 64}{end}" for end in ("", ".part"))
     for path in (finished, unfinished):
         path.mkdir(parents=True)

@@ -41,7 +41,10 @@ def test_a_sealed_file_is_hashed_and_kept(tmp_path):
 
 
 def test_another_revision_keeps_only_the_files_that_are_the_same_in_both(tmp_path):
-    """`pull` reuses another revision's partial by renaming it, and a power cut may undo that."""
+    """A download that finds another revision's leftovers keeps only the files with the same hash.
+
+    `pull` reuses another revision's partial by renaming it, and a power cut may undo that.
+    """
     kept = {"same": b"same"}
     first = Folder(tmp_path, FILES | kept)
     second = Folder(tmp_path, {"w/large": FILES["w/large"][::-1]} | kept)

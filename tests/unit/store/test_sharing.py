@@ -219,7 +219,7 @@ def test_all_trees_that_share_a_damaged_file_are_discarded_despite_a_disk_error(
 
 @pytest.mark.parametrize("finder", ["a check", "a download", "a copy"])
 def test_damage_in_a_replaced_tree_does_not_discard_its_replacement(started, monkeypatch, finder):
-    """Another thread finds the damage too, and the tree is delivered again meanwhile."""
+    """A late report of damage does not discard a copy of the model that was downloaded since."""
     path = add(started, "old", PLAIN) / "data"
     trees = started.plugin._cache.trees
     started.wait_for_attempts()
@@ -264,7 +264,7 @@ def test_a_reflink_gets_its_own_mode_and_is_synced(started, monkeypatch):
 
 
 def test_a_separate_copy_of_a_damaged_file_is_not_discarded(started):
-    """Only a hard link shares the damage."""
+    """Discarding a damaged model spares another whose copy of the file is not a hard link."""
     plain = add(started, "plain", PLAIN)
     onnx = add(started, "onnx", ONNX)
     trees = started.plugin._cache.trees

@@ -72,7 +72,10 @@ def test_a_file_that_is_discarded_between_two_stages_goes_no_further(tmp_path, s
 
 
 def test_a_file_whose_sync_has_failed_is_never_finished(tmp_path):
-    """Linux reports a lost page once, so the second sync would succeed."""
+    """After one failed fsync, a second `finish` of the file fails too.
+
+    Linux reports a lost page once, so the second sync would succeed.
+    """
     folder = Folder(tmp_path, {"f": CONTENT[:PIECE]})
     file = IncomingFile(folder.entries["f"], tmp_path / "f.part", folder.workers, Mock())
     file.add(0, folder.workers.buffers.take(PIECE), PIECE)
@@ -105,7 +108,10 @@ def test_a_read_error_is_raised_and_not_taken_for_wrong_content(tmp_path, monkey
 
 
 def test_the_mode_of_a_file_that_was_swapped_in_is_not_changed(tmp_path):
-    """The file that was swapped in could be a hard link to a private file."""
+    """`restore_permissions` refuses a file that was replaced after it was checked.
+
+    The file that was swapped in could be a hard link to a private file.
+    """
     for name in ("checked", "private"):
         (tmp_path / name).touch(0o600)
     with pytest.raises(OSError, match="replaced while it was checked"):

@@ -115,7 +115,10 @@ def test_a_filesystem_failure_is_not_taken_for_a_damaged_tree(
 
 
 def test_a_dead_filesystem_has_no_models_until_it_is_back(node: NodeHarness) -> None:
-    """Prefetches and `wait` must not count a copy that no Pod can mount."""
+    """While the cache's filesystem fails, the node's status lists no model.
+
+    Prefetches and `wait` must not count a copy that no Pod can mount.
+    """
     digest = node.start_with_mount()
     eventually(lambda: node.model(digest).get("referenced"), "the report")
     with failing_filesystem(node, errno.EIO):
@@ -148,7 +151,7 @@ def test_a_filesystem_that_hangs_is_reported_until_it_answers(node: NodeHarness)
 
 
 def test_slow_work_on_a_filesystem_that_answers_is_no_hang(node: NodeHarness) -> None:
-    """A collection may take minutes."""
+    """The node stays Ready during a garbage collection of minutes, as long as its disk responds."""
     node.start_with_mount()
     eventually(lambda: node.condition("Ready").get("status") == "True", "the report")
     probes = []
@@ -207,7 +210,10 @@ def test_a_configuration_error_still_fails_the_start(node: NodeHarness, number: 
 def test_a_disk_failure_while_markers_are_read_removes_no_tree(
     node: NodeHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """An unreadable marker counts as missing, so the root is probed before trees are removed."""
+    """Cached models survive a start during which their `marker` files fail with EIO.
+
+    An unreadable marker counts as missing, so the root is probed before trees are removed.
+    """
     digest = node.start_with_mount()
     assert node.unpublish() == ("OK", "")
     node.stop()

@@ -20,7 +20,7 @@ from tests.unit.fakes import FakeDisk
 
 @contextmanager
 def unreadable(folder):
-    """Fail with EACCES, which `Path.glob` hides in every Python. Since 3.12 it hides EIO too."""
+    """Make listing `folder` fail with EACCES, an error that `Path.glob` would hide."""
     scandir = os.scandir
 
     def failing(path):
@@ -34,7 +34,7 @@ def unreadable(folder):
 
 
 def test_a_start_keeps_partial_downloads_whose_records_cannot_be_listed(node):
-    """A download without a record would be deleted as an orphan."""
+    """An unreadable folder of download records does not make partial downloads count as orphans."""
     node.start()
     cache = node.plugin._cache
     digest = f"sha256:{'a' * 64}"
@@ -49,7 +49,10 @@ def test_a_start_keeps_partial_downloads_whose_records_cannot_be_listed(node):
 
 
 def test_a_model_is_not_removed_while_the_references_cannot_be_listed(node):
-    """The references are the only sign of a Pod if `gc --remove` does not see the node's mounts."""
+    """A removal fails if the folder that records the Pods' mounts cannot be read.
+
+    Those records are the only sign of a Pod if `gc --remove` does not see the node's mounts.
+    """
     digest = node.start_with_mount()
     root = node.plugin._cache.root
     node.stop()

@@ -89,7 +89,10 @@ def test_a_tree_with_zeros_is_found_without_a_mount(node):
 
 
 def test_small_files_are_hashed_on_one_thread(node, monkeypatch):
-    """More threads would compete with downloads and mounts for the GIL."""
+    """The small files of a model that an earlier release cached are verified on one thread.
+
+    More threads would compete with downloads and mounts for the GIL.
+    """
     digest = cached_by_first_writer(node, FILES["tokenizer.json"])
     threads = []
     monkeypatch.setattr(tree_check, "HASHERS", 16)
@@ -110,7 +113,7 @@ def test_an_intact_tree_is_hashed_once(node):
 
 
 def test_the_check_of_one_tree_holds_up_no_mount_of_another(node, monkeypatch):
-    """Hashing an earlier release's tree of many small files can take minutes."""
+    """A model mounts while another, cached by an earlier release, is still being hashed."""
     small = cached_by_first_writer(node, FILES["tokenizer.json"])
     many = node.add_artifact("many", repository="org/many", files={"slow": b"slow"})
     node.start()

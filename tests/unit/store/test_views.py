@@ -49,7 +49,10 @@ def test_the_hubs_client_finds_a_model_by_its_name(node: NodeHarness) -> None:
 
 
 def test_a_view_without_a_hub_has_the_commit_that_its_spec_names() -> None:
-    """An artifact that resolved to its expected digest has no commit in its status."""
+    """Without a resolved commit, `refs/main` has the spec's commit, or else the digest's start.
+
+    An artifact that resolved to its expected digest has no commit in its status.
+    """
     tree = Path("published", "f" * 64, "tree")
     manifest = manifest_of(FILES)
     for revision, commit in ((COMMIT, COMMIT), ("main", "f" * 40)):

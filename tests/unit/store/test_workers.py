@@ -69,7 +69,10 @@ def test_many_small_files_wait_for_a_slow_hash(tmp_path, monkeypatch):
 
 @pytest.mark.parametrize("readers", [1, 8, 64])
 def test_readers_hold_two_buffers_each_while_the_hash_stands_still(readers):
-    """The chart's memory request relies on this limit."""
+    """If hashing stalls, the pool lends at most two buffers per downloading thread.
+
+    The chart's memory request relies on this limit.
+    """
     buffers = Buffers(Mock(monotonic=lambda: 0.0, wait=Mock(side_effect=BlockingIOError)))
     held = []
     together = threading.Barrier(readers, timeout=60)

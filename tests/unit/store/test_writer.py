@@ -51,7 +51,10 @@ def failing(call: Callable[..., object], number: int, when: Callable[..., bool])
 @pytest.mark.parametrize("number", OUTCOMES)
 @pytest.mark.parametrize("call", ["write", "allocate"])
 def test_a_failed_write_keeps_the_bytes_before_it(folder: Folder, number: int, call: str) -> None:
-    """Preallocated blocks are freed first, because a full disk needs them for the checkpoint."""
+    """After a write error, the download resumes at the last byte that was written.
+
+    Preallocated blocks are freed first, because a full disk needs them for the checkpoint.
+    """
     end = 2 * PIECE
 
     def is_full(*_: object) -> bool:
@@ -73,7 +76,10 @@ def test_a_failed_write_keeps_the_bytes_before_it(folder: Folder, number: int, c
 
 @pytest.mark.parametrize("what", ["content", "checkpoint", "whole file"])
 def test_nothing_behind_a_failed_sync_is_trusted(folder: Folder, what: str) -> None:
-    """The kernel reports a lost page once: a later sync that succeeds proves nothing."""
+    """After a failed fsync, the download resumes at the end of the data that was synced safely.
+
+    The kernel reports a lost page once: a later sync that succeeds proves nothing.
+    """
     suffix = ".tmp" if what == "checkpoint" else ".part"
     failures = [suffix]
     with folder.open() as ingest:
@@ -92,7 +98,7 @@ def test_nothing_behind_a_failed_sync_is_trusted(folder: Folder, what: str) -> N
 
 
 def test_a_small_file_whose_sync_failed_is_fetched_again(tmp_path: Path) -> None:
-    """The page cache would still show its right content."""
+    """Only the file whose fsync failed is fetched again, as it may exist only in the page cache."""
     folder = Folder(tmp_path, {f"f{number}": noise(100, number) for number in range(5)})
     folder.disk.fail_sync = lambda path: path.name.startswith(folder.verified("f3").stem)
     with pytest.raises(DiskFault, match="EIO"):
@@ -102,7 +108,7 @@ def test_a_small_file_whose_sync_failed_is_fetched_again(tmp_path: Path) -> None
 
 
 def test_a_fault_in_the_background_reaches_watchers_and_senders(folder: Folder) -> None:
-    """No source goes on sending to a disk that has failed."""
+    """After a background fsync fails, `check` and further writes both raise `DiskFault`."""
     faults: list[DiskFault] = []
 
     def look() -> None:
@@ -201,7 +207,10 @@ def test_a_disk_that_takes_no_bytes_fails(folder: Folder, monkeypatch: pytest.Mo
 
 
 def test_a_closed_file_is_left_alone(tmp_path: Path) -> None:
-    """A file may be discarded while another thread still works on it."""
+    """Appending to or shortening a closed file does nothing.
+
+    A file may be discarded while another thread still works on it.
+    """
     file = writer.AppendOnlyFile(tmp_path / "f", 0, direct=False, grew=Mock())
     file.append(memoryview(b"first"))
     file.close()
@@ -214,7 +223,6 @@ def test_a_closed_file_is_left_alone(tmp_path: Path) -> None:
 def test_a_file_whose_mode_cannot_be_set_is_closed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Each attempt would otherwise cost a descriptor."""
     monkeypatch.setattr(writer, "set_mode", Mock(side_effect=OSError(errno.EIO, "failed")))
     with pytest.raises(OSError, match="failed"):
         writer.AppendOnlyFile(tmp_path / "f", 0, direct=False, grew=Mock())
@@ -224,7 +232,7 @@ def test_a_file_whose_mode_cannot_be_set_is_closed(
 def test_two_names_that_the_filesystem_confuses_are_not_sealed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """On a filesystem that ignores case, the second file would replace the first."""
+    """A download with files `A` and `a` fails on a filesystem that ignores case."""
     monkeypatch.setattr(
         "gpustack_delivery.store.ingest.lexists",
         lambda path: os.path.lexists(re.sub("/a$", "/A", str(path))),

@@ -69,7 +69,7 @@ def test_binary_format_reads_back(size: int) -> None:
 
 
 def test_binary_format_is_canonical() -> None:
-    """The largest suffix that divides the number is used, and zero has none."""
+    """A byte count is written in the largest unit (Ki, Mi, …) that divides it; zero has no unit."""
     assert [format_binary(n) for n in (0, 1000, 1024, 3 * 2**30, 2**60)] == [
         "0",
         "1000",

@@ -132,7 +132,7 @@ def without_each_field(wire: Json) -> Iterator[Json]:
     ],
 )
 def test_every_spec_field_is_read(plural: str, source: str, read: Callable[[Json], object]) -> None:
-    """Omitting any field changes the dataclass. These specs have no round trip to test instead."""
+    """`from_wire` reads every spec field of the CRD: omitting any one changes its result."""
     wire = sample("spec", schema(plural)["properties"]["spec"])
     if source:
         wire["source"] = {source: wire["source"][source]}
@@ -267,14 +267,14 @@ def test_expected_digest_pattern_agrees_with_is_digest() -> None:
     ],
 )
 def test_invalid_units_are_rejected_with_an_example(plural: str, spec: Json, expected: str) -> None:
-    """A CEL rule gives a readable message, which the pattern does not."""
+    """The CRDs' CEL rules reject values such as `10GB` or `3d`, and show a valid spelling."""
     broken = [str(cause) for cause in CelRules(schema(plural)).broken({"spec": spec}, None)]
     expected_matches = [True] if expected else []
     assert [expected in cause for cause in broken] == expected_matches
 
 
 def test_the_printer_columns_of_a_prefetch_are_stable() -> None:
-    """Scripts read them, although the contract does not fix their names."""
+    """The columns of `kubectl get modelprefetches` must not change, because scripts read them."""
     specs = {crd["spec"]["names"]["kind"]: crd["spec"] for crd in emulated_kube.definitions()}
     columns = specs["ModelPrefetch"]["versions"][0]["additionalPrinterColumns"]
     assert {column["name"]: column["jsonPath"] for column in columns} == {

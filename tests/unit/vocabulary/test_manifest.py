@@ -114,7 +114,7 @@ paths_side_by_side = st.lists(
 
 @given(paths_side_by_side)
 def test_folders_are_the_ancestors_of_the_paths(paths: list[str]) -> None:
-    """Membership and length agree with an explicit set."""
+    """`in` and `len` on `Folders` agree with a plain set of all the paths' parent folders."""
     known = {str(above) for path in paths for above in PurePosixPath(path).parents} - {"."}
     folders = Folders(ManifestEntry(path, 1, GIT) for path in paths)
     assert len(folders) == len(known)

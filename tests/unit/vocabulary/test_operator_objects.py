@@ -96,7 +96,10 @@ def test_node_counts_are_written_together():
 
 
 def test_the_accelerator_type_of_a_role_is_refused_with_advice(kube):
-    """If it were pruned, a prefetch without a placement would find no targets."""
+    """A ModelDeployment with `acceleratorType` is rejected, with advice to use `instanceType`.
+
+    If the field were silently dropped, a prefetch without a placement would find no nodes.
+    """
     with pytest.raises(ApiFault) as refusal:
         create(kube, MODEL_DEPLOYMENTS, {"roles": [{"name": "a", "acceleratorType": "h100"}]})
     assert "name an InstanceType in instanceType" in f"{refusal.value} {refusal.value.detail}"

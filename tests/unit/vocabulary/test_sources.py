@@ -129,7 +129,7 @@ def test_each_part_of_a_credential_and_its_signature_are_redacted() -> None:
     "text", ["HF_TOKEN=hf_a\r\n", '\ufeffexport HF_TOKEN="hf_a"\n', "Bearer hf_a", "hf_a\n"]
 )
 def test_a_token_is_stripped_of_a_pasted_prefix(text: str) -> None:
-    """People make the Secret from an env file, or from the header that they tried with curl."""
+    """`HF_TOKEN=` or `Bearer`, as pasted from an env file or a header, is removed from a token."""
     token = HubSource(HubKind.HUGGING_FACE, "a/b").credential({"token": text})
     assert token is not None
     assert token.reveal() == "hf_a"
@@ -137,7 +137,10 @@ def test_a_token_is_stripped_of_a_pasted_prefix(text: str) -> None:
 
 @pytest.mark.parametrize("send_to", ["", "modelScope"])
 def test_a_secret_whose_annotation_does_not_name_the_hub_is_refused(send_to: str) -> None:
-    """An empty annotation names no server, whereas a missing one leaves the default rules."""
+    """A token is not sent to Hugging Face if its Secret's send-to annotation is empty or differs.
+
+    Without that annotation, it is sent.
+    """
     source = HubSource(HubKind.HUGGING_FACE, "org/name")
     check_purpose({"metadata": {"name": "s"}}, source, Token("t"), lambda: "")
     secret = {"metadata": {"name": "s", "annotations": {SEND_TO: send_to}}}

@@ -100,7 +100,10 @@ def env() -> Iterator[RunningCluster]:
 
 
 def test_restarts_lose_no_change_and_leak_nothing(env: RunningCluster) -> None:
-    """Each change during an outage is applied exactly once."""
+    """Restarts of the API server leak no watch, thread or socket.
+
+    A Setting that changes during an outage is applied exactly once.
+    """
     faults = env.cluster.faults
     open_before = faults.open_watches()
     threads_before = env.threads()

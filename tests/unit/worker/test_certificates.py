@@ -104,7 +104,7 @@ def test_a_certificate_without_a_host_is_reissued() -> None:
 
 
 def test_replicas_that_serve_different_hosts_agree_after_one_round() -> None:
-    """Each host is added once, and further reads write nothing."""
+    """Each replica adds its host name to the shared certificate once, and then writes no more."""
     kube = EmulatedKube()
     one = shared(kube, "one.svc")
     other = shared(kube, "other.svc")
@@ -148,7 +148,10 @@ def test_a_foreign_certificate_is_not_reissued(
 
 @pytest.mark.parametrize("refusal", [Forbidden("no right", code=403), Invalid("fixed", code=422)])
 def test_a_secret_that_cannot_be_updated_is_served_as_it_is(refusal: ApiFault) -> None:
-    """This covers the RBAC rules of an older chart and an immutable Secret."""
+    """If a host name cannot be added to the TLS Secret, the existing certificate is used.
+
+    This covers the RBAC rules of an older chart and an immutable Secret.
+    """
     kube = EmulatedKube()
     existing = shared(kube).read()
     kube.failing["update"] = refusal

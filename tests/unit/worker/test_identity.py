@@ -14,7 +14,7 @@ from tests.unit.emulated_kube import EmulatedKube
 def test_a_missing_username_is_a_configuration_fault(
     response: dict[str, object] | Forbidden,
 ) -> None:
-    """The TokenReview is empty or forbidden, or there is no token."""
+    """`discover_username` fails if the TokenReview is empty or forbidden, or there is no token."""
     kube = EmulatedKube()
     kube.reviews["tokenreviews"] = response
     for token in (Token("own"), None):

@@ -28,6 +28,6 @@ def test_invalid_hours_are_rejected(hours: str, capsys: pytest.CaptureFixture[st
 
 
 def test_every_mutant_can_be_applied(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each deliberate bug for `make walk` still applies, which catches renames without that run."""
+    """The deliberate bugs that `make walk` injects still find the code that they patch."""
     for apply in MUTANTS.values():
         apply(monkeypatch)

@@ -147,7 +147,7 @@ def test_a_certificate_folder_without_a_certificate_stops_the_start(tmp_path: Pa
 
 
 def test_a_misspelled_seed_is_logged_at_startup(caplog: pytest.LogCaptureFixture) -> None:
-    """The log names the variable and the nearest one that would do something."""
+    """An unknown GPUSTACK_ environment variable is logged with the most similar valid name."""
     with running(cluster(), SteppedClock(), environment={"GPUSTACK_HIGH_WATERMARK": "85"}):
         assert (
             "the variable GPUSTACK_HIGH_WATERMARK seeds no Setting and is ignored; "

@@ -131,7 +131,7 @@ class History:
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 def test_a_new_node_gets_the_settings_that_events_api_and_doctor_report(seed: int) -> None:
-    """Each stored value applies, or else the previous one does and is reported as such."""
+    """After random edits, each Setting applies, or is reported as keeping its previous value."""
     history = History(seed)
     for _ in range(4):
         history.change()  # while no worker runs

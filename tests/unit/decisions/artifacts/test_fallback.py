@@ -27,7 +27,7 @@ NO_COPY = "True/Resolved True/SourceUnavailable"
 
 
 def fallen_back(**counts: int) -> ArtifactLifecycle:
-    """Return an artifact that has just fallen back to its expected digest."""
+    """Return an artifact that has just resolved to its `expectedDigest`, as the hub is down."""
     lifecycle = ArtifactLifecycle(expected=DIGEST).mark_resolving()
     lifecycle.conclude(DOWN)
     lifecycle.now += 60
@@ -53,7 +53,10 @@ def ask(lifecycle: ArtifactLifecycle, outcome: Outcome) -> float:
 
 
 def test_a_fallback_ends_when_the_hub_lists_the_same_digest() -> None:
-    """While a Pod waits, the hub is asked every minute."""
+    """An artifact that fell back to its `expectedDigest` takes the hub's data once it is back.
+
+    While a node fails to get the model, the hub is asked every minute.
+    """
     lifecycle = fallen_back(failed=1)
     assert lifecycle.condition_summary == NO_COPY
     assert [ask(lifecycle, outcome) for outcome in (DOWN, DOWN, LISTING)] == [60, 60, 60]
@@ -67,7 +70,7 @@ def test_a_fallback_ends_when_the_hub_lists_the_same_digest() -> None:
 
 
 def test_an_air_gapped_artifact_stays_healthy_and_asks_rarely() -> None:
-    """Its status is never written again, and the pause grows to the revalidation interval."""
+    """While the hub stays down, the status is unchanged and the retry delay grows to a day."""
     lifecycle = fallen_back(ready=1)
     before = lifecycle.artifact.status
     waits = [ask(lifecycle, DOWN) for _ in range(40)]
@@ -100,9 +103,10 @@ def test_a_fallback_is_degraded_while_no_node_has_a_copy() -> None:
 def test_no_response_of_the_hub_revokes_a_fallback(
     answer: Outcome, reason: str, *, keeps: bool
 ) -> None:
-    """A denial or a different digest makes an artifact on its expected digest only Degraded.
+    """An artifact that fell back to its `expectedDigest` stays resolved if the hub disagrees.
 
-    An air-gapped cluster that gets a mirror therefore keeps running.
+    A denial or another digest only makes it Degraded, so an air-gapped cluster that gets a mirror
+    keeps running.
     """
     lifecycle = fallen_back(ready=1)
     lifecycle.keeps_refused = keeps

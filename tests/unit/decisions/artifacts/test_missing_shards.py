@@ -63,14 +63,17 @@ def test_a_leftover_index_does_not_hide_a_gap():
 
 
 def test_no_duplicate_is_reported_while_shards_are_missing():
-    """The apparent duplicate may be the only complete copy of the weights."""
+    """The advice to ignore a second weight format is withheld if the first one lacks a shard.
+
+    The apparent duplicate may be the only complete copy of the weights.
+    """
     paths = ["config.json", "pytorch_model.bin", INDEX, "model-00001-of-00001.safetensors"]
     assert "ignorePatterns" in warnings(paths, lambda _: index_of(paths[3:]))
     assert "ignorePatterns" not in warnings(paths, lambda _: index_of([*paths[3:], "mtp.bin"]))
 
 
 def test_a_shard_that_the_patterns_drop_is_not_blamed_on_the_source():
-    """The warning about patterns that leave out needed files covers it instead."""
+    """If an ignore pattern excludes a shard, the warning blames the patterns."""
     shards = [shard(1), shard(2)]
     said = warnings([INDEX, *shards], lambda _: index_of(shards), Patterns(ignore=(shard(2),)))
     assert said.startswith("the patterns keep weights but leave out")
@@ -105,7 +108,10 @@ def test_a_malformed_index_causes_no_warning_or_failure(content):
     ids=["metadata", "tensors", "shards"],
 )
 def test_an_index_takes_little_memory(content):
-    """A tenant chooses its content, and the worker that reads it serves all tenants."""
+    """Parsing a huge shard index allocates less memory than the size of the file.
+
+    A tenant chooses its content, and the worker that reads it serves all tenants.
+    """
     tracemalloc.start()
     try:
         warnings([INDEX], lambda _: content)
@@ -124,7 +130,7 @@ def test_only_the_weight_map_names_shards(indent):
 
 
 def test_a_failed_request_is_not_repeated_for_other_indexes():
-    """Each could take a whole timeout."""
+    """After one shard index fails to download, no other is requested, as each could time out."""
     read = Mock(side_effect=HubFault(ResolutionReason.SOURCE_UNAVAILABLE, "a timeout"))
     assert not warnings([INDEX, shard(1), f"a/{INDEX}"], read)
     assert read.call_count == 1
@@ -145,7 +151,10 @@ def test_a_failed_request_is_not_repeated_for_other_indexes():
     ],
 )
 def test_without_an_index_a_gap_is_a_guess(name, numbers, missing):
-    """A gap in the numbers of selected shards gives a "may lack" warning. They may count from 0."""
+    """Without a shard index, a gap in the selected shards' numbers gives a "may lack" warning.
+
+    The numbers may start at 0 or at 1.
+    """
     paths = ["other.gguf", *map(name.format, numbers)]
     guessed = re.findall(r'may lack "([^"]+)"', describe_patterns(EVERYTHING, paths))
     expected = [name.format(missing)] if missing else []

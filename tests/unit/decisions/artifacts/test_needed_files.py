@@ -84,7 +84,7 @@ def test_the_files_that_each_engine_needs_are_named(kept, needed, spare):
 
 
 def test_ignoring_the_only_weights_causes_a_warning():
-    """That happens when a list of patterns is copied to a repository without safetensors."""
+    """The warning names the weights if `*.bin` is ignored in a repository without safetensors."""
     said = describe_patterns(Patterns(ignore=("*.bin",)), ["config.json", "pytorch_model.bin"])
     assert said == 'the patterns leave out all weights: "pytorch_model.bin"'
 

@@ -27,5 +27,5 @@ def downloading(downloaded: int, size: int = 100) -> ModelEntry:
 def test_the_mean_progress_is_rounded_down_to_five_percent(
     entries: list[ModelEntry], percent: int
 ) -> None:
-    """An overrun counts as 100%, and an unknown size as 0%."""
+    """A node that reports more bytes than the size counts as 100%, and one without a size as 0%."""
     assert count(entries).downloading_percent == percent

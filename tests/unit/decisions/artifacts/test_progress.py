@@ -76,7 +76,7 @@ def test_progress_counts_nodes_by_state_and_failure_reason() -> None:
 
 
 def test_a_size_may_come_from_the_nodes() -> None:
-    """An expected digest has no size; progress is 0% until a node reports one."""
+    """If the artifact's status has no size, progress is 0% until a node reports the size."""
     found = artifact(HUB, manifestDigest=DIGEST)
     unknown = measure(found, {"a": entry(ModelState.DOWNLOADING, received=5)}, {})
     assert unknown.size_bytes == 0

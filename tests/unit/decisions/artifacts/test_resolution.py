@@ -61,7 +61,7 @@ def test_the_first_listing_resolves_the_artifact() -> None:
 def test_an_initial_denial_leaves_the_artifact_unresolved(
     verdict: ResolutionReason, delay: int
 ) -> None:
-    """It is retried sooner if the denial may be temporary."""
+    """The retry comes after a minute if the denial may be temporary, and otherwise after ten."""
     lifecycle = ArtifactLifecycle().mark_resolving()
     conclusion = lifecycle.conclude(StepFailure(verdict, "why"))
     assert lifecycle.condition_summary == f"False/{verdict} True/{verdict}"
@@ -128,7 +128,10 @@ def test_a_refused_source_is_kept_if_the_setting_is_keep() -> None:
 
 
 def test_a_refused_source_with_a_secret_is_revoked_all_the_same() -> None:
-    """The refused-source Setting's Keep covers neither private artifacts nor a digest mismatch."""
+    """Even with the refused-source Setting at Keep, a denied private artifact is revoked.
+
+    So is a public artifact whose digest no longer matches.
+    """
     private = {"huggingFace": HUB["huggingFace"] | {"secretRef": {"name": "hf"}}}
     mismatch = StepFailure(ResolutionReason.DIGEST_MISMATCH, "other files")
     for source, refusal in ((private, DENIED), (HUB, mismatch)):
@@ -171,7 +174,10 @@ def test_outages_never_revoke(refusal: StepFailure) -> None:
 
 
 def test_missing_secret_revokes_at_once() -> None:
-    """Unlike a hub's denial, it needs no second check. The Secret's return is noticed at once."""
+    """Deleting an artifact's Secret revokes it without the second check that a denial needs.
+
+    When the Secret returns, access is checked at once.
+    """
     lifecycle = settled(credential=SecretLookup("7"))
     lifecycle.credential = SecretLookup(refusal=NO_SECRET)
     assert lifecycle.plan() == Step(ResolutionAction.CONCLUDE, NO_SECRET)
@@ -232,7 +238,7 @@ def test_a_clock_that_was_set_back_postpones_nothing(last: Outcome) -> None:
     ids=["facts", "nothing"],
 )
 def test_a_cleared_status_is_rebuilt_at_once(action: ResolutionAction, *, left: bool) -> None:
-    """The worker does not wait for the revalidation that it had scheduled before."""
+    """If an artifact's conditions are erased, the hub is asked before revalidation is due."""
     lifecycle = settled()
     resolved = lifecycle.resolved if left else None
     lifecycle.artifact = replace(lifecycle.artifact, status=ArtifactStatus(resolved=resolved))
@@ -242,7 +248,10 @@ def test_a_cleared_status_is_rebuilt_at_once(action: ResolutionAction, *, left: 
 
 
 def test_a_refusal_noted_ahead_of_the_clock_is_confirmed() -> None:
-    """A second denial revokes if the first is dated far in the future, not just by seconds."""
+    """After the clock is set far back, a second denial still revokes the artifact.
+
+    If it is set back only by seconds, the second denial comes too early to confirm the first.
+    """
     lifecycle = ArtifactLifecycle(now=400 * DAY).mark_resolving()
     lifecycle.conclude(LISTING)
     lifecycle.conclude(DENIED)

@@ -88,7 +88,7 @@ def test_double_star_misses_files_at_the_root() -> None:
 
 
 def test_matching_patterns_are_not_reported() -> None:
-    """An ignore pattern may match only files that are not allowed anyway."""
+    """An ignore pattern counts as used even if the allow patterns already exclude its files."""
     patterns = Patterns(("*.json", "1_Pooling/", "vocab.txt"), ("*.md", "tokenizer*"))
     assert describe_unused(patterns, FILES) == ""
     assert describe_unused(Patterns(), FILES) == ""

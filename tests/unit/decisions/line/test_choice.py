@@ -106,7 +106,7 @@ def test_ready_nodes_replace_the_hub_unless_they_are_far_slower(
 
 
 def with_deaths(fleet: Fleet) -> None:
-    """Have the first two nodes die, and ten others."""
+    """Make the first two nodes and ten random ones die at random times during the download."""
     for node in fleet.nodes[:2] + fleet.random.sample(fleet.nodes, 10):
         node.dies_at = fleet.random.uniform(5, SECONDS)
 
@@ -125,7 +125,10 @@ def test_each_node_that_dies_silently_adds_a_few_seconds() -> None:
 
 
 def test_nodes_that_start_one_by_one_form_one_line() -> None:
-    """A node with two followers would halve the speed of all nodes downstream."""
+    """Nodes that start at random times finish about as fast as one chain, with one hub download.
+
+    A node that fed two others would halve the speed of all nodes downstream.
+    """
     fleet = Fleet(6, COUNT, SECONDS)
     with_late_joins(fleet, COUNT)
     assert fleet.run(fleet.nodes) <= 30 + 1.1 * LINE
@@ -156,9 +159,9 @@ def test_an_api_server_outage_causes_no_second_hub_download(down: tuple[float, f
 
 @pytest.mark.parametrize("sharded", [False, True])
 def test_ready_nodes_feed_many_lines(sharded):
-    """If 80 nodes have the tree, the other 120 read it in parallel lines and not from the hub.
+    """If 80 nodes have the model, the other 120 read it from them in parallel chains.
 
-    In a single line, the last of them would wait for twelve seconds.
+    None uses the hub. In a single chain, the last node would wait for twelve seconds.
     """
     fleet = simulate(200, 16, DEFAULTS, ready=80, sharded=sharded)
     assert slowest(fleet) <= 0.6 * 16e9 / DEFAULTS.hub
@@ -167,7 +170,7 @@ def test_ready_nodes_feed_many_lines(sharded):
 
 @pytest.mark.parametrize(("seconds", "branches"), [(4, True), (30, False)])
 def test_a_line_branches_only_if_its_delays_outlast_the_download(seconds, branches):
-    """A node gets a second follower only if the hops would take longer than the download.
+    """A node feeds two peers only if the latency of a single chain would exceed the download time.
 
     All links are equally fast, so a fork halves the speed. The 200 hops add up to 20 seconds.
     """
@@ -178,7 +181,7 @@ def test_a_line_branches_only_if_its_delays_outlast_the_download(seconds, branch
 
 
 def limited_by_the_hub(count):
-    """Return a fleet with a sharded tree, which would take each node 200 seconds alone."""
+    """Return `count` simulated nodes that each need 200 s to get a sharded model from the hub."""
     fleet = Fleet(11, count, 20, hub_rate=100 * LINK, sharded=True)
     for node in fleet.nodes:
         node.from_hub = LINK / 10
@@ -221,9 +224,9 @@ def test_sharing_continues_after_the_helpers_bypass_a_slow_node(place):
 
 
 def test_sharing_goes_on_after_a_slow_start():
-    """Helpers still shorten the download after a slow hub has recovered.
+    """Nodes still split the hub download among themselves after a slow hub has recovered.
 
-    When the hub speeds up, the line's usual delay briefly makes them seem to fall behind.
+    When the hub speeds up, the usual delay between peers briefly makes them seem to fall behind.
     """
     fleet = limited_by_the_hub(8)
     for node in fleet.nodes:
@@ -232,9 +235,9 @@ def test_sharing_goes_on_after_a_slow_start():
 
 
 def test_sharing_ends_if_it_overloads_the_links():
-    """Helpers do not slow a download if the hub alone can fill a node's link.
+    """Splitting the hub download among nodes costs no time if the hub alone fills a node's link.
 
-    Here a node that joins late also takes the last helper's spare upload bandwidth.
+    Here a node that joins late also uses up the spare upload bandwidth of one of them.
     """
     fleet = Fleet(1, 5, 600, hub_rate=100 * LINK, sharded=True)
     fleet.nodes[-1].starts_at = 10
@@ -250,7 +253,10 @@ def view(*others: Neighbour, **changed: Any) -> View:
 
 @pytest.mark.parametrize(("read_ahead_mib", "stays"), [(0, False), (24, True)])
 def test_what_a_helper_has_read_ahead_counts_as_progress(read_ahead_mib, stays):
-    """A head keeps a helper that has sent nothing for ten seconds only if it has buffered bytes."""
+    """A helper that has sent nothing for ten seconds is kept only if it has buffered bytes.
+
+    A helper is a peer that fetches some files from the hub for the first node of the chain.
+    """
     helper = Neighbour("b", precedes=False, can_help=True, read_ahead_bytes=read_ahead_mib << 20)
     state = LineState(0, sources=Sources(hub=True))
     for now, own_mib in [(0, 88), (8, 64), (18, 34)]:
@@ -274,7 +280,7 @@ def test_a_new_head_takes_over_the_helpers_of_the_one_it_replaces():
     [([0, 9, 17, 33], [0, 8, 40, 41], False), ([0, 2, 4, 20], [0, 2, 4, 6], True)],
 )
 def test_a_head_is_replaced_for_its_speed_and_not_for_a_burst(own_bytes, heads_bytes, replaced):
-    """A follower takes over from its head only if it is really faster when it tries the hub.
+    """A node replaces the head, the peer that reads from the hub, only if it is really faster.
 
     The first case has the MiB that were measured on real plugins that share one link to the hub.
     """
@@ -287,9 +293,10 @@ def test_a_head_is_replaced_for_its_speed_and_not_for_a_burst(own_bytes, heads_b
 
 @pytest.mark.parametrize(("trial_bytes", "replaced"), [(11, False), (30, True)])
 def test_a_head_is_not_blamed_for_helpers_that_have_just_begun(trial_bytes, replaced):
-    """A follower that doubles its speed by trying the hub does not replace a head with new helpers.
+    """A node that doubles its speed by trying the hub does not always replace the chain's head.
 
-    Its own new share explains that gain. It takes over only if it gains much more.
+    If the head, the first node, has just asked it to fetch some files from the hub, that explains
+    the gain. The node then takes over only if it gains much more.
     """
     state = LineState(0, sources=Sources("head"))
     for now, own in zip((0, 2, 4, 6), (0, 6, 12, 12 + trial_bytes), strict=True):
@@ -301,7 +308,10 @@ def test_a_head_is_not_blamed_for_helpers_that_have_just_begun(trial_bytes, repl
 
 @pytest.mark.parametrize(("its_source", "stays"), [("own", True), ("", False)])
 def test_a_former_helper_that_is_ahead_does_not_displace_its_head(its_source, stays):
-    """If the head followed one of its own followers, no node would download from the hub."""
+    """The node at the hub does not switch to a peer with more bytes that is downstream of it.
+
+    In such a cycle, no node would download from the hub.
+    """
     second = Neighbour("b", precedes=False, held_bytes=100, source=its_source)
     ahead = Neighbour("c", precedes=False, held_bytes=300, has_new_bytes=True, source="b")
     state = choose(LineState(0, sources=Sources(hub=True)), view(ahead, second))
@@ -310,7 +320,7 @@ def test_a_former_helper_that_is_ahead_does_not_displace_its_head(its_source, st
 
 @pytest.mark.parametrize(("end_bytes", "followed"), [(95, "end"), (10, "second")])
 def test_a_node_joins_the_end_of_a_line_unless_the_end_is_far_behind(end_bytes, followed):
-    """If the head has a follower, a node follows the last node, or an earlier one if that lags."""
+    """A new node reads from the last node of the peer chain, or an earlier one if the last lags."""
     ahead = {"precedes": True, "held_bytes": 110, "has_new_bytes": True}
     line = view(
         Neighbour("head", **ahead, head=True, follower="second", last="end"),
@@ -351,7 +361,10 @@ def test_one_of_two_nodes_downloads_from_the_hub(other: Neighbour, sources: Sour
 @pytest.mark.parametrize("position", [0, 1, 3])
 @pytest.mark.parametrize("why", ["a stuck head", "no API server"])
 def test_stalled_nodes_fall_back_to_the_hub_one_after_another(position: int, why: str) -> None:
-    """A node that has fallen back stays at the hub, although the stalled head precedes it."""
+    """Without progress, a node turns to the hub after a delay that grows with its chain position.
+
+    It then stays at the hub, and does not return to the stalled peer.
+    """
     stuck = Neighbour("a", precedes=True, has_lower_rank=True, held_bytes=100, head=True)
     seen = (
         view(stuck, position=position)

@@ -12,9 +12,10 @@ SIZE = 100_000_000
 
 
 def test_lost_time_is_not_counted_twice_while_a_line_recovers():
-    """The time that a follower counts as lost never exceeds the time that has passed.
+    """The time that a node counts as lost to slow peers never exceeds the time that has passed.
 
-    The head has switched from a slow peer to the hub, but passes on the first bytes seconds later.
+    Its source has switched from a slow peer to the hub, but passes on the first bytes seconds
+    later.
     """
     patience = Patience()
     received = 0
@@ -36,7 +37,7 @@ def test_lost_time_is_not_counted_twice_while_a_line_recovers():
 
 
 def _causes(received_mb, offered_mb):
-    """Return why a follower stalls, given its own and its source's MB in each second."""
+    """Return why a node stalls, given the MB that it and its source peer have at each second."""
     patience = Patience()
     causes = set()
     for now, (received, offered) in enumerate(zip(received_mb, offered_mb, strict=True)):
@@ -76,7 +77,7 @@ def test_a_source_that_keeps_passing_on_half_is_blamed_in_the_end():
 
 
 def _detour_after_a_slow_line(*, stops_at, reported_at, hub_fails_at=inf):
-    """Return when a node leaves a line that was slow and then stopped, or None if it stays."""
+    """Return the second at which a node leaves a slow, then silent peer for the hub, or None."""
     patience = Patience()
     for now in range(40):
         received = min(now, stops_at) * 5 * 10**6
@@ -98,9 +99,9 @@ def _detour_after_a_slow_line(*, stops_at, reported_at, hub_fails_at=inf):
 
 @pytest.mark.parametrize("reported_at", range(7, 14))
 def test_an_outage_of_a_slow_hub_needs_a_confirmation_of_its_own(reported_at):
-    """The hub answered while the line was slow, which must not justify a detour once it is down.
+    """A node does not leave its stalled peer for a hub that last answered before the stall.
 
-    Far down a line, the report of the outage arrives before the bytes stop.
+    Far down a chain of peers, the report of the hub's outage arrives before the bytes stop.
     """
     assert _detour_after_a_slow_line(stops_at=8, reported_at=reported_at, hub_fails_at=4) is None
 

@@ -16,7 +16,7 @@ COMMIT = "c" * 40
 
 
 def only(*namespaces: str) -> Audience:
-    """Return the audience of some namespaces."""
+    """Return an `Audience` that lets only these namespaces mount a cached model."""
     return Audience(Scope.NAMESPACES, frozenset(namespaces))
 
 
@@ -61,11 +61,11 @@ def artifact(
 def test_an_expected_digest_alone_gives_no_access_to_a_tree(
     audience: Audience, others: list[ModelArtifact], *, allowed: bool
 ) -> None:
-    """A namespace that only names a digest must be in the tree's audience.
+    """Knowing a digest is not enough: the cached model's `audience` must include the namespace.
 
-    It also gets access if the hub resolved that digest for a public artifact or for one of its own,
-    or if expected digests are trusted. A tree with no recorded audience is open unless only private
-    artifacts have resolved to it.
+    A namespace also gets access if the hub resolved that digest for a public artifact or for one of
+    its own, or if expected digests are trusted. A model with no recorded audience is open unless
+    only private artifacts have resolved to it.
     """
     assert may_have(grant("b"), audience, others, trusts_digests=False) is allowed
     assert may_have(grant("b"), audience, others, trusts_digests=True)
@@ -86,7 +86,7 @@ def test_an_expected_digest_alone_gives_no_access_to_a_tree(
 def test_only_proof_widens_an_audience(
     grants: list[MountGrant], of_peers: list[Audience], expected: Audience
 ) -> None:
-    """A new tree is open to the namespaces for which the hub resolved it, and to peers' audiences.
+    """A downloaded model is open to namespaces that resolved it at the hub, or that peers allow.
 
     It is open to everyone if the hub resolved it without a Secret.
     """

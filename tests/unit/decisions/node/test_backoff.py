@@ -14,7 +14,7 @@ from gpustack_delivery.errors import FailureReason
 
 
 def test_a_huge_failure_count_backs_off_for_an_hour() -> None:
-    """A damaged record may hold any count."""
+    """The delay does not overflow for an absurd count, which a damaged record may hold."""
     assert delay_seconds(10**9) == 3600
 
 

@@ -30,7 +30,7 @@ def test_trees_in_use_pinned_or_downloading_are_no_candidates() -> None:
 
 
 def test_a_tree_has_ten_minutes_of_grace() -> None:
-    """It may be collected from exactly 600 seconds after its last use."""
+    """A cached model may be garbage-collected from exactly 600 seconds after its last use."""
     young = StoredTree("young", 1, NOW - 599.0)
     ripe = StoredTree("ripe", 1, NOW - 600.0)
     assert chosen(young, ripe) == ["ripe"]
@@ -48,7 +48,7 @@ def test_a_failure_record_expires_after_a_day_unless_the_digest_is_present() -> 
 
 
 def test_a_clock_that_was_set_back_protects_nothing_for_ever() -> None:
-    """A future time counts by its distance from now: seconds are recent, years are not."""
+    """A model or failure record dated a year ahead is collected; one a minute ahead is kept."""
     slip = NOW + 60.0
     ahead = NOW + 400 * DAY
     assert chosen(StoredTree("slip", 1, slip), StoredTree("ahead", 1, ahead)) == ["ahead"]

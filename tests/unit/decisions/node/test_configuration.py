@@ -56,7 +56,10 @@ def test_store_overrides_what_it_states() -> None:
 
 
 def test_the_settings_can_be_read_back_from_a_spec() -> None:
-    """Limits that may come from a ModelStore are not read back as the cluster's Settings."""
+    """`settings_of` recovers the cluster's Settings from a NodeModelStore's spec.
+
+    It leaves out limits that may come from a ModelStore.
+    """
     hub = HubAccess("https://a", "https://b", "http://c", "d", "e")
     spec = NodeStoreSpec(Watermarks(66, 55), DownloadLimits(3, 7), hub, peer_sync_enabled=False)
     assert merge(settings_of(spec), [], GPU, None, None).spec == spec

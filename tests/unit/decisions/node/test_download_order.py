@@ -22,8 +22,8 @@ from gpustack_delivery.decisions.node.download_order import next_namespace
     ],
 )
 def test_each_namespace_gets_its_share(running: str, waiting: str, expected: str | None) -> None:
-    """The waiting namespace with the fewest running downloads goes next.
+    """The waiting namespace with the fewest running downloads starts the next one.
 
-    If all four slots are taken, it starts only while it has less than an equal part of them.
+    If all four download slots are taken, it does so only while it has less than its fair share.
     """
     assert next_namespace(Counter(running), waiting, 4) == expected

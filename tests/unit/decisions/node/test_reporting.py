@@ -203,7 +203,10 @@ def test_a_crd_that_drops_zone_aware_causes_no_writes():
 
 
 def test_the_notes_of_the_ready_message_keep_their_wording_and_are_read_back() -> None:
-    """Other components parse this message, and may be of another release during an upgrade."""
+    """The Ready message lists unknown trees and unreachable peers in a fixed, parsable form.
+
+    Other components parse this message, and may be of another release during an upgrade.
+    """
     ports = ("10.0.0.1:32445", "[fd00::1]:32445")
     status = content(facts(closed_ports=ports, foreign=("sha256:ab",)), (), now=NOW)
     assert message(status) == (

@@ -14,7 +14,7 @@ DURATIONS = [*range(1, 1800, 7), *range(1800, 10_800, 101)]
 
 
 def calls(download_seconds: float, *, known: bool = True) -> tuple[float, list[float]]:
-    """Simulate kubelet's calls during a download of constant speed.
+    """Simulate kubelet's mount calls during a download of constant speed.
 
     Returns:
         The delay from the download's end to the mount, and the duration of each call.
@@ -48,7 +48,10 @@ def test_a_download_ends_during_a_call(*, known: bool) -> None:
 
 
 def test_a_call_usually_takes_at_most_half_a_minute() -> None:
-    """A call delays its Pod's deletion, so even the last one is rarely longer, and not by much."""
+    """In nine of ten downloads no mount call waits over 30 seconds, and none ever waits over 45.
+
+    A waiting call delays its Pod's deletion.
+    """
     longest = sorted(max(calls(seconds)[1], default=0) for seconds in DURATIONS)
     assert longest[len(longest) * 9 // 10] <= 30.01
     assert longest[-1] <= 45
@@ -61,14 +64,14 @@ def test_a_call_goes_on_if_the_end_would_fall_into_the_backoff() -> None:
 
 
 def test_without_a_known_speed_a_call_takes_half_a_minute() -> None:
-    """A call that has already waited longer returns at once."""
+    """If the download's end cannot be estimated, a mount call waits 30 seconds in total."""
     call = WaitingCall(CALL_SECONDS, 1)
     assert call.seconds_left(0, None) == 30
     assert call.seconds_left(31, None) == (-1)
 
 
 def test_a_call_ends_before_its_deadline() -> None:
-    """The estimated download time cannot extend it."""
+    """A mount call stops waiting before kubelet's timeout, even if the download is nearly done."""
     assert WaitingCall(CALL_SECONDS, 1).seconds_left(115, 0.1) <= 0
     assert WaitingCall(CALL_SECONDS, 122).seconds_left(115, 1000) <= 0
 

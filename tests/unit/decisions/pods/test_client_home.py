@@ -88,7 +88,10 @@ def test_a_container_that_may_work_or_is_invalid_is_not_suspected(pod: Json) -> 
 def test_advice_is_given_only_after_the_suspected_container_fails(
     status: Json, *, told: bool
 ) -> None:
-    """A container that runs, has finished or was killed says nothing about its mount."""
+    """A container with a model mounted over HF_HOME gets advice only if it exits with an error.
+
+    A container that runs, has finished or was killed says nothing about its mount.
+    """
     statuses = {"containerStatuses": [{"name": "engine"} | status]}
     pod = SuspectPod.from_wire({"metadata": {"name": "p"}, "spec": spec(), "status": statuses})
     assert bool(pod.advice) is told

@@ -126,7 +126,6 @@ def test_an_artifact_that_cannot_be_mounted_is_refused_in_one_line(
 
 
 def test_a_missing_artifact_is_refused_with_the_namespace_it_was_looked_for_in() -> None:
-    """Nothing is said about other namespaces."""
     (volume,) = incomplete_volumes(pod(NAME_ONLY))
     denial = complete(volume, None, "team-b")
     assert isinstance(denial, Denial)

@@ -92,7 +92,10 @@ def test_one_affinity_term_per_digest_except_under_kueue() -> None:
 
 @pytest.mark.parametrize(("weights", "ours"), [((), 50), ((100,), 50), ((80, 7, 20), 7)])
 def test_our_affinity_term_ranks_below_all_others(weights: tuple[int, ...], ours: int) -> None:
-    """Karpenter treats the heaviest term as a requirement, and the first one among equals."""
+    """The preference for nodes that have the model comes last, and outweighs no other term.
+
+    Karpenter treats the heaviest term as a requirement, and the first one among equals.
+    """
     zone = {"matchExpressions": [{"key": "zone", "operator": "Exists"}]}
     own = [{"weight": weight, "preference": zone} for weight in weights]
     template = {"spec": TEMPLATE["spec"] | {"affinity": {"nodeAffinity": {PREFERRED: own}}}}

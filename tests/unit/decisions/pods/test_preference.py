@@ -39,5 +39,8 @@ def test_a_term_breaks_the_second_apply_of_a_pod_with_its_own_list_of_terms(
     [(BARE, True), (OWNED, False), (OWNED | GENERATED, False), (GENERATED, False)],
 )
 def test_a_created_pod_may_be_applied_later_only_if_it_is_bare_and_named(identity, breaks):
-    """Pods with a controller or a generated name can safely get our affinity term beside theirs."""
+    """An added affinity term can break a later `kubectl apply` of a Pod with terms of its own.
+
+    Pods with a controller or a generated name are not expected to be applied, so they are safe.
+    """
     assert breaks_second_apply({"metadata": identity | CREATED, "spec": OWN_TERMS}) is breaks

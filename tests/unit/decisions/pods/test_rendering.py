@@ -55,7 +55,7 @@ def test_the_volume_is_read_only_and_names_the_artifact() -> None:
 
 
 def test_the_pod_has_two_labels_and_an_owner() -> None:
-    """The prefetch's own labels are not copied."""
+    """A warm-up Pod is owned by its prefetch, and labelled only with that name and the digest."""
     plain = prefetch()
     labelled = replace(plain, metadata=replace(plain.metadata, labels={"team": "a"}))
     metadata = warm_up(labelled, "node-a", 1, rendering())["metadata"]
@@ -201,7 +201,10 @@ def test_a_pod_belongs_only_to_the_prefetch_with_its_owners_uid() -> None:
 
 @pytest.mark.parametrize(("code", "phase"), [(0, "Succeeded"), (1, "Failed")])
 def test_an_injected_sidecar_does_not_keep_a_pod_live(code: int, phase: str) -> None:
-    """Injection is disabled by annotation, and only our container decides the phase."""
+    """A warm-up Pod counts as finished when its own container exits, even if a sidecar runs on.
+
+    Its annotations also opt out of Istio's and Linkerd's injection.
+    """
     body = rendered()
     assert body["metadata"]["annotations"]["sidecar.istio.io/inject"] == "false"
     assert body["metadata"]["annotations"]["linkerd.io/inject"] == "disabled"

@@ -90,7 +90,10 @@ def test_progressing_says_whether_delivery_is_under_way_and_why_not(
 def test_available_needs_min_ready_nodes(
     min_ready: int, states: tuple[TargetState, ...], *, reached: bool
 ) -> None:
-    """A minReady of 0 or above the target count means all targets, and there must be one."""
+    """A minReady of 0, or above the number of target nodes, requires all of them to be ready.
+
+    A prefetch without target nodes is not Available.
+    """
     status, reason, _ = condition(
         describe(prefetch(minReady=min_ready), summary(*states), NOW), "Available"
     )

@@ -73,7 +73,7 @@ def test_a_bindings_phase_and_conditions_follow_its_usage_and_stores(
 
 
 def test_usage_and_quota_use_the_same_format() -> None:
-    """Both are in binary units with one decimal."""
+    """A binding's conditions show usage and quota in binary units with one decimal."""
     status = account(BINDING, (), Footprint(1999), NOW)
     assert [each.message for each in status.conditions] == [
         "the namespace's content takes 1.9 KiB on nodes",

@@ -58,7 +58,7 @@ def deleted(plan: PrefetchPlan) -> list[str]:
 
 
 def test_every_waiting_target_gets_one_pod() -> None:
-    """A node that is already downloading gets one too; a ready node does not."""
+    """Each target node without the model gets a warm-up Pod, even if it is already downloading."""
     entries = {"node-b": entry(DOWNLOADING), "node-c": entry()}
     planned = plan(facts(entries, targets=("node-a", "node-b", "node-c")), NOW)
     assert created(planned) == [("node-a", 1), ("node-b", 1)]
@@ -107,7 +107,7 @@ def test_pods_of_other_nodes_or_digests_are_deleted() -> None:
 
 
 def test_a_terminating_attempt_does_not_hold_up_the_next() -> None:
-    """The next Pod gets the following attempt number."""
+    """While a warm-up Pod terminates, its successor is created with the next attempt number."""
     planned = plan(facts(pods=[pod("node-a", attempt=4, terminating=True)]), NOW)
     assert created(planned) == [("node-a", 5)]
     assert deleted(planned) == []
@@ -115,7 +115,7 @@ def test_a_terminating_attempt_does_not_hold_up_the_next() -> None:
 
 @pytest.mark.parametrize("phase", ["Failed", "Succeeded"])
 def test_a_finished_pod_is_replaced_after_its_backoff(phase: str) -> None:
-    """This includes a succeeded Pod whose node does not report Ready."""
+    """A warm-up Pod is retried if it failed, or succeeded without its node reporting Ready."""
     ended = pod("node-a", phase, attempt=2, finished_at=NOW - 15.0)
     planned = plan(facts(pods=[ended]), NOW)
     assert planned.create == ()
@@ -166,7 +166,7 @@ def test_pods_of_ready_and_lapsed_targets_are_deleted() -> None:
 
 
 def test_an_outdated_pod_is_replaced_only_while_pending() -> None:
-    """A running Pod is left to finish."""
+    """After the template changes, a pending warm-up Pod is replaced and a running one is kept."""
     pending = pod("node-a", "Pending", fingerprint="before")
     planned = plan(facts(pods=[pending]), NOW)
     assert created(planned) == [("node-a", 2)]
@@ -185,7 +185,7 @@ def test_no_pods_for_an_unmountable_artifact() -> None:
 
 
 def test_only_a_stalled_pod_is_replaced() -> None:
-    """Any progress restarts the stall timer."""
+    """A warm-up Pod is replaced once its download has made no progress for `STALL_SECONDS`."""
     pods = [pod("node-a", "Pending")]
     first = plan(facts({"node-a": entry(DOWNLOADING, downloaded_bytes=1)}, pods), NOW)
     assert first.requeue_seconds == STALL_SECONDS
@@ -239,7 +239,7 @@ def test_a_pin_needs_retention_permission_and_digest(change: dict[str, Any]) -> 
 
 
 def test_a_revoked_artifact_keeps_its_pins() -> None:
-    """A hub outage or a lost token does not release content."""
+    """A prefetch keeps its model pinned on the nodes after the artifact stops being Resolved."""
     revoked = artifact(status="False")
     subject = prefetch(retention=PINNED)
     assert pins(facts(prefetch=subject, artifact=revoked), NOW) == frozenset({"node-a"})
@@ -303,7 +303,10 @@ def test_a_lapsed_copy_that_was_collected_stays_lapsed() -> None:
     ],
 )
 def test_a_lapse_is_reset_by_a_change(subject: Any, artifact_digest: str) -> None:
-    """A new generation, a removed TTL or an unresolved artifact clears `lapsedNodes`."""
+    """A new generation, a removed TTL or an unresolved artifact clears `lapsedNodes`.
+
+    That status field lists the nodes where the prefetch's `ttlAfterLastUse` has expired.
+    """
     planned = plan(facts(prefetch=subject, artifact=artifact(digest=artifact_digest)), NOW)
     assert planned.status.lapsed_nodes == ()
     assert planned.status.downloading_nodes == 1

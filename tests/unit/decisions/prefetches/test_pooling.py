@@ -71,7 +71,10 @@ def test_a_pool_without_nodes_is_ready_and_has_no_capacity() -> None:
 
 
 def test_overrides_are_applied_when_every_node_follows_them() -> None:
-    """Nodes with another store, outdated values or no NodeModelStore yet are pending."""
+    """A ModelStore is Ready only when each of its nodes that runs a plugin has its values.
+
+    Nodes with another store, outdated values or no NodeModelStore yet are pending.
+    """
     pool = store(
         "p", GPU, download={"concurrency": 3}, watermarks={"highPercent": 80, "lowPercent": 70}
     )

@@ -25,7 +25,7 @@ def recreate(node: NodeHarness, files: dict[str, bytes]) -> str:
 
 
 def second_call(node: NodeHarness) -> Future[tuple[str, str]]:
-    """Start a plugin without the artifact, and return a second mount call that waits for it."""
+    """Start a plugin, and ask twice to mount a missing artifact; return the waiting second call."""
     node.start()
     node.call_seconds = 120
     code, message = node.publish("", attributes=BY_NAME)
@@ -40,7 +40,7 @@ def second_call(node: NodeHarness) -> Future[tuple[str, str]]:
 
 
 def test_a_volume_with_artifact_name_mounts_a_recreated_artifact(node: NodeHarness) -> None:
-    """A volume that names the old UID is refused."""
+    """After an artifact is recreated, a volume mounts it by name, but not by the old UID."""
     digest = node.start_with_mount()
     recreate(node, FILES)
     assert node.publish(digest, "old-form")[0] == "PERMISSION_DENIED"
@@ -54,7 +54,10 @@ def test_a_volume_cannot_name_the_artifact_of_another_namespace(node: NodeHarnes
 
 
 def test_a_running_pod_keeps_its_tree(node: NodeHarness) -> None:
-    """A restarted kubelet repeats the mount call, when the artifact may be replaced or deleted."""
+    """A repeated mount call keeps the Pod's model even if the artifact was replaced or deleted.
+
+    A restarted kubelet repeats its mount calls.
+    """
     first = node.start_with_mount()
     node.mount("", "named", attributes=BY_NAME)
     second = recreate(node, OTHER_FILES)

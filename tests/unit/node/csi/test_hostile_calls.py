@@ -172,7 +172,7 @@ def test_a_missing_empty_huge_or_hostile_attribute_is_refused(
 
 
 def test_ignored_fields_are_served_and_survive_a_restart(node: NodeHarness, digest: str) -> None:
-    """Unusual volume ids and capabilities are accepted, and the references keep them intact."""
+    """Volumes with unusual IDs or capabilities mount, and can be unmounted after a restart."""
     for number, (field, value) in enumerate(HARMLESS):
         response = node.publish(digest, f"p{number}", **{field: value})  # type: ignore[arg-type]
         check_response(node, response, SERVED, value)

@@ -27,7 +27,7 @@ def assert_not_mounted(node):
 
 @pytest.mark.parametrize("cancelled", [[True], [False, True]], ids=["at once", "after the check"])
 def test_a_cancelled_call_mounts_nothing(node, digest, monkeypatch, cancelled):
-    """The Pod may be gone by then, and nobody would unmount its volume."""
+    """A cancelled mount call is ABORTED, because nobody would unmount a deleted Pod's volume."""
     monkeypatch.setattr(service._Caller, "cancelled", PropertyMock(side_effect=cancelled))
     assert node.publish(digest, "u2") == ("ABORTED", "the mount call was cancelled")
     assert_not_mounted(node)
@@ -62,7 +62,7 @@ def test_a_tree_that_is_discarded_after_its_check_gets_no_view(node, digest, mon
 
 
 def test_a_published_tree_that_never_passes_its_check_ends_the_call(node, digest, monkeypatch):
-    """The call does not loop, and kubelet repeats it."""
+    """If a cached model keeps failing its check, the mount call gives up with UNAVAILABLE."""
     monkeypatch.setattr(node.plugin._cache.trees.checker, "check", Mock(return_value=False))
     code, message = node.publish(digest, "u2")
     assert code == "UNAVAILABLE"

@@ -58,7 +58,10 @@ def test_the_plugin_binds_a_new_socket(node: NodeHarness, lose) -> None:
 
 
 def test_the_socket_of_another_process_is_left_alone(node: NodeHarness) -> None:
-    """The plugin is not ready meanwhile, and takes the path back once the other has ended."""
+    """While another process listens at the CSI socket's path, the plugin is not ready.
+
+    It takes the path back once that process has closed its socket.
+    """
     node.start()
     with socket.socket(socket.AF_UNIX) as other:
         other.bind(str(node.socket.with_name("other")))
@@ -72,7 +75,7 @@ def test_the_socket_of_another_process_is_left_alone(node: NodeHarness) -> None:
 
 
 def test_the_registrar_binds_a_new_socket(node: NodeHarness) -> None:
-    """kubelet forgets a driver whose registration socket is gone."""
+    """A deleted registration socket is recreated, because kubelet forgets a driver without one."""
     node.start()
     registry = node.kubelet / "plugins_registry"
     registry.mkdir()
@@ -90,7 +93,7 @@ def test_the_registrar_binds_a_new_socket(node: NodeHarness) -> None:
 def test_a_lack_of_threads_only_delays_the_new_socket(
     node: NodeHarness, monkeypatch: pytest.MonkeyPatch, failing: int
 ) -> None:
-    """The replacement needs two new threads in gRPC, and either can fail to start."""
+    """A deleted CSI socket is recreated even if one of gRPC's threads fails to start at first."""
     node.start()
     starts = count(1)
     real_start = threading.Thread.start

@@ -97,7 +97,10 @@ def test_a_mount_that_fails_leaves_no_reference(node: NodeHarness) -> None:
 def test_a_damaged_tree_is_delivered_again_before_it_is_mounted(
     node: NodeHarness, gone: str
 ) -> None:
-    """Any missing part causes a download; the Pod with the old tree keeps its mount."""
+    """A cached model that lacks a file or its metadata is downloaded again for the next Pod.
+
+    A Pod that has already mounted it keeps its mount.
+    """
     digest = node.start_with_mount()
     node.tree(digest).chmod(0o755)
     (node.tree(digest).parent / gone).rename(node.root / "elsewhere")

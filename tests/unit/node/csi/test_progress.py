@@ -48,7 +48,10 @@ def test_progress_is_reported_between_kubelets_calls(
 
 
 def test_progress_goes_on_after_a_restart_and_ends_with_the_volume(node: NodeHarness) -> None:
-    """kubelet may not call for two minutes after a restart, and never after an unpublish."""
+    """A restarted plugin sends progress Events without a new mount call, until the unpublish.
+
+    kubelet may not call for two minutes after the restart.
+    """
     node.start_blocked_download()
     node.restart()
     node.advance_until(lambda: message(node, "ModelDownloading"))

@@ -69,7 +69,7 @@ def test_no_interleaving_breaks_an_invariant(node: NodeHarness, seed: int) -> No
 
 
 def test_mounts_and_unmounts_sync_their_references_concurrently(node: NodeHarness) -> None:
-    """An fsync is slow during a download, so calls must not queue for it."""
+    """Two calls can fsync their mount records at once, since an fsync is slow during a download."""
     digest = node.start_with_mount()
     syncing = threading.Barrier(2)
 

@@ -111,7 +111,10 @@ def test_a_stop_waits_for_no_call(node: NodeHarness, digest: str) -> None:
 
 
 def test_the_first_call_waits_for_a_pod_that_is_older_than_the_plugin(node: NodeHarness) -> None:
-    """The Pod's mounts failed while the plugin was down, so kubelet's backoff is long already."""
+    """For a Pod that predates the plugin, even the first mount call waits for the download.
+
+    The Pod's mounts failed while the plugin was down, so kubelet's backoff is long already.
+    """
     node.target("early")
     os.utime(node.pods / "early", (0, 0))
     digest = node.start_blocked_download()
@@ -123,7 +126,10 @@ def test_the_first_call_waits_for_a_pod_that_is_older_than_the_plugin(node: Node
 
 
 def test_the_first_call_waits_after_a_long_series_of_refusals(node: NodeHarness) -> None:
-    """The pause since the last refusal shows how long kubelet's backoff is."""
+    """A mount call waits for the download if the volume's last call was refused a minute ago.
+
+    The pause since the last refusal shows how long kubelet's backoff is.
+    """
     digest = node.start_blocked_download()
     node.call_seconds = 120
     assert node.publish(digest, "early", name="missing")[0] == "PERMISSION_DENIED"

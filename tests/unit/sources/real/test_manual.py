@@ -140,7 +140,10 @@ def test_the_commands_deliver_the_whole_folder(minio, basic_registry, tmp_path):
 
 @pytest.mark.needs("rclone")
 def test_the_gateway_for_azure_delivers_without_etags(tmp_path):
-    """A local folder replaces the blob container, which would need Azure or its emulator."""
+    """A model mounts through the manual's `rclone serve s3` gateway, and a wrong key is denied.
+
+    A local folder replaces the blob container, which would need Azure or its emulator.
+    """
     files = MODEL | {"SHA256SUMS": servers.sums(MODEL)}
     servers.write_files(tmp_path / "data/models/ranker", files)
     address = f"127.0.0.1:{free_port()}"

@@ -82,7 +82,10 @@ def test_a_cosign_signature_counts_only_for_its_own_manifest(
 
 
 def test_the_referrers_api_is_read(http: Http) -> None:
-    """A deleted referrer and an SBOM are skipped. Debian's registry lacks this API."""
+    """Signatures are found through the OCI referrers API, skipping a deleted entry and an SBOM.
+
+    The server is a fake, because Debian's registry lacks this API.
+    """
     answers: dict[str, bytes] = {}
 
     def stored(kind: str, content: object, media_type: str = "") -> dict[str, str]:

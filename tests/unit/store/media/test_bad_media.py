@@ -176,7 +176,10 @@ def test_an_abandoned_import_is_collected(node: NodeHarness) -> None:
 def test_an_import_waits_for_the_collection_of_an_earlier_one(
     node: NodeHarness, digests: list[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The plugin's lock on the unfinished folder is not mistaken for a second import."""
+    """An import waits while the plugin cleans up an unfinished import of the same model.
+
+    The plugin's lock on the unfinished folder is not mistaken for a second import.
+    """
     assert run("export", node.cache, tmp_path / "m", digests[0]) == 0
     node.stop()
     shutil.rmtree(node.cache / "published" / hex_of(digests[0]))
@@ -221,7 +224,10 @@ def test_a_failed_export_gives_the_space_back(
 def test_an_export_keeps_the_good_copy_of_a_damaged_file(
     node: NodeHarness, tmp_path: Path, capsys: Capture, medium: str, content: bytes
 ) -> None:
-    """Without a hub, an earlier export is the only way to repair the cache."""
+    """Exporting a damaged model fails, and leaves an earlier export at the same path unchanged.
+
+    Without a hub, an earlier export is the only way to repair the cache.
+    """
     file = node.tree(node.start_with_mount({"a": b"a"})) / "a"
     assert run("export", node.cache, tmp_path / medium) == 0
     before = read_files(tmp_path)

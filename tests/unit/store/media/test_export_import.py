@@ -98,7 +98,7 @@ def test_an_import_reads_each_listing_of_the_cache_once(
 def test_an_import_that_cannot_be_moved_blocks_no_other_tree(
     node: NodeHarness, digests: list[str], offline: NodeHarness, tmp_path: Path
 ) -> None:
-    """The command fails, but only after it has imported the others."""
+    """If one model cannot be moved into the cache, `import` fails after importing the others."""
     offline.plugin._reporter.stop()
     assert run("export", node, tmp_path) == 0
     move_in = Trees._move_in

@@ -45,7 +45,10 @@ def test_the_lock_of_a_killed_pull_on_this_machine_costs_no_wait(tmp_path):
 
 
 def test_a_lock_that_is_renewed_is_respected_without_flock(tmp_path):
-    """On NFS with `nolock`, one machine does not see another's `flock`."""
+    """A lock file is taken over only after its content has stopped changing for a while.
+
+    On NFS with `nolock`, one machine does not see another's `flock`.
+    """
     clock = Skipping()
     alive_seconds = 3 * ABANDONED_SECONDS
 
@@ -58,7 +61,7 @@ def test_a_lock_that_is_renewed_is_respected_without_flock(tmp_path):
 
 
 def test_the_holder_renews_its_lock(tmp_path):
-    """Other machines take over a lock that has not changed for a minute."""
+    """The holder keeps rewriting its lock file, as others take over one unchanged for a minute."""
     clock = ManualClock()
     with lock_folder(tmp_path, clock, None):
         first = (tmp_path / LOCK).read_bytes()
@@ -109,7 +112,10 @@ def test_a_lock_that_is_released_while_a_waiter_looks_at_it_is_taken(tmp_path, m
 
 @pytest.mark.parametrize("handle", ["valid", "stale"])
 def test_a_holder_that_was_taken_for_dead_does_not_delete_the_next_lock(tmp_path, handle):
-    """This also holds on NFS, where the handle of the holder's deleted lock file is stale."""
+    """Releasing a lock leaves the lock file alone if another process has replaced it.
+
+    This also holds on NFS, where the handle of the holder's deleted lock file is stale.
+    """
     with pytest.MonkeyPatch.context() as patch, lock_folder(tmp_path, Skipping(), None):
         (tmp_path / LOCK).unlink()
         (tmp_path / LOCK).write_text("next")

@@ -50,7 +50,7 @@ def work_folder(model):
 
 
 def test_a_model_that_contains_the_lock_file_is_refused(tmp_path):
-    """The end of the pull would delete that file."""
+    """`pull` refuses a model with a file named like its own lock file, which it would delete."""
     with pytest.raises(ConfigurationFault, match=f"--ignore {LOCK}"):
         pull(Folder(tmp_path, {LOCK: b"1"}))
     assert not list(tmp_path.iterdir())

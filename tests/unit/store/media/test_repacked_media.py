@@ -156,14 +156,14 @@ def test_trees_at_several_depths_are_all_imported(
 
 
 def test_a_link_in_place_of_a_file_is_reported(tree: Path, tmp_path: Path, capsys: Capture) -> None:
-    """`tar` stores the second name of a file as a link."""
+    """`import` fails and names the file if the archive stores a model's file as a hard link."""
     (tree / "0").hardlink_to(tree / "tree" / "weights")
     assert take(pack(tree, tmp_path / "m.tar"), tmp_path / "cache") == 1
     assert "such as 'weights'; links do not count" in capsys.readouterr().out
 
 
 def test_an_export_is_not_accepted_as_a_models_folder(tree: Path, capsys: Capture) -> None:
-    """`manifest` points to the `tree` subfolder, since it would also hash the export's listing."""
+    """The `manifest` command refuses an export's folder, and advises its `tree` subfolder."""
     for level in (tree, tree.parent):
         assert main(["manifest", str(level)]) == 2
         assert f"pass {str(tree / 'tree')!r}" in capsys.readouterr().err

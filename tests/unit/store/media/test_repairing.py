@@ -139,7 +139,10 @@ def test_a_damaged_revision_that_a_pod_mounts_shares_its_intact_files(node, tmp_
 
 
 def test_a_model_that_is_removed_before_the_import_ends_fails_it(node, tmp_path, monkeypatch):
-    """A later model can take hours, and fill the disk so that the plugin collects the first."""
+    """`import` fails if its first model has left the cache by the time that the last one is done.
+
+    A later model can take hours, and fill the disk so that the plugin collects the first.
+    """
     imported(node, tmp_path)
     lines = []
 

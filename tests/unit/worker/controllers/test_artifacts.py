@@ -77,7 +77,7 @@ def test_an_artifact_resolves_whatever_its_index_says_about_missing_shards(
 
 
 def test_an_unmatched_pattern_is_reported(run: ArtifactHarness) -> None:
-    """The message survives revalidation, revocation and recovery."""
+    """The warning that a pattern matches no file survives revalidation, revocation and recovery."""
     run.create(allowPatterns=["*.json", "./model.bin"])
     expected = '"./model.bin" in allowPatterns matches no file'
 

@@ -74,7 +74,10 @@ def test_a_finished_call_leaves_no_watcher_and_shortens_no_later_timeout() -> No
 
 @pytest.mark.parametrize(("periods", "minutes"), [(1, 10), (6, 30)])
 def test_each_answered_file_extends_the_timeout_up_to_a_limit(periods: int, minutes: int) -> None:
-    """A slow server needs more than five minutes for hundreds of shards."""
+    """A hub query's five-minute timeout is renewed while files get answers, up to 30 minutes.
+
+    A slow server needs more than five minutes for hundreds of shards.
+    """
     clock = ManualClock()
     with HubTimeouts(clock).hub_call() as call:
 

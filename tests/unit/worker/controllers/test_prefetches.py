@@ -156,7 +156,10 @@ def test_a_pending_pod_is_replaced_to_tolerate_a_new_taint() -> None:
 
 
 def test_a_pending_pod_is_replaced_for_another_artifact_of_the_same_digest() -> None:
-    """The Pod's volume names the old artifact, which the plugin would refuse to mount."""
+    """When a prefetch's `artifactRef` changes, its pending warm-up Pod is replaced.
+
+    The old Pod's volume names the old artifact, which the plugin may refuse to mount.
+    """
     kube = cluster("node-a")
     add_prefetch(kube)
     add_artifact(kube, "renamed")

@@ -297,7 +297,7 @@ def test_a_faked_outage_does_not_prevent_revocation_after_a_restart(web, kind):
 def test_a_token_service_that_keeps_refusing_is_asked_less_often(web, lasted, requests, recovery):
     """A refusing STS is retried every minute at first, and every ten minutes after a day.
 
-    Ceph refuses while it cannot reach the issuer, so a fresh refusal must end quickly.
+    Ceph refuses while it cannot reach the issuer, so early retries must come quickly.
     """
     with History(web, "role", 0) as history:
         history.down["sts"] = s3_error(403, "AccessDenied")

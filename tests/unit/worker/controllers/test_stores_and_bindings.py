@@ -89,7 +89,10 @@ def test_a_binding_reports_a_missing_store() -> None:
 
 @pytest.mark.parametrize("resource", [MODEL_STORES, MODEL_STORE_BINDINGS], ids=lambda r: r.kind)
 def test_an_object_recreated_during_a_watch_outage_gets_its_status(resource: Resource) -> None:
-    """The relist shows deletion and creation as one update with an unchanged spec."""
+    """A store or binding gets a status even if its recreation looks like an unchanged spec.
+
+    A relist shows the deletion and the creation as one update.
+    """
     kube = cluster("node-a")
     with running(kube) as run:
         run.advance(60)

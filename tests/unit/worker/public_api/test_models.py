@@ -37,7 +37,10 @@ def forwarded_uid(metadata: object, content_type: str = APPLY_PATCH) -> object:
     ],
 )
 def test_the_apply_always_has_a_uid(metadata: object, content_type: str, uid: str) -> None:
-    """Without a UID, the apply would recreate an object that was deleted meanwhile."""
+    """A server-side apply that has no UID is forwarded with the stored object's UID.
+
+    Without a UID, the apply would recreate an object that was deleted meanwhile.
+    """
     assert forwarded_uid(metadata, content_type) == uid
 
 

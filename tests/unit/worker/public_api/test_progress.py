@@ -156,7 +156,7 @@ def test_a_missing_artifact_is_not_found() -> None:
 
 
 def test_progress_is_unavailable_until_synced() -> None:
-    """The client gets a 503 instead of wrong zeros."""
+    """Until the informers have synced, a progress request gets a 503 instead of wrong zeros."""
     found = ProgressApi(
         EmulatedKube(), FakeForwarder(Reply(200, artifact())), ManualClock(), FakePlugins({}), "ns"
     )
@@ -186,7 +186,7 @@ class _BlockedBody:
 
 @pytest.mark.parametrize("kind", ["silent", "refusing", "huge", "absent"])
 def test_plugin_errors_raise_host_fault(kind: str) -> None:
-    """This covers a timeout, HTTP 500, a body over 1 MiB and a closed port."""
+    """Reading a plugin's progress fails on a timeout, a 500, a body over 1 MiB or a closed port."""
 
     def handle(_request: Request) -> Response:
         if kind == "silent":

@@ -135,7 +135,6 @@ def test_delete_options_are_converted_to_core_v1() -> None:
     ],
 )
 def test_a_body_that_cannot_become_json_is_a_bad_request(raw: bytes) -> None:
-    """No exception of a parser or of the encoder escapes."""
     with pytest.raises(StatusError) as raised:
         decode_body(raw)
     assert raised.value.code == 400

@@ -107,7 +107,7 @@ def test_a_watch_resumes_from_the_newest_version() -> None:
 
 
 def test_a_watch_without_events_repeats_its_request() -> None:
-    """The client's own resourceVersion is kept, so no event is missed."""
+    """A watch that times out before any event is reopened at the client's resourceVersion."""
     for begin in ({}, {"resourceVersion": "0"}, {"resourceVersion": "400"}):
         server = FakeApiServer(timing_out(), WatchReply(event("ADDED", "a", "500")))
         assert received(server.watch(urlencode(begin))) == ["ADDED a"]
@@ -150,7 +150,7 @@ def test_other_upstream_errors_end_the_watch(answer: WatchReply) -> None:
 
 
 def test_close_during_a_reconnect_closes_the_new_watch() -> None:
-    """No upstream connection leaks."""
+    """If the client hangs up while the upstream watch is reopened, no connection leaks."""
     late = WatchReply()
     server = FakeApiServer(timing_out(), late)
     events = server.watch("")
