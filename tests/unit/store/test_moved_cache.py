@@ -189,6 +189,6 @@ def test_a_required_mount_must_be_the_one_that_the_plugin_sees(tmp_path, monkeyp
 
 
 def test_a_required_mount_that_fails_is_not_called_missing(tmp_path, monkeypatch):
-    """An I/O error at the mount point is left for the cache's health check to report."""
+    """The check that the cache's disk is mounted raises nothing on an I/O error."""
     monkeypatch.setattr(Path, "lstat", Mock(side_effect=OSError(errno.EIO, "")))
     RequiredMount(tmp_path).check(tmp_path)

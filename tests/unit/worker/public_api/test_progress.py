@@ -191,8 +191,9 @@ def test_plugin_errors_raise_host_fault(kind: str) -> None:
     def handle(_request: Request) -> Response:
         if kind == "silent":
             return Response(200, [], _BlockedBody(), live=True)
-        status = 500 if kind == "refusing" else 200
-        return Response(status, [], b"x" * (MAX_BYTES + 1))
+        if kind == "refusing":
+            return Response(500, [], b"{}")
+        return Response(200, [], b"x" * (MAX_BYTES + 1))
 
     server = Server(handle, name="plugin", tls=server_context(self_signed(["127.0.0.1"])))
     server.start()

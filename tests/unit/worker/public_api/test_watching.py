@@ -111,8 +111,7 @@ def test_a_watch_without_events_repeats_its_request() -> None:
     for begin in ({}, {"resourceVersion": "0"}, {"resourceVersion": "400"}):
         server = FakeApiServer(timing_out(), WatchReply(event("ADDED", "a", "500")))
         assert received(server.watch(urlencode(begin))) == ["ADDED a"]
-        requested = {name: server.queries[1].get(name) for name in begin}
-        assert requested == begin
+        assert server.queries[1].get("resourceVersion") == begin.get("resourceVersion")
 
 
 def test_filtered_bookmarks_advance_the_version() -> None:
