@@ -24,6 +24,8 @@ PANELS: Final = {
         "256 MiB; nodes and hub have links of 100 Mbit/s",
     ),
 }
+MIN_ROUNDS: Final = 3
+"""A panel is drawn only if each of its bars was measured this often."""
 _OURS: Final = "gpustack-delivery"
 # The label of each baseline, by the beginning of its name.
 _OTHERS: Final = {
@@ -47,6 +49,8 @@ def draw(stored: Mapping[str, Any]) -> str:
     descriptions = []
     top = 28
     for name, (_, title, method) in PANELS.items():
+        if rounds(stored, name) < MIN_ROUNDS:
+            continue
         bars = sorted(_bars(drawn_rows(stored, name)), key=lambda bar: bar[1])
         descriptions.append(
             f"{title}: " + ", ".join(f"{label} {value:.1f} s" for label, value in bars)
@@ -79,6 +83,11 @@ def drawn_rows(stored: Mapping[str, Any], measurement: str) -> list[Mapping[str,
     name = PANELS[measurement][0]
     rows = stored["measurements"][measurement]["rows"]
     return [row for row in rows if row["row"].partition(", first byte")[0] == name]
+
+
+def rounds(stored: Mapping[str, Any], measurement: str) -> int:
+    """Return the fewest rounds that any bar of a measurement's panel has."""
+    return min((row["rounds"] for row in drawn_rows(stored, measurement)), default=0)
 
 
 def _bar(label: str, seconds: float, *, longest: float, top: int) -> list[str]:

@@ -40,7 +40,7 @@ from tests.performance import buckets, gil
 from tests.performance.contenders import CONTENDERS
 from tools import chart, figures
 
-_ROUNDS: Final = 3
+_ROUNDS: Final = chart.MIN_ROUNDS
 _ON_A_CLUSTER: Final = figures.TABLES["pods"]
 _FOR_A_RELEASE: Final = (
     "far ",
@@ -131,7 +131,7 @@ def _shortcomings(run: dict[str, Any]) -> list[str]:
         return [f"it lacks {', '.join(lacking)}"]
     reasons = []
     for name in chart.PANELS:
-        rounds = min((row["rounds"] for row in chart.drawn_rows(run, name)), default=0)
+        rounds = chart.rounds(run, name)
         if rounds < _ROUNDS:
             reasons.append(f"the README's figure of `{name}` has {rounds} of {_ROUNDS} rounds")
     return reasons

@@ -100,6 +100,13 @@ def test_a_readme_figure_with_two_rounds_is_not_published(tmp_path, monkeypatch,
     assert [file.name for file in tmp_path.iterdir()] == ["kept"]
 
 
+def test_the_chart_leaves_out_a_stored_figure_with_two_rounds():
+    run = publishable_run()
+    assert "Eight nodes" in chart.draw(run)
+    chart.drawn_rows(run, "fleet")[-1]["rounds"] = 2
+    assert "Eight nodes" not in chart.draw(run)
+
+
 def test_one_round_is_enough_for_a_figure_outside_the_readme(tmp_path):
     run = publishable_run()
     run["measurements"]["fleet"]["rows"][-1]["rounds"] = 1
