@@ -7,6 +7,7 @@ would not be enough, because they do not say what a field is called in JSON or w
 from __future__ import annotations
 
 import json
+import threading
 from collections.abc import Mapping
 from functools import cache
 from importlib import resources
@@ -28,6 +29,7 @@ _SCALARS: Final = {
     "int64": FieldDescriptorProto.TYPE_INT64,
     "string": FieldDescriptorProto.TYPE_BYTES,  # A string of Go need not be valid UTF-8.
 }
+_classes_lock: Final = threading.Lock()
 
 
 class Field(NamedTuple):
@@ -65,10 +67,10 @@ def fields(message: str) -> Mapping[int, Field]:
     return {row[0]: Field(*row) for row in _table()["messages"][message]}
 
 
-@cache
 def message_class(message: str) -> Any:
     """Return the protobuf class of a message. Its maps are lists of `key` and `value`."""
-    return GetMessageClass(_pool().FindMessageTypeByName(_identifier(message)))
+    with _classes_lock:  # Two first calls would create two sets, of which the cache keeps one.
+        return _classes()[_identifier(message)]
 
 
 @cache
@@ -79,7 +81,12 @@ def _table() -> Mapping[str, Any]:
 
 
 @cache
-def _pool() -> DescriptorPool:
+def _classes() -> Mapping[str, Any]:
+    """Create the classes of all messages, and keep them for the life of the process.
+
+    protobuf holds the class of a nested message only weakly. If one thread's garbage collection
+    destroys that class while another thread reads such a message, the process crashes.
+    """
     file = FileDescriptorProto(name="kubernetes.proto")
     maps: set[str] = set()
     for message in _table()["messages"]:
@@ -90,9 +97,8 @@ def _pool() -> DescriptorPool:
     for type_ in maps:
         entry = (_descriptor(1, "key", "string"), _descriptor(2, "value", type_[len("map:") :]))
         file.message_type.add(name=_identifier(type_), field=entry)
-    pool = DescriptorPool()
-    pool.AddSerializedFile(file.SerializeToString())
-    return pool
+    added = DescriptorPool().AddSerializedFile(file.SerializeToString())
+    return {name: GetMessageClass(each) for name, each in added.message_types_by_name.items()}
 
 
 def _descriptor(number: int, name: str, type_: str) -> FieldDescriptorProto:

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import base64
+import gc
 import gzip
 import json
 import subprocess
 import sys
+import weakref
 from pathlib import Path
 from typing import Any
 
@@ -147,3 +149,11 @@ def test_a_cluster_starts_without_loading_the_schema() -> None:
         "assert k8s_wire.schema._table.cache_info().misses == 0\n"
     )
     subprocess.run([sys.executable, "-c", program], check=True)  # noqa: S603 - our own program
+
+
+def test_the_class_of_a_nested_message_is_never_garbage_collected():
+    """If one thread collects such a class while another decodes a body, protobuf crashes."""
+    pod_class = schema.message_class(schema.message_of("v1", "Pod"))
+    pod_spec_class = weakref.ref(type(pod_class().field2))
+    gc.collect()
+    assert pod_spec_class() is not None
