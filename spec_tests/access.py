@@ -111,9 +111,10 @@ def is_from_a_webhook(error: ApiError) -> bool:
 
 @dataclass(slots=True)
 class Admission:
-    """Whether a write was refused, and with which message."""
+    """Whether a write was refused, and with which HTTP status and message."""
 
     refused: bool = False
+    code: int = 0
     message: str = ""
 
 
@@ -121,8 +122,8 @@ class Admission:
 def may_be_refused(what: str = "the write") -> Iterator[Admission]:
     """Catch a refusal of the write in the block, and record it in the result.
 
-    An outage of the API server or of a webhook is raised instead. Nobody has judged the write
-    then, so a test must not take the error for a refusal.
+    A conflict, or an outage of the API server or of a webhook, is raised instead. Nobody has
+    judged the write then, so a test must not take the error for a refusal.
     """
     admission = Admission()
     try:
@@ -130,10 +131,11 @@ def may_be_refused(what: str = "the write") -> Iterator[Admission]:
     except ApiError as error:
         if "failed calling webhook" in error.message:
             raise AssertionError(f"the webhook gave no answer to {what}: {error.message}") from None
-        is_outage = error.code >= 500 or error.code in {401, 429}
-        if is_outage and not is_from_a_webhook(error):
+        is_unjudged = error.code >= 500 or error.code in {401, 409, 429}
+        if is_unjudged and not is_from_a_webhook(error):
             raise
         admission.refused = True
+        admission.code = error.code
         admission.message = error.message
 
 
@@ -146,6 +148,14 @@ def expect_refusal(what: str, saying: str = "") -> Iterator[Admission]:
         raise AssertionError(f"{what} must be refused, but was admitted")
     message = admission.message
     assert saying in message, f"{what} must be refused with {saying!r}, but got {message!r}"
+
+
+def expect_refused_answer(answer: tuple[int, str], what: str, saying: str = "") -> None:
+    """Check as `expect_refusal` does, for the HTTP status and message from `UserClient.put`."""
+    code, message = answer
+    with expect_refusal(what, saying):
+        if code >= 400:
+            raise ApiError({"code": code, "message": message})
 
 
 def _user(subject: Mapping[str, str]) -> str:

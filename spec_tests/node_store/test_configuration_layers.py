@@ -8,7 +8,7 @@ from typing import Any, Final
 import pytest
 
 from spec_tests import contract
-from spec_tests.access import may_be_refused
+from spec_tests.access import expect_refused_answer, may_be_refused
 from spec_tests.judging import judging
 from spec_tests.scenario import World, Worlds
 from spec_tests.targets import Inapplicable, Missing, ProgramExited, Unsupported
@@ -403,8 +403,8 @@ def test_the_worker_discovers_its_username(worlds: Worlds, unserved: str) -> Non
     artifact = world.artifact()
     world.stay_idle(5)  # the worker's own writes are over, and cause no conflict
     path = f"/apis/{contract.API}/namespaces/team-a/modelartifacts/{artifact.name}/status"
-    code, _ = world.admin.put(path, {**world.stored(artifact), "status": {"conditions": []}})
-    assert code >= 400, f"the HTTP status of the administrator's status write without {unserved}"
+    answer = world.admin.put(path, {**world.stored(artifact), "status": {"conditions": []}})
+    expect_refused_answer(answer, f"the administrator's status write without {unserved}")
 
 
 @pytest.mark.rule("NS-OWN-19")

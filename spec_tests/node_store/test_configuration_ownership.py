@@ -11,6 +11,7 @@ from typing import Any, Final
 import pytest
 
 from spec_tests import contract
+from spec_tests.access import expect_refused_answer
 from spec_tests.judging import OVERLAPS, judging
 from spec_tests.scenario import World, Worlds
 from spec_tests.strict_dict import only
@@ -91,12 +92,7 @@ def write_status(
 
 def expect_denial(answer: tuple[int, str], words: str, what: str) -> None:
     """Check that a status write was refused, with a message that contains `words`."""
-    code, message = answer
-    if code < 400 or words not in message:
-        expected = f"the refusal {words!r}" if words else "a refusal"
-        raise AssertionError(
-            f"a status write {what}: expected {expected}, found HTTP {code} {message}"
-        )
+    expect_refused_answer(answer, f"a status write {what}", words)
 
 
 @pytest.mark.rule("NS-OWN-01", "NS-RES-01")

@@ -72,6 +72,7 @@ def if_admitted() -> Iterator[None]:
     """
     with may_be_refused() as admission:
         yield
+    assert admission.code < 500, f"a webhook failed with an internal error: {admission.message}"
     if admission.refused:
         raise Inapplicable("the implementation refuses the suite's InstanceTypes or roles")
 

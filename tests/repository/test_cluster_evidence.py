@@ -10,10 +10,11 @@ from unittest.mock import Mock
 import pytest
 
 from emulator.errors import ApiError
-from spec_tests.access import expect_refusal, may_be_refused
+from spec_tests.access import expect_refusal, expect_refused_answer, may_be_refused
 from spec_tests.node_store.test_status_writes import written_at
 from spec_tests.observe import MetricsPage
-from spec_tests.targets import Unsupported
+from spec_tests.prefetch.test_placement import if_admitted
+from spec_tests.targets import Inapplicable, Unsupported
 from spec_tests.targets.cluster.kubernetes_api import KubernetesClient
 from spec_tests.targets.cluster.logs import ClusterLog
 from spec_tests.targets.cluster.node import ClusterNode, ClusterPod
@@ -118,6 +119,14 @@ def test_a_kept_log_outlasts_an_answer_that_no_longer_contains_it():
     assert log.lines == ["started", "a token", "the Pod was not found"]
 
 
+def test_the_log_from_before_a_crash_is_read_too():
+    client = Mock()
+    status = {"containerStatuses": [{"name": "main", "restartCount": 1}]}
+    client.list.return_value = [{"metadata": {"name": "plugin"}, "status": status}]
+    client.text.side_effect = lambda path: "a token" if "previous=true" in path else "started"
+    assert ClusterLog(client).lines == ["started", "a token"]
+
+
 def test_a_status_write_is_timed_by_the_api_server_and_not_by_its_late_event():
     world = Mock()
     world.now.return_value = 100
@@ -129,9 +138,10 @@ def test_a_status_write_is_timed_by_the_api_server_and_not_by_its_late_event():
     assert written_at(world, {"metadata": {}}) == 100
 
 
-def test_counters_without_a_first_reading_leave_their_test_untried(monkeypatch):
+@pytest.mark.parametrize("status", [503, 200], ids=["an error", "a page that is not metrics"])
+def test_counters_without_a_first_reading_leave_their_test_untried(monkeypatch, status):
     world = Mock()
-    with api_server({}, status=503) as client:
+    with api_server({"no": "metrics"}, status=status) as client:
         world.backend.plugin_url.return_value = client.url
         node = ClusterNode(world, "node-a")
     monkeypatch.setattr("spec_tests.nodes.read_metrics", lambda _: MetricsPage({}))
@@ -168,6 +178,7 @@ def test_a_pod_whose_image_cannot_be_pulled_leaves_its_test_untried():
         (500, "etcdserver: request timed out", False),
         (504, "Timeout: request did not complete within requested timeout", False),
         (429, "Too many requests, please try again later.", False),
+        (409, "the object has been modified", False),
         (401, "Unauthorized", False),
     ],
 )
@@ -184,3 +195,19 @@ def test_an_unreachable_webhook_does_not_count_as_a_refusal():
     message = 'Internal error occurred: failed calling webhook "a": EOF'
     with pytest.raises(AssertionError, match="gave no answer"), may_be_refused():
         raise ApiError({"code": 500, "message": message})
+
+
+def test_an_http_answer_counts_as_a_refusal_by_the_same_rules():
+    expect_refused_answer((403, 'admission webhook "a" denied the request'), "a status write")
+    with pytest.raises(AssertionError, match="was admitted"):
+        expect_refused_answer((200, ""), "a status write")
+    with pytest.raises(AssertionError, match="gave no answer"):
+        expect_refused_answer((500, 'failed calling webhook "a": EOF'), "a status write")
+    with pytest.raises(ApiError):
+        expect_refused_answer((503, "the server is shutting down"), "a status write")
+
+
+@pytest.mark.parametrize(("code", "outcome"), [(403, Inapplicable), (500, AssertionError)])
+def test_a_webhook_may_refuse_an_instance_type_but_not_fail_on_it(code, outcome):
+    with pytest.raises(outcome), if_admitted():
+        raise ApiError({"code": code, "message": 'admission webhook "a" denied the request'})

@@ -46,4 +46,7 @@ class ClusterLog:
                 name = f"{pod['metadata']['name']}/log?container={container['name']}"
                 path = f"/api/v1/namespaces/{space}/pods/{name}&sinceTime={self._since}"
                 logs[path] = self._client.text(path)
+                if container.get("restartCount"):  # What it logged before it crashed counts too.
+                    previous = f"{path}&previous=true"
+                    logs[previous] = self._client.text(previous)
         return logs

@@ -99,7 +99,7 @@ class ClusterNode(SpecNode):
         self._counted_before: Mapping[Any, float] | None = None
         if world.options.plugins:
             # Only the tests that read metrics need the plugin to have any, or to be reachable.
-            with suppress(Unsupported, AssertionError):
+            with suppress(Unsupported, AssertionError, OSError, ValueError):
                 self._counted_before = self._counters()
 
     def start_plugin(self) -> None:
