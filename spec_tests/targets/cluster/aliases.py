@@ -43,7 +43,10 @@ class Aliases:
         return _WHOLE_NAME.sub(lambda found: self._alias("", found[0]), path)
 
     def outgoing(self, value: Any) -> Any:
-        """Return JSON with this process's suffix on repositories and its cluster-scoped names."""
+        """Return a copy of a request's JSON, with this test process's suffix added to names.
+
+        Those are the names of repositories, and of cluster-scoped objects that it has created.
+        """
         return _renamed("", value, self._alias)
 
     def incoming(self, answer: Json) -> Json:

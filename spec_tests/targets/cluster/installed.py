@@ -276,7 +276,7 @@ class Installed:
 
     @property
     def is_down(self) -> bool:
-        """Return whether `stand_down` has stopped the installed programs."""
+        """Return whether the suite has changed the plugins' DaemonSet, as `stand_down` does."""
         return any(step["kind"] == "DaemonSet" for step in self._journal())
 
     def keep(self, found: Json) -> None:

@@ -241,7 +241,7 @@ def test_resolving_without_the_revision_endpoint(
     details: dict[str, Any],
     commit: str,
 ) -> None:
-    """The commit of main comes from the repository, any other from a file's headers."""
+    """The repository's details name the commit of main, and a file's headers that of a tag."""
     web.get(f"{MODELS}/revision/{revision}", **missing)
     web.get(MODELS, json=details)
     if revision == "v1" and "siblings" in details:

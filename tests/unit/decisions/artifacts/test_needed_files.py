@@ -98,7 +98,7 @@ def test_an_allow_list_that_selects_no_weights_is_reported(allow, named):
 
 @pytest.mark.parametrize("patterns", [Patterns(ignore=("*.safetensors",)), Patterns(("*.pt*",))])
 def test_the_state_of_a_trainer_is_not_taken_for_weights(patterns):
-    """Files such as optimizer.pt have the extensions of weights, but do not silence the warning."""
+    """Patterns that keep optimizer.pt but no model get the warning that they select no weights."""
     state = ["optimizer.pt", "scheduler.pt", "scaler.pt", "last/rng_state_0.pth"]
     said = describe_patterns(patterns, ["config.json", "model.safetensors", *state])
     assert said == 'the patterns leave out all weights: "model.safetensors"'
