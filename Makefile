@@ -31,7 +31,7 @@ ON_processes := $(PYTEST) spec_tests -n $(WORKERS) --dist worksteal --tb=no -rN 
 ON_cluster   := $(BIN)/python -m tests.cluster.enter $(BIN)/python -m spec_tests.targets.cluster.run
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo test gate check quick slow manual unit emulator huggingface spec user lowest newest cluster-test cluster-newest cluster-oldest conformance promises go-example engines cluster cluster-down cluster-life cgroup-v2 tutorial kind kind-down kind-anew mutants bench bench-far network bench-faults bench-scale soak soak-full upgrades walk docs site figures headline stubs kubernetes-schema lock store-results release publish workflows clean
+.PHONY: help setup demo test gate check quick slow manual unit emulator huggingface spec user lowest newest cluster-test cluster-newest cluster-oldest conformance promises go-example go-reports go-edits engines cluster cluster-down cluster-life cgroup-v2 tutorial kind kind-down kind-anew mutants bench bench-far network bench-faults bench-scale soak soak-full upgrades walk docs site figures headline stubs kubernetes-schema lock store-results release publish workflows clean
 
 # ---- Start
 
@@ -141,10 +141,15 @@ promises: export GATE_OMISSIONS :=
 promises: $(READY)
 	$(BIN)/python -m conformance.minimal.prove
 
-go-example: export GATE_OMISSIONS :=
-go-example: $(READY)
+go-example: go-reports go-edits
+
+go-reports go-edits: export GATE_OMISSIONS :=
+go-reports: $(READY)
 	cd conformance/go && ! gofmt -l . | grep . && go vet ./...
-	$(BIN)/python -m conformance.go.prove $(if $(REPORTS),--reports $(REPORTS))
+	$(BIN)/python -m conformance.go.prove plugin worker $(if $(REPORTS),--reports $(REPORTS))
+
+go-edits: $(READY)
+	$(BIN)/python -m conformance.go.prove --edits
 
 # ---- Real clusters
 

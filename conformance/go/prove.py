@@ -46,8 +46,11 @@ def main() -> int:
     known = [*PROGRAMS, *faults, *variants]
     parser = Parser(prog="python -m conformance.go.prove", description=main.__doc__)
     parser.add_argument("names", nargs="*", metavar="NAME", help="default: all of them")
+    parser.add_argument("--edits", action="store_true", help="check every fault and variant")
     parser.add_argument("--reports", type=Path, default=_REPORTS, help="the folder for the reports")
     options = parser.parse_args()
+    if options.edits:
+        options.names += [*faults, *variants]
     names = options.names or known
     if unknown := sorted(set(names) - set(known)):
         parser.error(f"there is no {unknown[0]!r}: there are {', '.join(known)}")

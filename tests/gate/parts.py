@@ -90,10 +90,13 @@ def _on_kind(name: str, tests: str) -> Part:
 KIND: Final = (
     _on_kind("plugin", "--part plugin"),
     _on_kind("waits", "--part worker -m overlaps"),
-    _on_kind("worker", "--part worker -m 'not overlaps'"),
+    # These tests run one at a time, for about 100 minutes. A failure repeats only half of them.
+    _on_kind("prefetch", "--part worker -m 'not overlaps' -k prefetch"),
+    _on_kind("worker", "--part worker -m 'not overlaps' -k 'not prefetch'"),
 )
 _CLUSTER_TESTS: Final = code("tests/cluster/*", "spec_tests/*")
 _CLUSTER_PAGES: Final = ("docs/short-lived-logins.md",)
+_GO_EXAMPLE: Final = code("conformance/go/*", "spec_tests/*", *_NO_PLUGIN_OR_WORKER)
 _MEASURED: Final = "COVERAGE_PARTS=.gate/%/output"
 
 LOWEST_FOLDERS: Final = ("host", "net", "sources", "kube")
@@ -142,13 +145,7 @@ GATE: Final = (
         follows=(*_CLUSTER_PAGES, "docs/gitops.md", "docs/installing.md", "CHANGELOG.md"),
         background=True,
     ),
-    Part(
-        "go-example",
-        code("conformance/go/*", "spec_tests/*", *_NO_PLUGIN_OR_WORKER),
-        "go-example REPORTS={output}",
-        needs=("kernel-mounts", "go", "ptrace", "commit"),
-        background=True,
-    ),
+    Part("go-edits", _GO_EXAMPLE, needs=("kernel-mounts", "go", "ptrace"), background=True),
     Part("lowest", code(*(f"tests/unit/{name}/*" for name in LOWEST_FOLDERS))),
     Part("newest", ALL_BUT_THE_MANUAL),
     Part("huggingface", code("tests/unit/demo/*")),
@@ -171,6 +168,12 @@ GATE: Final = (
         needs=("kernel-mounts", "commit"),
     ),
     Part(
+        "go-reports",
+        _GO_EXAMPLE,
+        "go-reports REPORTS={output}",
+        needs=("kernel-mounts", "go", "ptrace", "commit"),
+    ),
+    Part(
         "figures",
         code("tests/performance/*", "tools/*"),
         "cluster-down kind-down figures CLUSTER_NAME=gate FIGURES={output}/performance.json",
@@ -181,7 +184,7 @@ GATE: Final = (
     *KIND,
     Part(
         "store-results",
-        after=("go-example", "conformance", "figures", *(part.name for part in KIND)),
+        after=("conformance", "go-reports", "figures", *(part.name for part in KIND)),
         not_hosted="it reads the figures and kind's reports",
         alone=True,
         writes=True,

@@ -68,8 +68,8 @@ def _store_reports(found: Mapping[str, Result]) -> None:
     reports = {
         "gpustack-delivery": output_folder(BY_NAME["conformance"]),
         "gpustack-delivery-cluster": on_kind,
-        "go-plugin": output_folder(BY_NAME["go-example"]) / "go-plugin",
-        "go-worker": output_folder(BY_NAME["go-example"]) / "go-worker",
+        "go-plugin": output_folder(BY_NAME["go-reports"]) / "go-plugin",
+        "go-worker": output_folder(BY_NAME["go-reports"]) / "go-worker",
     }
     for name, folder in reports.items():
         shutil.copyfile(folder / "report.json", _DOCS / submitted.FOLDER / f"{name}.json")

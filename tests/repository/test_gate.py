@@ -152,7 +152,7 @@ def test_a_change_runs_the_parts_that_depend_on_it_and_no_other(checkout: Checko
     checkout.write("gpustack_delivery/node/plugin.py", "second")
     assert checkout.run("status")[0] == 1
     checkout.run("gate")
-    assert set(_NAMES) - set(checkout.ran) == {"workflows", "go-example", "promises"}
+    assert set(_NAMES) - set(checkout.ran) == {"workflows", "go-edits", "go-reports", "promises"}
 
 
 def test_an_earlier_result_counts_again_unless_its_output_was_replaced(checkout: Checkout) -> None:
@@ -186,7 +186,7 @@ def test_a_killed_gate_resumes_with_the_part_that_was_running(checkout: Checkout
     finished(killed)
     status, output = finished(resumed)
     assert status == 0
-    assert checkout.ran == ["kind-waits", "kind-worker", "store-results"]
+    assert checkout.ran == ["kind-waits", "kind-prefetch", "kind-worker", "store-results"]
     assert "kind-waits passed begun 2 times with these inputs, failed 0\n" in output
 
 

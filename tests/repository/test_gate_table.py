@@ -165,7 +165,7 @@ for module in list(sys.modules.values()):
     loaded = [line.removeprefix(f"{ROOT}/") for line in listed.splitlines()]
     product = [name for name in loaded if name.startswith("gpustack_delivery/")]
     assert product
-    for part in BY_NAME["go-example"], BY_NAME["promises"]:
+    for part in BY_NAME["go-edits"], BY_NAME["go-reports"], BY_NAME["promises"]:
         assert [name for name in product if not is_input(name, part.inputs)] == []
 
 
@@ -186,10 +186,10 @@ def docs(tmp_path, monkeypatch):
         write(folder, info, registry, judge(registry, tests, {}), commit)
 
     for number, part in enumerate(KIND):
-        report(results.output_folder(part), rules[number::3], commit=f"commit-{number}")
+        report(results.output_folder(part), rules[number :: len(KIND)], commit=f"commit-{number}")
     report(results.output_folder(BY_NAME["conformance"]), rules)
     for program in "go-plugin", "go-worker":
-        report(results.output_folder(BY_NAME["go-example"]) / program, rules)
+        report(results.output_folder(BY_NAME["go-reports"]) / program, rules)
     results.output_folder(BY_NAME["figures"]).mkdir(parents=True)
     (results.output_folder(BY_NAME["figures"]) / "performance.json").write_text("figures")
     return tmp_path / "docs"
