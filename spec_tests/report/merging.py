@@ -87,7 +87,8 @@ def merge(
     first = documents[0]
     for part, document in zip(parts, documents, strict=True):
         same_suite = any_commit or document["suite"] == first["suite"]
-        if document["target"] != first["target"] or not same_suite:
+        same_target = _without_node_names(document) == _without_node_names(first)
+        if not same_target or not same_suite:
             raise ValueError(f"{part} is of another target or commit than {parts[0]}")
     results: list[RuleResult] = []
     expected: dict[str, str] = {}
@@ -100,6 +101,19 @@ def merge(
         run = replace(run, complete=False)
     write(folder, _merged_info(documents, repeated), registry, run, commit=first["suite"]["commit"])
     return run
+
+
+def _without_node_names(document: Document) -> Document:
+    """Return a report's target in a form that is equal for clusters that were built alike.
+
+    The parts of a run may each have a cluster of their own, and no verdict depends on a name.
+    """
+    target: Document = document["target"]
+    cluster = target.get("cluster")
+    if not cluster:
+        return target
+    nodes = sorted((node["runtime"], node["accelerators"]) for node in cluster["nodes"])
+    return {**target, "cluster": {**cluster, "nodes": nodes}}
 
 
 def _deciding_results(results: Sequence[RuleResult]) -> list[TestResult]:

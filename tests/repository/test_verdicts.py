@@ -20,8 +20,12 @@ from spec_tests.report.merging import merge
 from spec_tests.report.origin import checksum, commit, installed_commit, without_folders
 from spec_tests.report.origin import tests_fingerprint as fingerprint
 from spec_tests.report.results import STOPPED
+from spec_tests.report.run_info import RunInfo
 from spec_tests.report.summary import by_level
-from spec_tests.report.verdicts import OTHER_PART
+from spec_tests.report.verdicts import OTHER_PART, judge
+from spec_tests.report.verdicts import TestOutcome as Outcome
+from spec_tests.report.verdicts import TestResult as Result
+from spec_tests.report.writer import write
 from spec_tests.targets import Inapplicable
 from spec_tests.witness import Witness
 from tests.repository.test_suite import ALL, run, suite
@@ -332,6 +336,36 @@ def test_a_merged_report_gives_each_rule_the_verdict_of_the_part_that_tried_it(s
         run(suite, f"--rule={part.name}", f"--spec-report={part}")
     assert merge(parts, suite.path / "out", load(suite.path)).complete
     assert verdicts(suite) == ["passed", "passed", "failed"]
+
+
+def test_reports_of_two_clusters_merge_only_if_the_nodes_differ_in_nothing_but_names(tmp_path):
+    registry = load()
+    passed = Result("test_one", ("NS-MNT-01",), Outcome.PASSED, 1)
+
+    def report(name, nodes, platform="v1.34"):
+        facts = [
+            {"name": f"{name}-{number}", "runtime": runtime, "accelerators": accelerators}
+            for number, (runtime, accelerators) in enumerate(nodes)
+        ]
+        cluster = {"platform": platform, "nodes": facts}
+        info = RunInfo("cluster", "ours", "1", (), "a command", 0, cluster=cluster)
+        write(tmp_path / name, info, registry, judge(registry, [passed], {}), "abc")
+        return tmp_path / name
+
+    plain, with_gpu = ("containerd", []), ("containerd", ["nvidia.com/gpu=8"])
+    first = report("first", [plain, with_gpu])
+    merge([first, report("renamed", [with_gpu, plain])], tmp_path / "out", registry)
+    merged = json.loads((tmp_path / "out/report.json").read_text())
+    assert [node["name"] for node in merged["target"]["cluster"]["nodes"]] == ["first-0", "first-1"]
+
+    for other in (
+        report("larger", [plain, plain, with_gpu]),
+        report("without-gpu", [plain, plain]),
+        report("other-runtime", [("cri-o", []), with_gpu]),
+        report("newer", [plain, with_gpu], platform="v1.35"),
+    ):
+        with pytest.raises(ValueError, match="is of another target"):
+            merge([first, other], tmp_path / "out", registry)
 
 
 def test_merging_prefers_a_result_that_lacked_a_step_to_one_with_a_shortened_wait(suite):
