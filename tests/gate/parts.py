@@ -90,7 +90,7 @@ def _on_kind(name: str, tests: str) -> Part:
 KIND: Final = (
     _on_kind("plugin", "--part plugin"),
     _on_kind("waits", "--part worker -m overlaps"),
-    # These tests run one at a time, for about 100 minutes. A failure repeats only half of them.
+    # These tests run one at a time, for over an hour. With two parts, a failure repeats fewer.
     _on_kind("prefetch", "--part worker -m 'not overlaps' -k prefetch"),
     _on_kind("worker", "--part worker -m 'not overlaps' -k 'not prefetch'"),
 )
