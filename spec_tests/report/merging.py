@@ -112,7 +112,8 @@ def _without_node_names(document: Document) -> Document:
     cluster = target.get("cluster")
     if not cluster:
         return target
-    nodes = sorted((node["runtime"], node["accelerators"]) for node in cluster["nodes"])
+    nameless = [{**node, "name": ""} for node in cluster["nodes"]]
+    nodes = sorted(json.dumps(node, sort_keys=True) for node in nameless)
     return {**target, "cluster": {**cluster, "nodes": nodes}}
 
 
