@@ -141,7 +141,9 @@ promises: export GATE_OMISSIONS :=
 promises: $(READY)
 	$(BIN)/python -m conformance.minimal.prove
 
-go-example: go-reports go-edits
+# One half after the other, and the second also if the first has failed.
+go-example:
+	$(MAKE) --jobs=1 --keep-going go-reports go-edits
 
 go-reports go-edits: export GATE_OMISSIONS :=
 go-reports: $(READY)
