@@ -23,7 +23,7 @@ from typing import Final
 from gpustack_delivery.terminal import Parser
 from tests.gate import omissions, results
 from tests.gate.inputs import Snapshot
-from tests.gate.parts import BY_NAME, TEST, Part, is_read_later, with_prerequisites
+from tests.gate.parts import BY_NAME, GROUPS, TEST, Part, is_read_later, with_prerequisites
 from tests.gate.results import FOLDER, Outcome, Result
 from tests.gate.runner import Runner, missing, say
 
@@ -170,7 +170,7 @@ def main() -> int:
     parser.add_argument("command", choices=("test", "gate", "status"))
     parser.add_argument("names", nargs="*", metavar="NAME", help="targets or parts")
     args = parser.parse_args()
-    known = list(BY_NAME)
+    known = [*BY_NAME, *GROUPS]
     if args.command == "test":
         known = re.findall(r"(?m)^([a-z][a-z0-9-]*):", Path("Makefile").read_text("utf-8"))
     if unknown := [name for name in args.names if name not in known]:
@@ -179,7 +179,7 @@ def main() -> int:
         return run_test(args.names)
     if not Path(".git").exists():
         parser.error("the gate asks git for the files: run it in the top folder of a clone")
-    parts = with_prerequisites(args.names or known)
+    parts = with_prerequisites(args.names or list(BY_NAME))
     return run_gate(parts) if args.command == "gate" else show_status(parts)
 
 

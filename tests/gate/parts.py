@@ -193,11 +193,13 @@ GATE: Final = (
     Part("manual"),
 )
 BY_NAME: Final = {part.name: part for part in GATE}
+GROUPS: Final = {"go-example": ("go-reports", "go-edits")}
+"""Names that stand for several parts, as the targets of the same names do."""
 
 
 def with_prerequisites(names: list[str]) -> list[Part]:
     """Return the named checks and those whose output they read, in running order."""
-    wanted = set(names)
+    wanted = {member for name in names for member in GROUPS.get(name, (name,))}
     for part in reversed(GATE):
         if part.name in wanted:
             wanted.update(part.after)

@@ -83,6 +83,11 @@ def test_a_part_comes_after_those_whose_output_it_reads():
         assert set(part.after) <= {earlier.name for earlier in GATE[:position]}
 
 
+def test_go_example_names_both_of_its_parts():
+    chosen = [part.name for part in with_prerequisites(["go-example"])]
+    assert chosen == ["go-edits", "go-reports"]
+
+
 def test_the_hosted_jobs_run_each_hosted_part_once():
     run = [part.name for job in hosted_jobs() for part in with_prerequisites([job])]
     assert sorted(run) == sorted(part.name for part in GATE if not part.not_hosted)
