@@ -138,8 +138,10 @@ class Processes:
             )
             with ExitStack() as stack:
                 stack.enter_context(self.gaps.watching(cluster, backend.log))
-                stack.enter_context(self.refusals.watching(cluster, backend.log, backend.secrets))
                 stack.callback(backend.close)
+                # This ends before the programs are killed. Once the worker's webhook is gone, the
+                # API server refuses a plugin's last write, which is no fault of either program.
+                stack.enter_context(self.refusals.watching(cluster, backend.log, backend.secrets))
                 if isinstance(clock, ManualClock):
                     service = ClockService(clock, backend.clock_socket).start()
                     stack.callback(service.stop)

@@ -68,6 +68,7 @@ class Refusals:
         try:
             yield
         finally:
+            cluster.api.error_listeners.remove(note)
             self._lacked += self._still_lacking(cluster, log)
             self._worlds.remove((cluster, log))
 

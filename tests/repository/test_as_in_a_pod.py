@@ -52,6 +52,32 @@ with closing(Processes(load(Path(sys.argv[1])), 10)) as target, target.world(opt
     except ApiError as error:
         print(error.message)
 """
+REFUSED_BEFORE_AND_AFTER_THE_KILL = """
+import sys
+from contextlib import closing
+from pathlib import Path
+from spec_tests.observe import UserClient
+from spec_tests.targets.manifest import load
+from spec_tests.targets.process_backend import ProcessBackend
+from spec_tests.targets.processes import Processes
+from spec_tests.worlds import WorldOptions
+
+def send_invalid_object(backend, plural):
+    for kubeconfig in backend.cluster.folder.glob("kubeconfig-*"):
+        if any(token in kubeconfig.read_text() for token in backend.secrets):
+            path = f"/api/v1/namespaces/default/{plural}"
+            assert UserClient(kubeconfig, "", {}).request("POST", path, {})[0] == 422
+
+def close(backend, kill_programs=ProcessBackend.close):
+    kill_programs(backend)
+    send_invalid_object(backend, "secrets")
+
+ProcessBackend.close = close
+options = WorldOptions(worker=True, plugins=False, nodes=())
+with closing(Processes(load(Path(sys.argv[1])), 10)) as target, target.world(options) as world:
+    send_invalid_object(world.backend, "configmaps")
+print(*target.refusals.requests, sep="\\n")
+"""
 TWO_PROGRAMS = """
 import subprocess, sys
 from contextlib import closing
@@ -202,6 +228,12 @@ def test_a_rejected_status_update_is_reported_first(tmp_path: Path) -> None:
     assert "/nodemodelstores/node-a/status with 422: " in first
     assert "status.unwritten: Required value" in first
     assert last == "then no model was mounted and reported"
+
+
+def test_a_refusal_is_not_reported_once_the_programs_are_being_killed(tmp_path: Path) -> None:
+    file = manifest(tmp_path, "services = {own = 9443}\nstartup-seconds = 20\n")
+    (reported,) = python(REFUSED_BEFORE_AND_AFTER_THE_KILL, file).splitlines()
+    assert "POST /api/v1/namespaces/default/configmaps with 422" in reported
 
 
 def crds() -> list[dict]:
