@@ -64,6 +64,14 @@ def _is_unpinned(cluster: Cluster, digest: str) -> bool:
     return seen and digest not in str(store["spec"])
 
 
+def _model_warnings(cluster: Cluster, name: str, namespace: str) -> list[str]:
+    """Return a Pod's warnings, except those about the volume of its service account token.
+
+    On a busy node, kubelet's first attempt to mount that volume can time out.
+    """
+    return [line for line in warnings(cluster, name, namespace) if "kube-api-access" not in line]
+
+
 def test_a_model_is_imported_repaired_and_removed(isolated: Cluster, tmp_path: Path) -> None:
     """An imported model mounts at once, and the other node fetches it from the importing node."""
     cluster, digest = isolated, _pull(isolated, tmp_path)
@@ -92,14 +100,14 @@ def test_a_model_is_imported_repaired_and_removed(isolated: Cluster, tmp_path: P
     eventually(is_reported, "the node reports the model")
     artifact = resolved(cluster, namespace, "model", "gap/model", expectedDigest=digest)
     start_pod("first", "node-1")
-    assert not warnings(cluster, "first", namespace)
+    assert not _model_warnings(cluster, "first", namespace)
     _pin(cluster, namespace)
 
     tree = f"/var/lib/gpustack/models/published/{digest[7:]}/tree"
     cluster.kubectl(*inside, "sh", "-c", f"printf X | dd of={tree}/config.json conv=notrunc")
     import_model("imported, replacing a damaged copy")
     start_pod("second", "node-1")
-    assert not warnings(cluster, "second", namespace)
+    assert not _model_warnings(cluster, "second", namespace)
     eventually(lambda: "ModelDamaged" in str(warnings(cluster, "first", namespace)), "the event")
     start_pod("elsewhere", "node-2")
 
