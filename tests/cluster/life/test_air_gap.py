@@ -69,7 +69,8 @@ def _model_warnings(cluster: Cluster, name: str, namespace: str) -> list[str]:
 
     On a busy node, kubelet's first attempt to mount that volume can time out.
     """
-    return [line for line in warnings(cluster, name, namespace) if "kube-api-access" not in line]
+    token_failure = 'MountVolume.SetUp failed for volume "kube-api-access-'
+    return [line for line in warnings(cluster, name, namespace) if token_failure not in line]
 
 
 def test_a_model_is_imported_repaired_and_removed(isolated: Cluster, tmp_path: Path) -> None:
