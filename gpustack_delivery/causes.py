@@ -49,7 +49,7 @@ class Cause(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Reader:
-    """What a remedy calls the endpoint, proxy, CA and credential in the place where it is shown.
+    """The words that advice uses for the host, endpoint, proxy, CA and credential.
 
     A command's message names flags, for example, where a ModelArtifact's condition names Settings.
     """

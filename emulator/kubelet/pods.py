@@ -93,7 +93,7 @@ class PodWorker:
             self._condition.notify_all()
 
     def stop(self) -> None:
-        """Stop the thread without cleaning up."""
+        """Stop managing the Pod, and leave its volumes and its object as they are."""
         with self._condition:
             self._stopped = True
             self._condition.notify_all()

@@ -1,6 +1,6 @@
 """Sets up and tears down CSI ephemeral volumes, with kubelet's order and messages.
 
-On disk, below the node's kubelet folder: `pods/<uid>/volumes/kubernetes.io~csi/<volume>/` (0750)
+On disk, below the node's kubelet directory: `pods/<uid>/volumes/kubernetes.io~csi/<volume>/` (0750)
 holds `vol_data.json`, which is enough to tear the volume down, and `mount`, which the
 driver makes and removes.
 """
@@ -292,7 +292,7 @@ class Publisher:
 
 
 def volumes_on_disk(kubelet_dir: Path) -> list[VolumePath]:
-    """Return every CSI volume that is recorded in a node's kubelet folder."""
+    """Return every CSI volume that is recorded in a node's kubelet directory."""
     found = kubelet_dir.glob("pods/*/volumes/kubernetes.io~csi/*/vol_data.json")
     return [VolumePath(kubelet_dir, path.parts[-5], path.parts[-2]) for path in sorted(found)]
 

@@ -81,7 +81,7 @@ class Volume:
             self._work()
 
     def stop(self) -> None:
-        """Stop the thread without cleaning up."""
+        """Stop retrying the setup or teardown, and leave the volume as it is."""
         with self._condition:
             self._stopped = True
             self._condition.notify_all()

@@ -118,7 +118,10 @@ def _without_node_names(document: Document) -> Document:
 
 
 def _deciding_results(results: Sequence[RuleResult]) -> list[TestResult]:
-    """Return one result for each test of each rule, sorted by the test's name."""
+    """Return the result that counts for each test of each rule, sorted by the test's name.
+
+    If a test ran in several parts, its worst result counts, with the exception in `_precedence`.
+    """
     candidates: list[TestResult] = []
     fully_listed = set()
     for result in results:

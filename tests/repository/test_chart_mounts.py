@@ -71,7 +71,7 @@ def test_helm_and_the_emulator_agree_on_a_cache_below_the_kubelet_folder(major: 
     "cache", [_KUBELET, f"{_KUBELET}/", "/data/./k8s/kubelet/models", f"/mnt/..{_KUBELET}/models"]
 )
 def test_equal_paths_and_dots_are_refused(major: str, cache: str) -> None:
-    """`rootPath` must not be kubelet's folder or have `.` or `..`: paths are compared as text."""
+    """`rootPath` must not be kubelet's directory or have `.` or `..`: paths compare as text."""
     with pytest.raises(CalledProcessError) as refused:
         render_with_helm(major, _values(cache))
     assert "rootPath" in refused.value.stderr

@@ -80,7 +80,7 @@ class Launcher:
         return {"running": bool(self._child), "status": self._status}
 
     def unmount(self, _: Message) -> Message:
-        """Unmount everything below the kubelet folder, as a power cut does."""
+        """Unmount everything below the kubelet directory, as a power cut does."""
         for mount in reversed(KernelMounts().table()):
             if mount.target.is_relative_to(self._kubelet):
                 kernel.unmount(mount.target, detach=True)

@@ -49,7 +49,7 @@ def agent_pod(node: str, *arguments: object) -> Json:
 class NodeAccess:
     """Runs operations on a real node, through a privileged Pod that runs `agent`.
 
-    The Pod sees kubelet's folder and the node's processes and network.
+    The Pod sees kubelet's directory and the node's processes and network.
     """
 
     def __init__(self, client: Any, node: str, address: str, kubelet_dir: str) -> None:

@@ -97,7 +97,7 @@ class Installed:
 
     @property
     def kubelet_dir(self) -> str:
-        """Return kubelet's folder: the one above the plugins' sockets."""
+        """Return kubelet's directory: the one above the plugins' sockets."""
         for path in self.host_paths:
             if "/plugins" in path:
                 return path.partition("/plugins")[0]

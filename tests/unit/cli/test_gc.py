@@ -215,7 +215,7 @@ def test_wrong_input_gives_a_one_line_error(
 
 
 def test_a_shared_filesystem_is_recognized_by_its_device(tmp_path: Path) -> None:
-    """The watermarks are capped only if the cache is on the same device as kubelet's folder.
+    """The watermarks are capped only if the cache is on the same device as kubelet's directory.
 
     The device comes from the mount table, because st_dev differs between btrfs subvolumes.
     """

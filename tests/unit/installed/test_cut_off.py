@@ -63,7 +63,10 @@ class Link:
         return connect(kubeconfig)
 
     def set(self, fault: str) -> None:
-        """Set the network fault, or "" for none. With "crawling", each call passes one byte."""
+        """Set the network fault, or "" for none.
+
+        While the fault is "crawling", each call of this method lets one more byte through.
+        """
         with self._changed:
             self._fault = fault
             self._changed.notify_all()

@@ -34,7 +34,7 @@ def test_a_cancelled_call_mounts_nothing(node, digest, monkeypatch, cancelled):
 
 
 def test_a_target_that_is_a_symlink_is_refused(node, digest):
-    """The kernel would follow the symlink, and mount the tree outside kubelet's folder."""
+    """The kernel would follow the symlink, and mount the tree outside kubelet's directory."""
     (node.root / "outside").mkdir()
     node.target("u2").symlink_to(node.root / "outside")
     code, message = node.publish(digest, "u2")

@@ -24,7 +24,7 @@ def test_the_plugin_is_live_but_not_ready_until_the_artifacts_are_read(node: Nod
 
 
 def test_unpublish_removes_only_an_empty_target_folder(node: NodeHarness) -> None:
-    """A file, a folder with content, and a path outside kubelet's folder stay."""
+    """A file, a folder with content, and a path outside kubelet's directory stay."""
     node.start_with_mount()
     file = node.target("file")
     full = node.target("full")
