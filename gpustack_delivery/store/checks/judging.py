@@ -8,6 +8,7 @@ checks make this distinction in the same way.
 
 from __future__ import annotations
 
+import errno
 from collections.abc import Callable
 from dataclasses import dataclass
 from enum import Enum, auto
@@ -21,7 +22,7 @@ from gpustack_delivery.vocabulary.manifest import ManifestEntry
 
 
 class State(Enum):
-    """Whether a check found a tree intact or damaged, or could not tell after an I/O error."""
+    """Whether a check found a tree intact or damaged, or could not be completed."""
 
     INTACT = auto()
     DAMAGED = auto()
@@ -64,6 +65,7 @@ class Judgement:
 
 
 INTACT: Final = Judgement(State.INTACT)
+CANCELLED: Final = Judgement(State.UNKNOWN, "the check was cancelled", errno.ECANCELED)
 
 
 def judge(check: Callable[[], Judgement]) -> Judgement:
