@@ -272,7 +272,7 @@ def read_signers(status: Mapping[str, Any]) -> tuple[str, ...]:
     if signers:
         return tuple(map(str, signers))
     signed = find(read_conditions(status), SIGNED)
-    if signed is None:
+    if signed is None or signed.status != TRUE:
         return ()
     return tuple(signed.message.split(_SIGNER_SEPARATOR))
 

@@ -18,6 +18,15 @@ def resolved_wire(status: str = "True") -> dict[str, object]:
     }
 
 
+def test_only_a_true_signed_condition_names_signers() -> None:
+    def signers(status: str, message: str) -> tuple[str, ...]:
+        condition = {"type": "Signed", "status": status, "reason": "Any", "message": message}
+        return artifact.read_signers({"conditions": [condition]})
+
+    assert signers("True", "release (ab12)") == ("release (ab12)",)
+    assert signers("False", "no signature") == ()
+
+
 def test_is_resolved_needs_the_condition_and_status_resolved() -> None:
     assert artifact.ArtifactStatus.from_wire(resolved_wire()).is_resolved
     assert not artifact.ArtifactStatus.from_wire(resolved_wire("False")).is_resolved
