@@ -231,7 +231,8 @@ def test_an_interruption_reaches_the_background(checkout: Checkout, number) -> N
     (os.killpg if number == signal.SIGINT else os.kill)(process.pid, number)
     status, output = finished(process)
     eventually((checkout.work / "cleaned").exists, "the part cleans up")
-    assert (status, "figures" in checkout.ran) == (130, False)
+    assert status == 130
+    assert "figures" not in checkout.ran
     assert "\ncluster-life not run interrupted\n" in output
 
 
