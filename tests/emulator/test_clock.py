@@ -7,6 +7,7 @@ import threading
 import pytest
 
 from emulator.clock import ManualClock, SystemClock
+from spec_tests.waiting import eventually
 
 
 class Sleeper:
@@ -157,6 +158,26 @@ def test_a_notification_ends_a_wait_without_moving_time() -> None:
         condition.notify_all()
     thread.join()
     assert seen == [1060.0]
+
+
+def test_a_wakeup_is_pending_from_the_notification_until_the_thread_runs() -> None:
+    """This fails on a Python that has changed the private queue of `threading.Condition`."""
+    clock = ManualClock()
+    condition = threading.Condition()
+
+    def wait() -> None:
+        with condition:
+            clock.wait(condition, None)
+
+    thread = threading.Thread(target=wait, daemon=True)
+    thread.start()
+    eventually(clock.asleep, "the thread waits")
+    with condition:
+        assert not clock.has_pending_wakeups()
+        condition.notify_all()
+        assert clock.has_pending_wakeups()
+    thread.join()
+    assert not clock.has_pending_wakeups()
 
 
 def test_zero_timeout_returns_at_once() -> None:

@@ -2,22 +2,37 @@
 
 from __future__ import annotations
 
+import inspect
 from argparse import Namespace
 from unittest.mock import MagicMock, Mock
 
 import pytest
+from xdist.scheduler import LoadScopeScheduling
 
 from spec_tests.registry import load as load_rules
 from spec_tests.report import verdicts
 from spec_tests.report.run_info import RunInfo
 from spec_tests.report.writer import as_junit
-from spec_tests.targets.cluster import run, target
+from spec_tests.targets.cluster import plan, run, target
 from spec_tests.targets.cluster.installed import Installed
 from spec_tests.targets.manifest import load
 from tests.repository.tree import ROOT
 
 OURS = ROOT / "conformance" / "gpustack-delivery.toml"
 REQUIRED = "requiredDuringSchedulingIgnoredDuringExecution"
+
+
+def test_xdist_groups_tests_by_the_method_that_our_scheduler_overrides():
+    """Without `_split_scope`, tests that must run one after another would run at the same time."""
+    assert "self._split_scope(" in inspect.getsource(LoadScopeScheduling.schedule)
+
+
+def test_an_xdist_without_that_method_is_refused(monkeypatch):
+    config = Mock(getvalue=Mock(return_value=["2*popen"]))
+    assert plan.LaneScheduling(config, None).numnodes == 2
+    monkeypatch.delattr(LoadScopeScheduling, "_split_scope")
+    with pytest.raises(pytest.UsageError, match="install version"):
+        plan.LaneScheduling(config, None)
 
 
 def stop_a_plugin(pod_spec):

@@ -121,6 +121,12 @@ def spread(items: list[pytest.Item], part: str, lanes: int) -> None:
 class LaneScheduling(LoadScopeScheduling):  # type: ignore[misc]  # pytest-xdist is untyped
     """Hands all tests of a `Lane` to one process, and the others out one by one."""
 
+    def __init__(self, config: pytest.Config, log: object) -> None:
+        # If pytest-xdist ignored our override, the tests of a lane would disturb each other.
+        if not hasattr(LoadScopeScheduling, "_split_scope"):
+            raise pytest.UsageError("this pytest-xdist is not supported: install version 3.8")
+        super().__init__(config, log)
+
     @cached_property
     def _lanes(self) -> dict[str, str]:
         return dict(json.loads(_lanes_file().read_text("utf-8")))

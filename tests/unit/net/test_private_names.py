@@ -1,7 +1,9 @@
-"""Lists the private names of CPython and of libraries that the product uses, and tests each use.
+"""Lists the private names of CPython and of libraries that our packages use, and tests each use.
 
-tests/unit/host/test_hashing.py tests `_hashlib`, and
-tests/unit/cli/test_command_line.py tests `_actions`.
+tests/unit/host/test_hashing.py tests `_hashlib`,
+tests/unit/cli/test_command_line.py tests `_actions`,
+tests/emulator/test_clock.py tests `_waiters`, and
+tests/repository/test_cluster_runs.py tests `_split_scope`.
 """
 
 from __future__ import annotations
@@ -12,7 +14,7 @@ import socket
 import ssl
 import sys
 import tomllib
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import closing
 from unittest.mock import Mock
 
@@ -29,38 +31,57 @@ from tests.unit.net.test_body_reader import connect
 from tests.unit.origin import Origin, tls_context_and_ca
 
 OF_URLLIB3 = {"_new_conn", "_dns_host", "_fp"}
-OF_CPYTHON = {"_ssl", "_SSLSocket", "_sslobj", "_hashlib", "_actions"}
+OF_CPYTHON = {"_ssl", "_SSLSocket", "_sslobj", "_hashlib", "_actions", "_waiters"}
 DOCUMENTED = {"_replace", "_asdict", "_fields", "_exit"}
+# Our own classes read these from another instance of the same class.
+OF_OURS = {"tables._model_rows", "tables._copy_rows", "other._value"}
 
 with_shared_openssl = pytest.mark.skipif(
     "_ssl" in sys.builtin_module_names, reason="this Python hides its OpenSSL"
 )
 
 
-def test_the_product_reads_no_unlisted_private_name() -> None:
-    """The product uses only the listed underscore names of urllib3 and the standard library.
-
-    A new one needs a version bound or a fallback, a test, and a row in
-    docs/decisions/0002-dependencies.md.
-    """
+def foreign_private_names(nodes: Iterable[ast.AST]) -> set[str]:
+    """Return the private names that some code inherits, imports, or uses on other objects."""
     defined = set()
-    used = set()
-    for source in sources("gpustack_delivery"):
-        for node in source.nodes:
-            match node:
-                case ast.FunctionDef(name=name) | ast.ClassDef(name=name):
-                    defined.add(name)
-                case ast.Name(id=name, ctx=ast.Store()) | ast.Attribute(attr=name, ctx=ast.Store()):
-                    defined.add(name)
-                case ast.Attribute(attr=name):
-                    used.add(name)
-                case ast.alias(name=name) | ast.ImportFrom(module=str(name)):
-                    used.update(name.split("."))
-                case ast.Call(func=ast.Name(id="getattr"), args=[_, ast.Constant(value=name), *_]):
-                    used.add(name)
-    foreign = {name for name in used - defined if re.match("_[A-Za-z]", name)}
+    of_self = set()
+    of_others = set()
+    for node in nodes:
+        match node:
+            case ast.FunctionDef(name=name) | ast.ClassDef(name=name):
+                defined.add(name)
+            case ast.Name(id=name, ctx=ast.Store()):
+                defined.add(name)
+            case ast.Attribute(value=ast.Name(id="self" | "cls"), attr=name, ctx=ast.Store()):
+                defined.add(name)
+            case ast.Attribute(value=ast.Name(id="self" | "cls"), attr=name):
+                of_self.add(name)
+            case ast.Attribute(value=ast.Call(func=ast.Name(id="super")), attr=name):
+                of_self.add(name)
+            case ast.Attribute(attr=name) if name[0] == "_" and ast.unparse(node) not in OF_OURS:
+                of_others.add(name)
+            case ast.alias(name=name) | ast.ImportFrom(module=str(name)):
+                of_others.update(name.split("."))
+            case ast.Call(func=ast.Name(id="getattr"), args=[_, ast.Constant(value=name), *_]):
+                of_others.add(name)
+    foreign = of_others | (of_self - defined)
+    return {name for name in foreign if re.match("_[A-Za-z]", name)}
+
+
+def test_our_packages_use_no_unlisted_private_name() -> None:
+    """A new private name needs a version bound or a fallback, a test, and a row in the manual.
+
+    The table is in docs/decisions/0002-dependencies.md.
+    """
+    files = sources("gpustack_delivery", "emulator", "spec_tests")
+    foreign = foreign_private_names(node for file in files for node in file.nodes)
     assert "_fp" in foreign
     assert foreign <= OF_URLLIB3 | OF_CPYTHON | DOCUMENTED
+
+
+def test_a_private_name_is_found_although_we_have_one_of_the_same_name() -> None:
+    code = ast.parse("self._body = response._body")
+    assert foreign_private_names(ast.walk(code)) == {"_body"}
 
 
 def test_urllib3_is_bounded_at_the_tested_minor_version() -> None:
