@@ -15,9 +15,9 @@ from tests.performance.rows import MeasuredRow, Row
 from tests.performance.scenarios import Scenario, serve_scenario
 from tests.performance.testbed import MIB, start_testbed
 
-# More streams overcome a limit on each connection, so only a larger model is worth sharing there.
+# One node needs 53 seconds for either model, because its 64 streams each get a connection's limit.
 _MODELS: Final = {
-    "connection": Scenario("8 x 96 MiB", 8, 96 * MIB, tls=False),
+    "connection": Scenario("8 x 160 MiB", 8, 160 * MIB, tls=False),
     "node": Scenario("8 x 20 MiB", 8, 20 * MIB, tls=False),
 }
 _NODE_BYTES_PER_SECOND: Final = 3 * MIB

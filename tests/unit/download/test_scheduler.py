@@ -325,6 +325,25 @@ def test_withheld_files_are_left_to_peers(engine: EngineHarness) -> None:
     assert {wanted.entry.path for wanted in hub.asked} == {"new"}
 
 
+@pytest.mark.parametrize(("optional", "still_open"), [(False, 0), (True, 8)])
+def test_a_file_that_is_given_to_a_peer_stops_at_the_origin(
+    engine: EngineHarness, still_open: int, *, optional: bool
+) -> None:
+    """A node that only adds the hub to its peers pauses often, and keeps its connections."""
+    hub = hub_of(engine, ONE, speed=PIECE)
+    peer = MemorySource(engine.clock, ONE)
+    peer.prefixes["f"] = 0
+    running = engine.start(*entries(ONE), steer=with_origin())
+    eventually(lambda: len(hub.open_now) == 8, "a request on every stream")
+    asked = list(hub.open_now)
+    running.transfer.use([peer], origin=True, withheld={"f"}, optional=optional)
+    assert sum(not wanted.open_request.aborted for wanted in asked) == still_open
+    peer.prefixes.clear()
+    running.transfer.wake()
+    running.finish()
+    assert engine.content("f") == CONTENT
+
+
 @pytest.mark.parametrize("silent", [False, True])
 def test_a_late_range_goes_to_a_faster_source(engine: EngineHarness, *, silent: bool) -> None:
     """A fast peer takes over the byte range of a very slow or silent peer within seconds."""
