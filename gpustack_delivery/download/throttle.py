@@ -43,10 +43,17 @@ class _Meter:
     """The window for the hubs or for the peers, and the sums of its current period.
 
     The two are measured apart, because a peer's fast streams would make the hub's seem useless.
+
+    Args:
+        first_each: the streams that one server gets at first.
+        streams_each: the part of the window that falls to one server.
     """
 
-    window: streams.Window = field(default_factory=streams.Window)
+    first_each: int
+    streams_each: int
+    window: streams.Window
     began: float = inf
+    servers: set[str] = field(default_factory=set)
     size_bytes: int = 0
     open_seconds: float = 0.0
 
@@ -54,10 +61,18 @@ class _Meter:
         """Move the window, unless the period is too short or has no bytes, and must go on."""
         if self.size_bytes and now - self.began >= streams.PERIOD_SECONDS / 2:
             period = streams.Period(now - self.began, self.size_bytes, self.open_seconds)
-            self.window = self.window.after(period, ceiling)
+            first = min(self.first_each * len(self.servers), streams.FIRST_STREAMS)
+            self.window = self.window.after(period, ceiling, first)
+            self.streams_each = max(self.first_each, self.window.streams // len(self.servers))
             self.began = now
+            self.servers.clear()
             self.size_bytes = 0
             self.open_seconds = 0.0
+
+
+def _new_meters() -> dict[ByteSource, _Meter]:
+    first = {ByteSource.HUB: streams.FIRST_STREAMS, ByteSource.PEER: streams.FIRST_PEER_STREAMS}
+    return {kind: _Meter(count, count, streams.Window(count)) for kind, count in first.items()}
 
 
 @dataclass(slots=True)
@@ -75,7 +90,12 @@ class Throttle:
     due: float = inf
     _open: dict[RunningRequest, _Open] = field(default_factory=dict)
     _served: dict[str, float] = field(default_factory=dict)  # the latest `sent_at` with an answer
-    _meters: dict[ByteSource, _Meter] = field(default_factory=lambda: defaultdict(_Meter))
+    _meters: dict[ByteSource, _Meter] = field(default_factory=_new_meters)
+
+    @property
+    def peer_streams(self) -> int:
+        """Return how many streams help at one peer."""
+        return self._meters[ByteSource.PEER].streams_each
 
     def begin(self, request: RunningRequest, others: int) -> None:
         """Count a request from now on. `others` are already open at its server."""
@@ -109,7 +129,7 @@ class Throttle:
             if not (kind in busy or meter.size_bytes):
                 meter.began = inf
         if windows:
-            most = max(window.streams for window in windows)
+            most = max(streams.FIRST_STREAMS, *(window.streams for window in windows))
             self.window = streams.Window(most, rate=sum(window.rate for window in windows))
         self._withdraw_ignored(now)
         self.due = inf
@@ -122,12 +142,13 @@ class Throttle:
         state = self._open[request]
         read_bytes = request.read_bytes
         meter = self._meters[request.stats.source.kind]
+        name = request.stats.source.name
+        meter.servers.add(name)
         meter.size_bytes += read_bytes - state.counted_bytes
         meter.open_seconds += now - state.counted_at
         state.counted_bytes = read_bytes
         state.counted_at = now
         if request.answered:
-            name = request.stats.source.name
             self._served[name] = max(self._served.get(name, -inf), request.sent_at)
 
     def _refused(self, request: RunningRequest, failure: RetryableFailure, now: float) -> bool:

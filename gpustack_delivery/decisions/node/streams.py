@@ -19,6 +19,8 @@ from typing import Final
 
 FIRST_STREAMS: Final = 8
 """A node begins with the contract's default, and goes below it only at a server that refuses."""
+FIRST_PEER_STREAMS: Final = 4
+"""One peer gets fewer at first, since bytes that are read ahead are late at every later node."""
 PERIOD_SECONDS: Final = 0.5
 """The shortest time over which a rate is measured."""
 MODEST_BYTES_PER_SECOND: Final = 500e6
@@ -73,8 +75,8 @@ class Window:
     in_vain: int = 0
     rest_seconds: float = 0.0
 
-    def after(self, period: Period, ceiling: int) -> Window:
-        """Return the window for the next period.
+    def after(self, period: Period, ceiling: int, first: int = FIRST_STREAMS) -> Window:
+        """Return the window for the next period, which has at least the `first` streams.
 
         The best speed is measured anew whenever the window is at its smallest. A window that has
         shrunk because the source became slower for each connection can therefore grow again.
@@ -84,22 +86,22 @@ class Window:
         speed = period.size_bytes / max(period.open_seconds, _SHORTEST_SECONDS)
         best_speed = max(self.best_speed, speed)
         in_vain = 0
-        if self.streams <= FIRST_STREAMS:
+        if self.streams <= first:
             best_speed = speed
             # A rest ends early if the rate doubles, because what held it down may be gone.
             # A smaller rise also follows every hiccup.
             rests = self.rest_seconds > period.seconds and rate < 2 * self.rate
             if rests:
-                return Window(FIRST_STREAMS, speed, average, 0, self.rest_seconds - period.seconds)
+                return Window(first, speed, average, 0, self.rest_seconds - period.seconds)
             if speed > _RISING * self.best_speed:
-                return Window(FIRST_STREAMS, speed, average)
-        elif max(rate / best_speed, self.streams / 2) < _GAIN * FIRST_STREAMS:
+                return Window(first, speed, average)
+        elif max(rate / best_speed, self.streams / 2) < _GAIN * first:
             # A larger window is still shrinking, and its best speed may be out of date.
             in_vain = self.in_vain + 1
         if in_vain >= _PERIODS_IN_VAIN:
-            return Window(FIRST_STREAMS, speed, average, 0, _REST_SECONDS)
+            return Window(first, speed, average, 0, _REST_SECONDS)
         streams = round(max(2 * rate / best_speed, _KEPT * self.streams))
-        return Window(max(FIRST_STREAMS, min(streams, ceiling)), best_speed, average, in_vain)
+        return Window(max(first, min(streams, ceiling)), best_speed, average, in_vain)
 
 
 @dataclass(frozen=True, slots=True)

@@ -25,6 +25,7 @@ from gpustack_delivery.download.source import Body, Wanted
 from gpustack_delivery.errors import FailureReason
 from gpustack_delivery.host.linux import SystemClock
 from gpustack_delivery.net.http import TransportFault
+from gpustack_delivery.vocabulary.node_store import ByteSource
 from tests.unit.download.harness import (
     PIECE,
     EngineHarness,
@@ -125,6 +126,24 @@ def test_a_fast_peer_does_not_keep_streams_from_the_hub(engine):
     engine.clock.advance(5)
     assert peer.sent_bytes > hub.sent_bytes
     assert hub.most_open > 48
+    running.cancellation.cancel()
+    running.outcome()
+
+
+@pytest.mark.parametrize(("link", "streams"), [(2 * SPEED, 4), (float("inf"), 8)])
+def test_a_peer_gets_more_than_four_streams_only_if_they_help(engine, link, streams):
+    peer = ModestHub(engine, ONE_FILE)
+    peer.kind, peer.streams, peer.link, peer.answer_seconds = ByteSource.PEER, 8, link, 0.0
+
+    def steer(transfer):
+        transfer.use([peer], origin=False)
+        transfer.wait()
+
+    running = engine.start(entry("f", ONE_FILE["f"]), steer=steer)
+    engine.clock.advance(10)
+    peer.most_open = 0
+    engine.clock.advance(5)
+    assert peer.most_open == streams
     running.cancellation.cancel()
     running.outcome()
 
