@@ -1,8 +1,9 @@
 """`python -m conformance.go.prove`: check the suite's verdicts on the Go plugin and worker.
 
-Each program as it is meets every level that it claims. The rule that an edit names has to pass for
-variants.toml, and to fail for faults.toml. An edit reaches the compiler as an overlay, so the
-sources stay as they are. The reports of the unedited programs are kept in build/spec-report.
+Each program meets every level that it claims, as it is and with all variants together. The rule
+that an edit names has to pass for variants.toml, and to fail for faults.toml. An edit reaches the
+compiler as an overlay, so the sources stay as they are. The reports of the unedited programs are
+kept in build/spec-report.
 """
 
 from __future__ import annotations
@@ -29,6 +30,7 @@ from spec_tests.report.summary import unmet
 
 FOLDER: Final = Path(__file__).resolve().parent
 PROGRAMS: Final = ("plugin", "worker")
+TOGETHER: Final = {f"{program}-with-all-variants": program for program in PROGRAMS}
 _ROOT: Final = FOLDER.parents[1]
 _REPORTS: Final = _ROOT / "build" / "spec-report"
 _FAILED: Final = ("failed",)
@@ -43,14 +45,14 @@ Edit = Mapping[str, Any]
 def main() -> int:
     """Check the named programs, faults and variants, or all; return 1 if a verdict is wrong."""
     faults, variants = edits("faults"), edits("variants")
-    known = [*PROGRAMS, *faults, *variants]
+    known = [*PROGRAMS, *faults, *variants, *TOGETHER]
     parser = Parser(prog="python -m conformance.go.prove", description=main.__doc__)
     parser.add_argument("names", nargs="*", metavar="NAME", help="default: all of them")
     parser.add_argument("--edits", action="store_true", help="check every fault and variant")
     parser.add_argument("--reports", type=Path, default=_REPORTS, help="the folder for the reports")
     options = parser.parse_args()
     if options.edits:
-        options.names += [*faults, *variants]
+        options.names += [*faults, *variants, *TOGETHER]
     names = options.names or known
     if unknown := sorted(set(names) - set(known)):
         parser.error(f"there is no {unknown[0]!r}: there are {', '.join(known)}")
@@ -58,12 +60,16 @@ def main() -> int:
     wrong = []
     for name in names:
         edit = faults.get(name) or variants.get(name)
-        with tempfile.TemporaryDirectory(prefix="go-example-") as folder:
-            manifest = install(Path(folder), name, edit)
+        with tempfile.TemporaryDirectory(prefix="go-example-") as temporary:
+            folder = Path(temporary)
             if edit:
+                manifest = install(folder, program_of(edit), edited(edit))
                 right = _verdict(manifest, name, edit) in (_FAILED if name in faults else _PASSED)
+            elif name in TOGETHER:
+                manifest = install(folder, TOGETHER[name], with_all_variants())
+                right = _meets_its_levels(manifest, folder)
             else:
-                right = _meets_its_levels(manifest, options.reports.absolute())
+                right = _meets_its_levels(install(folder, name, {}), options.reports.absolute())
         if not right:
             wrong.append(name)
     _say(f"These {len(wrong)} are wrong: {', '.join(wrong)}" if wrong else "All are right.")
@@ -90,17 +96,37 @@ def edited(edit: Edit) -> dict[str, str]:
     return files
 
 
-def install(folder: Path, name: str, edit: Edit | None) -> Path:
-    """Build the programs that a run needs in an empty folder, and return its manifest there."""
-    program = name
-    if edit:
-        of_the_plugin = requires(level_of(edit["rule"]), "model-manager")
-        program = "plugin" if of_the_plugin else "worker"
-    files = edited(edit) if edit else {}
+def with_all_variants() -> dict[str, str]:
+    """Return the new text of each file once every variant has been applied to the Go sources.
+
+    A test may pass with each variant alone, and fail with two. The manifests declare no additions,
+    because a variant has to keep only the contract.
+    """
+    variants = [edit for edit in edits("variants").values() if not edit.get("alone")]
+    changes = [change for edit in variants for change in (edit, *edit.get("also", ()))]
+    first, *others = (change for change in changes if change["file"].endswith(".go"))
+    others += [
+        {"file": f"{program}.toml", "old": 'features = ["additions"]', "new": ""}
+        for program in PROGRAMS
+    ]
+    return edited({**first, "also": others})
+
+
+def program_of(edit: Edit) -> str:
+    """Return the program with which the rule of an edit is tested."""
+    return "plugin" if requires(level_of(edit["rule"]), "model-manager") else "worker"
+
+
+def install(folder: Path, program: str, files: Mapping[str, str]) -> Path:
+    """Build what a program's manifest needs in an empty folder, and return the manifest there.
+
+    `files` has the text of each edited file.
+    """
     manifest = folder / f"{program}.toml"
-    text = files.pop(manifest.name, None) or (FOLDER / manifest.name).read_text("utf-8")
+    text = files.get(manifest.name) or (FOLDER / manifest.name).read_text("utf-8")
     manifest.write_text(text, "utf-8")
-    flags = ["-overlay", str(_overlay(folder, files))] if files else []
+    sources = {name: source for name, source in files.items() if name.endswith(".go")}
+    flags = ["-overlay", str(_overlay(folder, sources))] if sources else []
     for each in PROGRAMS:
         if f'"bin/{each}"' in text:
             _go("build", *flags, "-o", str(folder / "bin" / each), f"./{each}")

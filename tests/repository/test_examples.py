@@ -29,6 +29,11 @@ def test_every_patch_of_the_go_example_still_applies() -> None:
             assert text != (prove.FOLDER / file).read_text("utf-8"), name
 
 
+def test_the_variants_of_the_go_example_apply_together() -> None:
+    files = {edit["file"] for edit in prove.edits("variants").values()}
+    assert prove.with_all_variants().keys() >= files
+
+
 @pytest.mark.parametrize(
     ("fault", "program"), [("quotes-a-signed-url", "plugin"), ("a-star-stops-at-a-slash", "worker")]
 )
@@ -39,7 +44,7 @@ def test_a_fault_is_built_only_into_the_program_that_its_rule_tests(
     calls: list[tuple[str, ...]] = []
     monkeypatch.setattr(prove, "_go", lambda *arguments: calls.append(arguments))
     edit = prove.edits("faults")[fault]
-    manifest = load(prove.install(tmp_path, fault, edit))
+    manifest = load(prove.install(tmp_path, prove.program_of(edit), prove.edited(edit)))
     ((*_, overlay, _, binary, package),) = calls
     ((command, *_),) = manifest.commands.values()
     assert Path(binary) == manifest.folder / command
