@@ -25,6 +25,8 @@ import traceback
 from pathlib import Path
 from typing import Any, Final
 
+UMASK: Final = 0o022
+"""That of a container. A stricter one of the suite's user would make a plugin's files private."""
 _PR_SET_PDEATHSIG: Final = 1
 _LIBC: Final = ctypes.CDLL(None, use_errno=True)
 
@@ -62,6 +64,7 @@ def _run_child(program: dict[str, Any]) -> int:
     try:
         _LIBC.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
         os.setsid()
+        os.umask(UMASK)
         log = os.open(program["log"], os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
         os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
         os.dup2(log, 1)

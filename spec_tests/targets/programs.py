@@ -15,6 +15,7 @@ from typing import Any, Final
 from emulator.idle import runnable
 from spec_tests.targets import ProgramExited, Unsupported
 from spec_tests.targets.fixed_paths import ProgramFiles
+from spec_tests.targets.fork_server import UMASK
 from spec_tests.targets.go_clock.launcher import LaunchError, SharedOffset, launch
 from spec_tests.targets.preloaded import Forked, ForkServer, can_fork
 
@@ -100,6 +101,7 @@ class Program:
                 "env": variables,
                 "pass_fds": descriptors,
                 "start_new_session": True,
+                "umask": UMASK,
             }
             try:
                 if offset is None:

@@ -6,6 +6,7 @@ import json
 import os
 import subprocess
 import sys
+from contextlib import ExitStack, closing
 from functools import partial
 from pathlib import Path
 from unittest.mock import Mock
@@ -112,6 +113,19 @@ def test_a_program_gets_the_users_path(tmp_path: Path, monkeypatch: pytest.Monke
     said = eventually((tmp_path / "log").read_text)
     program.kill()
     assert said == f"theirs in {tmp_path}\n"
+
+
+@pytest.mark.parametrize("forked", [False, True])
+def test_a_program_gets_a_containers_umask(tmp_path: Path, *, forked: bool) -> None:
+    """With its user's 077, a correct plugin would publish files that no Pod can read."""
+    script = tmp_path / "plugin.py"
+    script.write_text("import os; os.write(1, oct(os.umask(0)).encode())")
+    with ExitStack() as stack:
+        stack.callback(os.umask, os.umask(0o077))
+        server = stack.enter_context(closing(ForkServer([], {}, tmp_path))) if forked else None
+        program = Program("x", [sys.executable, str(script)], tmp_path / "log", {}, server=server)
+        stack.callback(program.kill)
+        assert eventually((tmp_path / "log").read_text) == "0o22"
 
 
 def test_a_module_that_cannot_be_preloaded_is_named(tmp_path: Path) -> None:
