@@ -81,6 +81,11 @@ def _others_cpu_seconds() -> float:
     return time.process_time() - time.thread_time()
 
 
+def others_are_runnable() -> bool:
+    """Return whether another thread of this process runs, or waits for a CPU."""
+    return runnable(_TASKS, exclude={threading.get_native_id()})
+
+
 def runnable(tasks: str, *, exclude: Collection[int] = frozenset()) -> bool:
     """Return whether a /proc task folder has a runnable thread outside `exclude`."""
     try:

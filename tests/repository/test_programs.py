@@ -9,13 +9,13 @@ import sys
 from contextlib import ExitStack, closing
 from functools import partial
 from pathlib import Path
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import pytest
 import requests.certs
 
 from emulator.client import Client
-from emulator.clock import ManualClock
+from emulator.clock import ManualClock, SystemClock
 from emulator.clock_service import ClockService
 from emulator.contracts import Json
 from emulator.errors import ApiError
@@ -27,7 +27,9 @@ from spec_tests.targets.cluster.access import NodeAccess
 from spec_tests.targets.cluster.kubernetes_api import KubernetesClient
 from spec_tests.targets.cluster.target import preference
 from spec_tests.targets.cluster.world import ClusterWorld
+from spec_tests.targets.manifest import load
 from spec_tests.targets.preloaded import ForkServer
+from spec_tests.targets.process_backend import ProcessBackend
 from spec_tests.targets.programs import Program
 from spec_tests.targets.real_time import RealTime
 from spec_tests.waiting import eventually
@@ -82,6 +84,18 @@ def test_busy_and_idle_programs_are_distinguished(tmp_path: Path) -> None:
         program.check()
     finally:
         program.kill()
+
+
+def test_a_world_is_not_idle_while_the_emulator_has_yet_to_send_an_event(tmp_path: Path) -> None:
+    """The plugin would refuse a mount of the new artifact, and fail a rule that it keeps."""
+    cluster = Mock(folder=tmp_path, clock=SystemClock())
+    manifest = load(ROOT / "conformance/go/plugin.toml")
+    parts = {"fixed_paths": Mock(), "networks": Mock(), "readiness": Mock()}
+    backend = ProcessBackend(manifest, cluster, WorldOptions(), 10, None, **parts)
+    with patch("spec_tests.targets.process_backend.others_are_runnable") as runnable:
+        runnable.side_effect = [True, True, True, False]
+        backend.advance(0)
+    assert runnable.call_count == 4
 
 
 def test_a_long_wait_on_real_time_is_unsupported() -> None:
