@@ -25,11 +25,12 @@ NEAR_MISSES: Final = (
 )
 """Other hosts than the hub. Its own server answers for them, so that not even the port differs."""
 
+NAMES: Final = (HUB_NAME, CONTENT_NAME, *NEAR_MISSES)
+
 
 def addresses(hub_address: str) -> Mapping[str, str]:
     """Return the address of each name that a target has to resolve for its programs."""
-    at_the_hub = dict.fromkeys((HUB_NAME, *NEAR_MISSES), hub_address)
-    return {**at_the_hub, CONTENT_NAME: CONTENT_ADDRESS}
+    return {**dict.fromkeys(NAMES, hub_address), CONTENT_NAME: CONTENT_ADDRESS}
 
 
 def near_misses(hub: Hub) -> list[str]:

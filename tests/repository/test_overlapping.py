@@ -10,6 +10,7 @@ import pytest
 
 from emulator.hubs import HuggingFaceHub
 from emulator.hubs.wrong_answers import Status
+from spec_tests import hub_names
 from spec_tests.conftest import WorldFactory
 from spec_tests.contract import HUB_ENDPOINT_SETTING
 from spec_tests.observe import fetch
@@ -59,6 +60,7 @@ def lanes(tmp_path):
         url = stack.enter_context(routers("127.0.0.1", tmp_path))[HUB_ENDPOINT_SETTING]
         hubs = [stack.enter_context(HuggingFaceHub()) for _ in range(2)]
         for number, hub in enumerate(hubs):
+            hub_names.place(hub, named=False)
             content = json.dumps({"lane": number}).encode()
             hub.add_repository("acme/tiny", {"config.json": content})
             register(tmp_path, HUB_ENDPOINT_SETTING, f"gw{number}", hub.url)

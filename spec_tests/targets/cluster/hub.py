@@ -14,6 +14,7 @@ from emulator.hubs.faults import Faults
 from emulator.hubs.hub import Hub
 from emulator.hubs.replies import HubReply, Subject, text_reply
 from emulator.hubs.request_log import LoggedRequest, RequestLog
+from spec_tests.hub_names import ENDPOINT_PATH
 
 
 class _StandInHub(Hub):
@@ -25,6 +26,7 @@ class _StandInHub(Hub):
     """
 
     source_field: ClassVar[str]
+    endpoint_path = ENDPOINT_PATH
 
     def __init__(self, address: str, artifacts: Collection[Json], **options: Any) -> None:
         super().__init__(host=address, content_host=address, **options)

@@ -15,10 +15,11 @@ from functools import partial
 from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 from typing import Final
+from urllib.parse import urlsplit
 
 from emulator.http_server import Request, Response, Server
 from emulator.hubs import HuggingFaceHub, ModelScopeHub
-from spec_tests import contract
+from spec_tests import contract, hub_names
 from spec_tests.targets.cluster.aliases import LANE
 
 MODEL_SCOPE_SETTING: Final = "model-artifact-modelscope-endpoint"
@@ -54,8 +55,10 @@ def routers(address: str, folder: Path) -> Iterator[dict[str, str]]:
         urls = {}
         for setting, kind in kinds.items():
             empty = stack.enter_context(kind(host=address, content_host=address))
+            hub_names.place(empty, named=False)
             route = partial(_route, folder / setting, empty.url)
-            urls[setting] = stack.enter_context(Server(route, name="router", host=address)).url
+            router = stack.enter_context(Server(route, name="router", host=address))
+            urls[setting] = router.url + empty.endpoint_path
         yield urls
 
 
@@ -85,7 +88,7 @@ def _route(hubs: Path, default_url: str, request: Request) -> Response:
 def _forward(url: str, request: Request, target: str) -> Response:
     """Forward a request to a hub. If the hub does not respond, drop the client's connection."""
     try:
-        with closing(HTTPConnection(url.removeprefix("http://"))) as hub:
+        with closing(HTTPConnection(urlsplit(url).netloc)) as hub:
             hub.request(request.method, target, request.body or None, dict(request.headers.items()))
             answer = hub.getresponse()
             headers = [pair for pair in answer.getheaders() if pair[0] != "Transfer-Encoding"]

@@ -19,7 +19,7 @@ from typing import Any, Final
 from emulator.contracts import Json
 from emulator.disk import EmulatedUsage
 from emulator.mounts import Mount, parse_mountinfo, topmost
-from spec_tests import contract
+from spec_tests import contract, hub_names
 from spec_tests.targets import ProgramExited, Unsupported
 from spec_tests.targets.cluster.access import NodeAccess, RemotePath
 from spec_tests.targets.cluster.installed import Installed, ports, within_minutes
@@ -163,7 +163,7 @@ def plugin_pod(template: Json, machine: PodMachine, hub_address: str) -> Json:
     spec |= {
         "nodeName": machine.access.node,
         "restartPolicy": "Never",
-        "hostAliases": [{"ip": hub_address, "hostnames": [OTHER_NAME]}],
+        "hostAliases": [{"ip": hub_address, "hostnames": [OTHER_NAME, *hub_names.NAMES]}],
         # No other name resolves, and the plugin learns so at once.
         "dnsPolicy": "None",
         "dnsConfig": {"nameservers": ["127.0.0.1"]},

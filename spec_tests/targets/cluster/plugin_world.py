@@ -18,7 +18,7 @@ from typing import Any, Final
 from emulator.clock import SystemClock
 from emulator.contracts import Json
 from emulator.hubs import HuggingFaceHub
-from spec_tests import contract, evidence, peers
+from spec_tests import contract, evidence, hub_names, peers
 from spec_tests.nodes import SpecNode
 from spec_tests.observe import PublishCall, UserClient
 from spec_tests.pods import Artifact, Pod
@@ -68,6 +68,7 @@ class PluginBackend:
         self._sockets = Path(self._stack.enter_context(tempfile.TemporaryDirectory()))
         self.clock: Any = SystemClock()
         hub = HuggingFaceHub(host=site.hub_address, content_host=site.hub_address)
+        hub_names.place(hub, named=True)  # `plugin_pod` has the names as host aliases.
         self.hub: Any = self._stack.enter_context(hub)
         self.cluster: Any = Unavailable(
             NEEDS_EMULATOR, client=client, account_token=client.account_token
@@ -259,14 +260,6 @@ def _limit_streams(pod: Json, streams: int) -> None:
     raise Unsupported(f"the test has to change {_STREAMS_FLAG}, which the plugin's Pod lacks")
 
 
-class _OtherHub(HuggingFaceHub):
-    """An emulated hub whose URL has a second host name of the suite's machine, `OTHER_NAME`."""
-
-    @property
-    def url(self) -> str:
-        return f"http://{OTHER_NAME}:{super().url.rpartition(':')[2]}"
-
-
 class _HeldNode(SpecNode):
     """A node that keeps the real kubelet from deleting the folders of a test's made-up Pods."""
 
@@ -302,9 +295,11 @@ class PluginWorld(World):
 
     def another_hub(self, **options: Any) -> HuggingFaceHub:
         """Return a hub on another port, or under another name, of the suite's machine."""
-        kind = _OtherHub if options.pop("host", "") == OTHER_HOST else HuggingFaceHub
-        address = self.backend.site.hub_address
-        return kind(host=address, content_host=address, **options)
+        elsewhere = options.pop("host", "") == OTHER_HOST
+        hub = super().another_hub(content_host=self.address, **options)
+        if elsewhere:
+            hub.host_name = OTHER_NAME
+        return hub
 
     def route(self, pod: Json, port: int) -> tuple[str, int]:
         """Return a loopback address that leads to a Pod's port."""
