@@ -45,6 +45,15 @@ def discover_username(kube: Kube, own_token: Callable[[], Token | None]) -> str:
     return username
 
 
+def own_uid(kube: Kube) -> str:
+    """Return the UID of the worker's account, which tenants cannot read; "" if it is unknown."""
+    try:
+        review = kube.create(SELF_SUBJECT_REVIEWS, _review(SELF_SUBJECT_REVIEWS.kind))
+    except (NotFound, Forbidden):
+        return ""
+    return str(review["status"]["userInfo"].get("uid", ""))
+
+
 def _review_token(kube: Kube, token: Token | None) -> Mapping[str, Any]:
     if not token:
         return {}

@@ -11,8 +11,7 @@ revoke it, so that the administrator has until the next one to undo the change.
 from __future__ import annotations
 
 import hashlib
-import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -40,18 +39,24 @@ _SPACING_SECONDS: Final = 0.2
 LONGEST_ROUND_SECONDS: Final = 180.0
 
 
+def proxy_variables(environment: Mapping[str, str]) -> list[str]:
+    """Return the values of the environment's proxy variables, ordered by their names."""
+    return [environment[name] for name in sorted(environment) if name.lower() in _PROXY_VARIABLES]
+
+
 def fingerprint(
-    endpoint: str, values: Mapping[str, str], ca_pem: str, environment: Mapping[str, str]
+    endpoint: str, values: Mapping[str, str], ca_pem: str, variables: Sequence[str], salt: str
 ) -> str:
-    """Return a short hash of each part of a connection that is set, since tenants can read it."""
-    variables = sorted(item for item in environment.items() if item[0].lower() in _PROXY_VARIABLES)
+    """Return a short hash of each part of a connection that is set, since tenants can read it.
+
+    Guesses could be tested against a hash, so a proxy's password counts only with a secret `salt`.
+    """
     parts = {
         "endpoint": endpoint,
         "proxy": values[settings.HTTPS_PROXY.name],
         "noProxy": values[settings.NO_PROXY.name],
         "caBundle": values[settings.CA_BUNDLE.name] + ca_pem,
-        # A proxy's password is left out, because guesses could be tested against a hash.
-        "environment": " ".join(re.sub(r".*@", "", value) for _, value in variables),
+        "environment": salt + " ".join(one if salt else one.split("@")[-1] for one in variables),
     }
     return " ".join(
         f"{name}={hashlib.sha256(value.encode(errors='replace')).hexdigest()[:8]}"

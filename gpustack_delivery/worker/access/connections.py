@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from gpustack_delivery.decisions.artifacts.connection_changes import fingerprint
+from gpustack_delivery.decisions.artifacts.connection_changes import fingerprint, proxy_variables
 from gpustack_delivery.decisions.node.configuration import hub_access
 from gpustack_delivery.errors import HubFault
 from gpustack_delivery.kube.informer import Key
@@ -15,6 +15,7 @@ from gpustack_delivery.vocabulary.node_store import HubAccess, ca_bundle_of
 from gpustack_delivery.vocabulary.resources import CONFIG_MAPS
 from gpustack_delivery.vocabulary.sources import HubKind, HubSource
 from gpustack_delivery.worker.controllers import ControllerContext, Reconciler
+from gpustack_delivery.worker.identity import own_uid
 
 _POLL_SECONDS: Final = 30.0
 _KEY: Final = ("", "ca-bundle")
@@ -32,21 +33,26 @@ class Connections(Reconciler):
         self._on_change = on_change
         self.ca_bundle = ("", "")
         """The name and the content of the bundle that was read last."""
+        self._variables = proxy_variables(self._settings.environment)
+        self._salt = None if "@" in "".join(self._variables) else ""  # None until it is read
         self._settings.subscribe(lambda: self._controller.enqueue(_KEY))
 
     def of(self, source: HubSource) -> str:
-        """Return the fingerprint of a source's connection; "" until the CA bundle has been read."""
+        """Return the fingerprint of a source's connection; "" until all of it has been read."""
         values = self._settings.values()
         access = hub_access(values)
         name, ca_pem = self.ca_bundle
-        if name != access.ca_bundle_config_map:
+        if name != access.ca_bundle_config_map or self._salt is None:
             return ""
-        return fingerprint(_endpoint(access, source), values, ca_pem, self._settings.environment)
+        return fingerprint(_endpoint(access, source), values, ca_pem, self._variables, self._salt)
 
     def _initial_keys(self) -> Iterable[Key]:
         return [_KEY]
 
     def _reconcile(self, _key: Key) -> float | None:
+        if self._salt is None:
+            self._salt = own_uid(self._kube)
+            self._on_change()
         name = hub_access(self._settings.values()).ca_bundle_config_map
         config_map = None
         if name:

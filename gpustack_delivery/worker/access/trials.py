@@ -22,6 +22,7 @@ from gpustack_delivery.decisions.settings import (
     needs_own_refusal,
     revalidate_seconds,
 )
+from gpustack_delivery.errors import ResolutionReason
 from gpustack_delivery.net.rate_limits import leaving_a_reserve
 from gpustack_delivery.vocabulary.artifact import ArtifactStatus, ModelArtifact
 from gpustack_delivery.vocabulary.sources import HubSource
@@ -33,6 +34,13 @@ from gpustack_delivery.worker.controllers.artifact_sources import ArtifactSource
 # be silent for a minute. Otherwise a proxy that drops packets would cost a timeout per artifact.
 _SILENT_REPOSITORIES: Final = 3
 _SLOW_SECONDS: Final = 2.0
+# A rate limit postpones trials. But one that lets none through for this long fails them.
+_LIMITED_SECONDS: Final = 240.0
+_ALWAYS_LIMITED: Final = StepFailure(
+    ResolutionReason.SOURCE_UNAVAILABLE,
+    "the server has answered only HTTP 429 (too many requests)",
+    answered=True,
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,6 +65,7 @@ class _Round:
     Attributes:
         answers: by question.
         paused_until: by server and credential, after its rate limit was reached.
+        admitted: the servers and credentials that have had another outcome than a rate limit.
         unanswered: by server, the repositories that have timed out since it last answered.
         silences: by server, the failure that stands in for further trials.
     """
@@ -65,6 +74,7 @@ class _Round:
     artifacts: int = 0
     answers: dict[Hashable, _Answer] = field(default_factory=dict)
     paused_until: dict[Hashable, float] = field(default_factory=dict)
+    admitted: set[Hashable] = field(default_factory=set)
     unanswered: dict[Hashable, set[str]] = field(default_factory=dict)
     silences: dict[Hashable, _Answer] = field(default_factory=dict)
 
@@ -98,12 +108,17 @@ class Trials:
             if answer is not None and login in this_round.paused_until:
                 turn += changes.LONGEST_ROUND_SECONDS  # repetitions must not starve first trials
             wait = this_round.paused_until.get(login, this_round.began) + turn - now
-            if wait > 0:
+            if wait <= 0:
+                answer = self._ask(this_round, artifact, source, login)
+                if answer is None:
+                    return TrialResult(status, 0.0)
+                this_round.answers[question] = answer
+            elif login in this_round.admitted or login not in this_round.paused_until:
                 return TrialResult(status, wait)
-            answer = self._ask(this_round, artifact, source, login)
-            if answer is None:
-                return TrialResult(status, 0.0)
-            this_round.answers[question] = answer
+            elif (patience := this_round.began + _LIMITED_SECONDS - now) > 0:
+                return TrialResult(status, min(wait, patience))
+            else:
+                answer = _Answer(_ALWAYS_LIMITED, now + wait)
         if answer.failure is None:
             return TrialResult(status, passed=True)
         values = self._context.settings.values()
@@ -142,7 +157,10 @@ class Trials:
         failure = outcome if isinstance(outcome, StepFailure) else None
         if failure and failure.cause is Cause.RATE_LIMIT:
             this_round.paused_until[login] = now + (failure.pause_seconds or UNAVAILABLE_SECONDS)
+            if login not in this_round.admitted:
+                self._context.observer.hub_queried(failure.reason)
             return None
+        this_round.admitted.add(login)
         self._context.observer.hub_queried(failure.reason if failure else "Answered")
         with self._lock:
             if failure is None or failure.answered or failure.cause is Cause.SERVER_ERROR:

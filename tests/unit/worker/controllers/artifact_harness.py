@@ -33,11 +33,15 @@ class ArtifactHarness(ControllerHarness):
     """The artifact controller with a fake hub."""
 
     def __init__(
-        self, kube: EmulatedKube | None = None, hub: FakeHub | None = None, secrets_in: str = ""
+        self,
+        kube: EmulatedKube | None = None,
+        hub: FakeHub | None = None,
+        secrets_in: str = "",
+        seeds: dict[str, str] | None = None,
     ) -> None:
         kube = kube or EmulatedKube()
         hub = hub or FakeHub()
-        super().__init__(kube, secrets_in)
+        super().__init__(kube, secrets_in, seeds=seeds)
         self.hub = hub
         self.metrics = WorkerMetrics()
         hubs = Hubs(kube, NAMESPACE, self.settings.values_for_source, hub.open)

@@ -185,6 +185,44 @@ def test_a_rate_limit_postpones_trials_and_blames_no_artifact() -> None:
         assert degraded_reasons(harness.kube) == {"RefusedAfterChange": 20}
 
 
+@pytest.mark.parametrize("pause", [0, 3600])
+def test_a_mirror_that_answers_only_429_fails_its_trials(pause: float) -> None:
+    with ArtifactHarness(many([f"org/m{number}" for number in range(20)])) as harness:
+        limited = HubFault(UNAVAILABLE, "HTTP 429", pause_seconds=pause).because(Cause.RATE_LIMIT)
+        harness.hub.probe_fault = limited
+        set_setting(harness.kube, ENDPOINT, MIRROR)
+        harness.settle()
+        for _ in range(10):
+            harness.advance(30)
+        assert degraded_reasons(harness.kube) == {"FailsAfterChange": 20}
+        assert probes(harness.hub) <= 5 * 4  # in each minute, once for each thread
+        harness.hub.probe_fault = None
+        harness.advance(pause + 70)
+        assert degraded_reasons(harness.kube) == {"Healthy": 20}
+
+
+def test_a_new_proxy_password_is_a_change_that_tenants_cannot_guess() -> None:
+    def leader(kube: EmulatedKube, password: str, account: str = "a-uid") -> ArtifactHarness:
+        kube.reviews["selfsubjectreviews"] = {"status": {"userInfo": {"uid": account}}}
+        proxy = {"HTTPS_PROXY": f"http://user:{password}@proxy.example"}
+        return ArtifactHarness(kube, seeds=proxy)
+
+    kube = EmulatedKube()
+    with leader(kube, "old") as harness:
+        harness.create()
+        shown = harness.body["status"]["lastAccess"]
+    with leader(kube, "old") as harness:
+        assert harness.hub.calls == []
+    with leader(EmulatedKube(), "old", "another-uid") as harness:
+        harness.create()
+        assert harness.body["status"]["lastAccess"] != shown
+    harness = leader(kube, "new")
+    harness.hub.down()
+    with harness:
+        assert harness.condition_summary == "True/Resolved True/FailsAfterChange"
+        assert message(harness).startswith("after a change to the proxy variables")
+
+
 def test_repetitions_do_not_use_up_the_requests_of_first_trials(monkeypatch) -> None:
     with ArtifactHarness(many([f"org/m{number}" for number in range(16)])) as harness:
         left: list[int] = []
