@@ -46,6 +46,7 @@ class ListSelection:
     field_selector: str = ""
     timeout_seconds: int = 0  # when the server ends a watch; 0 for its default
     page_size: int = 0  # of a list; 0 for the client's default
+    parts: object = Json  # a TypedDict, if a list need not decode the other fields of its items
 
 
 @dataclass(frozen=True, slots=True)

@@ -112,9 +112,12 @@ groups:
         annotations:
           summary: 'Nodes that are {{ $labels.state }}: {{ $value }}; they may download nothing'
           runbook_url: docs/alerts.md#gpustacknodesnotready
-      # The window bridges a change of the leader, which would otherwise restart the wait.
+      # The window bridges a change of the leader, which would otherwise restart the wait. A leader that cannot
+      # read the Pods exports no 0.
       - alert: GpustackPodsCannotRestart
-        expr: max by (cause) (max_over_time(gpustack_worker_unrestartable_pods[2m])) > 0
+        expr: |
+          max by (cause) (max_over_time(gpustack_worker_unrestartable_pods[2m])) > 0
+            or label_replace(absent(gpustack_worker_unrestartable_pods) * NaN and max(gpustack_worker_leader) == 1, "cause", "Unknown", "", "")
         for: 6m
         labels: {severity: warning}
         annotations:

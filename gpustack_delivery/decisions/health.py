@@ -120,7 +120,10 @@ class NodeEvidence:
 
 @dataclass(frozen=True, slots=True)
 class ClusterHealth:
-    """Counts of nodes by state and of problems, which the leading worker exports as metrics."""
+    """Counts of nodes by state and of problems, which the leading worker exports as metrics.
+
+    `unrestartable_pods` lacks the causes whose count is unknown.
+    """
 
     nodes: Mapping[NodeState, int]
     stranded_artifacts: int = 0

@@ -19,7 +19,7 @@ import msgspec
 import urllib3.util
 
 from gpustack_delivery.errors import ApiFault, Unreachable
-from gpustack_delivery.kube.responses import decode, fault_of
+from gpustack_delivery.kube.responses import decode, fault_of, page_of
 from gpustack_delivery.kube.streams import (
     TRANSPORT_ERRORS,
     ForwardedResponse,
@@ -134,7 +134,8 @@ class KubeClient:
             **{"continue": continue_token},
         )
         resource = selection.resource
-        body = self._object(_Call("GET", resource.path(selection.namespace), query))
+        call = _Call("GET", resource.path(selection.namespace), query)
+        body = self._object(call, page_of(selection.parts))
         metadata = body.get("metadata") or {}
         # The items of built-in types lack kind and apiVersion.
         named = {"apiVersion": resource.api_version, "kind": resource.kind}
@@ -234,9 +235,9 @@ class KubeClient:
         except OSError as error:
             raise unreachable(error) from None
 
-    def _object(self, call: _Call) -> Json:
+    def _object(self, call: _Call, shape: Any = Any) -> Json:
         with self._abortable():
-            body = decode(drain(self._send(call, seconds=self._timeout_seconds)))
+            body = decode(drain(self._send(call, seconds=self._timeout_seconds)), shape)
         if body is None:
             raise Unreachable("the Kubernetes API answered something that is not a JSON object")
         return body

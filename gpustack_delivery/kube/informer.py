@@ -83,6 +83,7 @@ class Informer(Generic[Record]):
         self._synced = False
         self._stopping = False
         self._watch: Watch | None = None
+        self._current_at = -inf
         self._restarted_at = -inf
         self._version = ""  # only the informer's thread uses this and the next two fields
         self._rested_at = -inf
@@ -110,6 +111,12 @@ class Informer(Generic[Record]):
     def synced(self) -> bool:
         """Return whether one complete list was read since `start`."""
         return self._synced
+
+    @property
+    def stale_seconds(self) -> float:
+        """Return how long no list or watch has kept the cache current; infinite until `synced`."""
+        with self._changed:
+            return 0.0 if self._watch else self._clock.monotonic() - self._current_at
 
     def get(self, name: str, namespace: str = "") -> Record | None:
         """Return a cached object in its decoded form, or None."""
@@ -224,6 +231,7 @@ class Informer(Generic[Record]):
         with self._changed:
             before = self._records
             self._records = found
+            self._current_at = self._clock.monotonic()
         for key in before.keys() - found.keys():
             self._notify(key, before[key], None)
         for key, record in found.items():
@@ -259,6 +267,7 @@ class Informer(Generic[Record]):
             watch.close()
             with self._changed:
                 self._watch = None
+                self._current_at = self._clock.monotonic()
         return received
 
     def _apply(self, change: WatchEvent) -> None:

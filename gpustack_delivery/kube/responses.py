@@ -7,7 +7,8 @@ fault's text is the status code and reason.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Final
+from functools import cache
+from typing import Any, Final, TypedDict
 
 import msgspec
 
@@ -35,10 +36,16 @@ _BY_CODE: Final[Mapping[int, type[ApiFault]]] = {
 }
 
 
-def decode(raw: bytes) -> Json | None:
-    """Decode a JSON object; None for anything else."""
+@cache
+def page_of(item: Any) -> Any:
+    """Return the shape in which `decode` reads a page of a list."""
+    return TypedDict("Page", {"metadata": Any, "items": list[item] | None}, total=False)  # type: ignore[operator]
+
+
+def decode(raw: bytes, shape: Any = Any) -> Json | None:
+    """Decode a JSON object, or the fields that a TypedDict names; None for anything else."""
     try:
-        body = msgspec.json.decode(raw)
+        body = msgspec.json.decode(raw, type=shape)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         return None
     return body if isinstance(body, dict) else None

@@ -4,14 +4,15 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
-from functools import partial
 from typing import Final, Protocol
 
 from gpustack_delivery.decisions.health import ClusterHealth, NodeState, is_stranded
-from gpustack_delivery.decisions.pods.restarting import obstacle
+from gpustack_delivery.decisions.pods.restarting import Obstacle, Restarts
+from gpustack_delivery.kube.contact import CUT_OFF_SECONDS
 from gpustack_delivery.ports import Clock
 from gpustack_delivery.vocabulary.artifact import CREDENTIAL_EXPIRING
 from gpustack_delivery.vocabulary.conditions import holds
+from gpustack_delivery.vocabulary.resources import CLAIMS, Resource
 from gpustack_delivery.worker.controllers import HubObserver
 from gpustack_delivery.worker.informers import Informers
 from gpustack_delivery.worker.node_health import NodeJudge
@@ -71,21 +72,28 @@ class Health:
         return states
 
     def _count_unrestartable(self) -> Counter[str]:
-        """Count the running Pods that could not be started again, by their first obstacle."""
+        """Count the running Pods that could not be started again, by their first obstacle.
+
+        While the Pods cannot be read, those that were last seen still count, but no count is 0.
+        """
+        informers = self._informers
         counts: Counter[str] = Counter()
-        for (namespace, _), volumes in self._informers.running_pods.items().items():
-            is_deleted = partial(self._is_deleted, namespace)
-            for volume in volumes or ():
-                artifact = self._informers.artifacts.get(volume.artifact, namespace)
-                found = obstacle(volume, artifact, is_deleted)
-                if found:
-                    counts[found[0]] += 1
-                    break
+        if informers.running_pods.stale_seconds < CUT_OFF_SECONDS:
+            counts.update(dict.fromkeys(Obstacle, 0))
+        restarts = Restarts(
+            informers.artifacts.items(), informers.deployments.get, self._is_deleted
+        )
+        for (namespace, _), needs in informers.running_pods.items().items():
+            found = needs and next(restarts.hindrances(namespace, needs), None)
+            if found:
+                counts[found.cause] += 1
         return counts
 
-    def _is_deleted(self, namespace: str, secret: str) -> bool:
+    def _is_deleted(self, kind: Resource, name: str, namespace: str) -> bool:
+        if kind == CLAIMS:
+            return not self._informers.claims.get(name, namespace)
         watched = self._informers.secrets_in in {"", namespace}
-        return watched and self._informers.secrets.get(secret, namespace) is None
+        return watched and self._informers.secrets.get(name, namespace) is None
 
     def _read(self) -> ClusterHealth:
         informers = self._informers

@@ -2,9 +2,9 @@
 
 To limit memory and keep credentials out of it, the caches hold only what the controllers need. For
 a Secret that is its resourceVersion, the names of its credential keys and any IAM role that it asks
-for; for a claim, its UID. Only our own Pods are cached, pending Pods that ask for an early image
-pull, Pods that the webhooks have labelled, and the model volumes of running Pods. The CRDs of
-ModelDeployment, Instance and InstanceType need not be installed.
+for; for a claim, that it is not being deleted. Only our own Pods are cached, pending Pods that ask
+for an early image pull, Pods that the webhooks have labelled, and the `PodNeeds` of running Pods.
+The CRDs of ModelDeployment, Instance and InstanceType need not be installed.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, Final, TypedDict
 
 from gpustack_delivery.decisions.pods.client_home import AT_HOME_LABEL, SuspectPod
 from gpustack_delivery.decisions.pods.consuming import CONSUMER_LABEL
@@ -23,7 +23,7 @@ from gpustack_delivery.decisions.pods.pulling import (
     StartingPod,
 )
 from gpustack_delivery.decisions.pods.rendering import Taint, WarmUpPod
-from gpustack_delivery.decisions.pods.volumes import VolumeAttributes, used_model_volumes
+from gpustack_delivery.decisions.pods.restarting import PodNeeds
 from gpustack_delivery.kube.informer import Informer, ListWatcher, Record
 from gpustack_delivery.kube.optional import OptionalKinds
 from gpustack_delivery.ports import Clock, Kube, ListSelection
@@ -156,22 +156,32 @@ def lists_driver(csi_node: Mapping[str, Any]) -> bool:
     return any(driver.get("name") == DRIVER_NAME for driver in drivers)
 
 
-def _mounted_volumes(pod: Json) -> tuple[VolumeAttributes, ...] | None:
-    """Return a running Pod's model volumes, or None so that the informer does not keep the Pod."""
-    if pod["metadata"].get("deletionTimestamp"):
-        return None
-    return tuple(used_model_volumes(pod)) or None
+class _Parts(TypedDict, total=False):
+    """The fields, at any depth, that `PodNeeds` and the informer read from a Pod."""
+
+    metadata: _Parts
+    name: str
+    namespace: str
+    deletionTimestamp: Any
+    ownerReferences: Any
+    spec: _Parts
+    volumes: Any
+    containers: list[_Parts] | None
+    initContainers: list[_Parts] | None
+    ephemeralContainers: list[_Parts] | None
+    volumeMounts: Any
 
 
-def _running_pods(kube: Kube, clock: Clock) -> Informer[tuple[VolumeAttributes, ...] | None]:
+def _running_pods(kube: Kube, clock: Clock) -> Informer[PodNeeds | None]:
     """Return an informer that reads all running Pods, since no label marks those with a model.
 
-    Their size is not ours to choose, so the pages are small. No watch can follow a list that takes
-    longer than the API server remembers changes, which is 75 seconds. Without a rest, a very large
-    cluster would then be listed all the time.
+    Their size is not ours to choose, so the pages are small, and most of each Pod is not decoded.
+    No watch can follow a list that takes longer than the API server remembers changes, which is 75
+    seconds. Without a rest, a very large cluster would then be listed all the time.
     """
-    selection = ListSelection(PODS, "", f"!{LABEL_PREFETCH}", "status.phase=Running", page_size=250)
-    return Informer(kube, clock, selection, _mounted_volumes, rest=3.0)
+    running = "status.phase=Running"
+    selection = ListSelection(PODS, "", f"!{LABEL_PREFETCH}", running, page_size=250, parts=_Parts)
+    return Informer(kube, clock, selection, PodNeeds.of, rest=3.0)
 
 
 class Informers:
@@ -213,7 +223,7 @@ class Informers:
         self.secrets = add(
             SECRETS, SecretFacts.from_wire, namespace=secrets_in, fields=_CREDENTIAL_TYPES
         )
-        self.claims = add(CLAIMS, lambda body: Metadata.from_wire(body).uid)
+        self.claims = add(CLAIMS, lambda body: not Metadata.from_wire(body).terminating)
         self.bindings = add(MODEL_STORE_BINDINGS, ModelStoreBinding.from_wire)
         self.prefetches = add(MODEL_PREFETCHES, ModelPrefetch.from_wire)
         self.plugins = add(

@@ -5,13 +5,13 @@ This is the worker's only importer of `prometheus_client`.
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable
 from typing import Any, Final
 
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, generate_latest
 
 from gpustack_delivery.decisions.health import ClusterHealth, NodeState
-from gpustack_delivery.decisions.pods.restarting import Obstacle
 from gpustack_delivery.errors import ResolutionReason
 
 _HELP: Final = {
@@ -34,7 +34,8 @@ _HELP: Final = {
     "stranded_artifacts": "Artifacts that neither a hub nor a node can deliver.",
     "unrestartable_pods": (
         "Running Pods that could not be started again: `ArtifactRevoked`, `ArtifactDeleted`, "
-        "`ArtifactReplaced`, `SecretDeleted`, `NoSource`, or soon (`RevocationDue`)."
+        "`ArtifactReplaced`, `SecretDeleted`, `ClaimDeleted`, `NoSource`, or soon "
+        "(`RevocationDue`). Absent where it is unknown."
     ),
     "invalid_settings": "Settings whose stored value is invalid, or stored under a misspelled key.",
     "expiring_credentials": (
@@ -53,6 +54,7 @@ class WorkerMetrics:
 
     def __init__(self) -> None:
         self._registry = CollectorRegistry()
+        self._rendering = threading.Lock()
         self._leader = Gauge(**self._named("leader"))
         self._reconciles = Counter(**self._named("reconciles"), labelnames=["controller", "result"])
         self._seconds = Histogram(
@@ -80,7 +82,7 @@ class WorkerMetrics:
         return {"name": whole, "documentation": _HELP[name], "registry": self._registry}
 
     def follow_health(self, read: Callable[[], ClusterHealth] | None) -> None:
-        """Set the function that supplies the health gauges at each scrape; None makes them 0."""
+        """Set the function that supplies the health gauges at each scrape; None ends that."""
         self._read_health = read
 
     def follow_certificate(self, needs_renewal: Callable[[], bool]) -> None:
@@ -111,10 +113,12 @@ class WorkerMetrics:
         health = read() if read else ClusterHealth({})
         for state in NodeState:
             self._nodes.labels(state).set(health.nodes.get(state, 0))
-        for cause in Obstacle:
-            self._unrestartable.labels(cause).set(health.unrestartable_pods.get(cause, 0))
         self._stranded.set(health.stranded_artifacts)
         self._invalid_settings.set(health.invalid_settings)
         self._expiring.set(health.expiring_credentials)
         self._lost_settings.set(health.lost_settings)
-        return generate_latest(self._registry)
+        with self._rendering:  # or another scrape could miss the cleared series
+            self._unrestartable.clear()
+            for cause, pods in health.unrestartable_pods.items():
+                self._unrestartable.labels(cause).set(pods)
+            return generate_latest(self._registry)

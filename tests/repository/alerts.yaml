@@ -50,6 +50,7 @@ tests:
       - {series: 'gpustack_model_manager_materializations_total{node="a", result="AccessDenied"}', values: 0x9 1x64 2x64 3x64 3x100}
       - {series: 'gpustack_model_manager_materializations_total{node="b", result="InsufficientCapacity"}', values: 0x9 1x64 2x64 3x64 3x100}
       - {series: 'gpustack_worker_leader{pod="one"}', values: 1x320}
+      - {series: 'gpustack_worker_unrestartable_pods{pod="one", cause="NoSource"}', values: 0x320}
     promql_expr_test:
       # Each fires from the first failure on without a gap, and ends after the last one.
       - expr: count by (alertname) (count_over_time(ALERTS{alertstate="firing"}[3h]) >= 180)
@@ -58,6 +59,22 @@ tests:
           - {labels: '{alertname="GpustackDeliveryFails"}', value: 1}
           - {labels: '{alertname="GpustackCacheFull"}', value: 1}
       - {expr: ALERTS, eval_time: 5h, exp_samples: []}
+
+  - name: a new leader that lists the Pods for four minutes, and from minute 21 cannot read them
+    interval: 1m
+    input_series:
+      - {series: 'gpustack_worker_leader{pod="one"}', values: 1x40}
+      - {series: 'gpustack_worker_unrestartable_pods{pod="one", cause="NoSource"}', values: _x4 0x16 stale}
+    alert_rule_test:
+      - {alertname: GpustackPodsCannotRestart, eval_time: 3m, exp_alerts: []}
+      - {alertname: GpustackPodsCannotRestart, eval_time: 20m, exp_alerts: []}
+      - alertname: GpustackPodsCannotRestart
+        eval_time: 27m
+        exp_alerts:
+          - exp_labels: {cause: Unknown, severity: warning}
+            exp_annotations:
+              summary: 'Running Pods that an eviction or a reboot would lose (Unknown): NaN'
+              runbook_url: docs/alerts.md#gpustackpodscannotrestart
 
   - name: a day on which everything is wrong
     interval: 1m

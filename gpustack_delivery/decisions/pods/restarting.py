@@ -6,55 +6,130 @@ worker's metric and `doctor` both ask here. Failures of the Pod's node have thei
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass
 from enum import StrEnum
+from functools import cached_property
+from typing import NamedTuple, Self
 
 from gpustack_delivery.decisions.artifacts.connection_changes import (
     REFUSED_AFTER_CHANGE,
     failed_trial,
 )
-from gpustack_delivery.decisions.pods.volumes import VolumeAttributes
+from gpustack_delivery.decisions.pods.claims import claim_name
+from gpustack_delivery.decisions.pods.volumes import VolumeAttributes, used_model_volumes
 from gpustack_delivery.decisions.readiness import never_mounts, refusal
-from gpustack_delivery.vocabulary.artifact import DEGRADED, ModelArtifact
+from gpustack_delivery.vocabulary.artifact import DEGRADED, ClaimSource, ModelArtifact
 from gpustack_delivery.vocabulary.conditions import holds
+from gpustack_delivery.vocabulary.consumers import MODEL_DEPLOYMENTS, ModelDeployment
+from gpustack_delivery.vocabulary.resources import CLAIMS, SECRETS, Json, Resource
 from gpustack_delivery.vocabulary.sources import HubSource
 
 
 class Obstacle(StrEnum):
-    """What would keep a volume from being mounted again; the values are metric labels."""
+    """What would keep a Pod from being started again; the values are metric labels."""
 
     ARTIFACT_DELETED = "ArtifactDeleted"
     ARTIFACT_REPLACED = "ArtifactReplaced"
     ARTIFACT_REVOKED = "ArtifactRevoked"
     SECRET_DELETED = "SecretDeleted"  # noqa: S105 - no password
+    CLAIM_DELETED = "ClaimDeleted"
     NO_SOURCE = "NoSource"
     REVOCATION_DUE = "RevocationDue"
 
 
-def obstacle(
-    volume: VolumeAttributes, artifact: ModelArtifact | None, is_deleted: Callable[[str], bool]
-) -> tuple[Obstacle, str] | None:
-    """Return what would keep a mounted volume from being mounted again, also in words, or None.
+class Hindrance(NamedTuple):
+    """An obstacle, also in words, and the model volume that it concerns, if any."""
 
-    Args:
-        volume: a volume of a running Pod.
-        artifact: the artifact that now has the name in the volume.
-        is_deleted: tells whether a Secret of the Pod's namespace is known not to exist.
+    cause: Obstacle
+    why: str
+    volume: VolumeAttributes | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class PodNeeds:
+    """A Pod's model volumes, the names of its claims, and that of its ModelDeployment or ""."""
+
+    volumes: tuple[VolumeAttributes, ...]
+    claims: tuple[str, ...]
+    deployment: str
+
+    @classmethod
+    def of(cls, pod: Json) -> Self | None:
+        """Read a Pod; return None if it is terminating, or has none of these."""
+        metadata = pod["metadata"]
+        volumes = tuple(used_model_volumes(pod))
+        claims = tuple(filter(None, map(claim_name, pod.get("spec", {}).get("volumes") or ())))
+        owners = {one["kind"]: one["name"] for one in metadata.get("ownerReferences") or ()}
+        deployment = owners.get(MODEL_DEPLOYMENTS.kind, "")
+        if metadata.get("deletionTimestamp") or not (volumes or claims or deployment):
+            return None
+        return cls(volumes, claims, deployment)
+
+
+@dataclass(frozen=True)
+class Restarts:
+    """Finds what a Pod would meet if it had to start now.
+
+    Attributes:
+        artifacts: by namespace and name.
+        deployment: returns a ModelDeployment by name and namespace, or None.
+        is_deleted: tells by kind, name and namespace whether an object is known to be deleted.
     """
-    refused = refusal(volume, artifact)
-    if artifact is None:
-        return Obstacle.ARTIFACT_DELETED, refused
-    status = artifact.status
-    if refused:
-        revoked = not (status.is_resolved or never_mounts(volume, artifact))
-        return Obstacle.ARTIFACT_REVOKED if revoked else Obstacle.ARTIFACT_REPLACED, refused
-    source = artifact.spec.source
-    # The artifact's own Secret exists, or the artifact would not be resolved.
-    is_own = isinstance(source, HubSource) and source.secret_name == volume.secret
-    if volume.secret and not is_own and is_deleted(volume.secret):
-        return Obstacle.SECRET_DELETED, f"the volume's Secret {volume.secret} does not exist"
-    if holds(status.conditions, DEGRADED) and not status.nodes.ready:
-        return Obstacle.NO_SOURCE, f"neither its source nor a node can deliver {volume.artifact}"
-    if failed_trial(status) == REFUSED_AFTER_CHANGE:
-        return Obstacle.REVOCATION_DUE, f"the next revalidation will revoke {volume.artifact}"
-    return None
+
+    artifacts: Mapping[tuple[str, str], ModelArtifact]
+    deployment: Callable[[str, str], ModelDeployment | None]
+    is_deleted: Callable[[Resource, str, str], bool]
+
+    def hindrances(self, namespace: str, needs: PodNeeds) -> Iterator[Hindrance]:
+        """Yield what would keep a running Pod from being started again."""
+        for volume in needs.volumes:
+            found = self._of_volume(namespace, volume)
+            if found:
+                yield Hindrance(*found, volume)
+        # A deleted claim stays while Pods use it, so its artifact is still resolved. But Kubernetes
+        # starts no Pod with it.
+        for claim in needs.claims:
+            if (namespace, claim) in self._sources and self.is_deleted(CLAIMS, claim, namespace):
+                yield Hindrance(Obstacle.CLAIM_DELETED, f"the model's claim {claim} is deleted")
+        # A deployment replaces a Pod only while its artifact is resolved, even if the Pod does not
+        # mount that: the engine may download it, or the deployment may have named another before.
+        owner = self.deployment(needs.deployment, namespace) if needs.deployment else None
+        name = owner.artifact_name if owner else ""
+        artifact = self.artifacts.get((namespace, name))
+        is_judged = not name or any(volume.artifact == name for volume in needs.volumes)
+        if not (is_judged or (artifact and artifact.status.is_resolved)):
+            cause = Obstacle.ARTIFACT_REVOKED if artifact else Obstacle.ARTIFACT_DELETED
+            why = f"its ModelDeployment creates no Pod until the ModelArtifact {name} is resolved"
+            yield Hindrance(cause, why, VolumeAttributes(name, by_name=True))
+
+    @cached_property
+    def _sources(self) -> set[tuple[str, str]]:
+        """Return the claims that are an artifact's source; other claims are not our concern."""
+        return {
+            (namespace, artifact.spec.source.claim_name)
+            for (namespace, _), artifact in self.artifacts.items()
+            if isinstance(artifact.spec.source, ClaimSource)
+        }
+
+    def _of_volume(self, namespace: str, volume: VolumeAttributes) -> tuple[Obstacle, str] | None:
+        """Follow a mount: the plugin's authorization, kubelet's Secret, and then the delivery."""
+        name = volume.artifact
+        artifact = self.artifacts.get((namespace, name))
+        refused = refusal(volume, artifact)
+        if artifact is None:
+            return Obstacle.ARTIFACT_DELETED, refused
+        status = artifact.status
+        if refused:
+            revoked = not (status.is_resolved or never_mounts(volume, artifact))
+            return Obstacle.ARTIFACT_REVOKED if revoked else Obstacle.ARTIFACT_REPLACED, refused
+        source = artifact.spec.source
+        # The artifact's own Secret exists, or the artifact would not be resolved.
+        is_own = isinstance(source, HubSource) and source.secret_name == volume.secret
+        if volume.secret and not is_own and self.is_deleted(SECRETS, volume.secret, namespace):
+            return Obstacle.SECRET_DELETED, f"the volume's Secret {volume.secret} does not exist"
+        if holds(status.conditions, DEGRADED) and not status.nodes.ready:
+            return Obstacle.NO_SOURCE, f"neither its source nor a node can deliver {name}"
+        if failed_trial(status) == REFUSED_AFTER_CHANGE:
+            return Obstacle.REVOCATION_DUE, f"the next revalidation will revoke {name}"
+        return None

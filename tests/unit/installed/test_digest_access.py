@@ -10,6 +10,7 @@ from emulator.contracts import Json
 from gpustack_delivery.decisions.pods.rendering import volume
 from gpustack_delivery.vocabulary.artifact import ModelArtifact
 from spec_tests.targets.loopback import free_port
+from tests.unit.cli.doctor.test_cluster import run_doctor
 from tests.unit.fakes import secret_data
 from tests.unit.installed.installation import API, FILES, Installation, installed
 
@@ -86,12 +87,19 @@ def refused_pod(installation: Installation, node: str) -> Json:
     return pod
 
 
-def test_a_hub_outage_gives_no_other_namespace_a_private_model(installation: Installation) -> None:
+def test_a_hub_outage_gives_no_other_namespace_a_private_model(
+    installation: Installation, capsys: pytest.CaptureFixture[str]
+) -> None:
     installation.hub.stop()
     expect(installation, "team-b", HUGGING_FACE)
     pods = [refused_pod(installation, node) for node in ("node-a", "node-b")]
     installation.set_settings({"model-store-trust-expected-digest": "true"})
     assert [installation.files(pod) for pod in pods] == [FILES, FILES]
+    assert not run_doctor(installation.cluster, capsys)["Pods"]
+    installation.set_settings({"model-store-trust-expected-digest": "false"})
+    installation.cluster.settle()
+    found = run_doctor(installation.cluster, capsys)["Pods"]
+    assert found.startswith("warning: 2 Pods may not start again (team-b/node-a, team-b/node-b)")
 
 
 def test_a_private_model_stays_private_when_a_peer_copies_it_by_digest(

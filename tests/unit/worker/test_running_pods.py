@@ -6,11 +6,15 @@ from typing import Any
 from unittest.mock import patch
 from weakref import WeakValueDictionary
 
+import msgspec
 import pytest
 
+from gpustack_delivery.decisions.pods.restarting import PodNeeds
 from gpustack_delivery.errors import Unreachable
 from gpustack_delivery.kube.client import PAGE_SIZE
+from gpustack_delivery.kube.responses import decode, page_of
 from gpustack_delivery.ports import ListPage, ListSelection
+from gpustack_delivery.vocabulary.resources import DRIVER_NAME
 from gpustack_delivery.worker.informers import Informers
 from spec_tests.waiting import eventually
 from tests.unit.emulated_kube import EmulatedKube, gone
@@ -63,3 +67,27 @@ def test_few_pods_of_others_are_in_memory_at_once() -> None:
         pods.stop()
     assert max(peaks) < 300
     assert pods.items() == {}
+
+
+@pytest.mark.parametrize("kind", ["containers", "initContainers", "ephemeralContainers"])
+@pytest.mark.parametrize("more", [{}, {"deletionTimestamp": "2026-01-01T00:00:00Z"}])
+def test_a_list_decodes_only_what_decides_a_restart(kind: str, more: dict[str, str]) -> None:
+    owner = {"kind": "ModelDeployment", "name": "chat"}
+    volumes = [
+        {
+            "name": "model",
+            "csi": {"driver": DRIVER_NAME, "volumeAttributes": {"artifactName": "m"}},
+        },
+        {"name": "data", "persistentVolumeClaim": {"claimName": "data"}},
+    ]
+    container = {"volumeMounts": [{"name": "model"}], "env": ["needless"]}
+    pod = {
+        "metadata": {"ownerReferences": [owner], "managedFields": ["needless"], **more},
+        "spec": {"volumes": volumes, kind: [container]},
+        "status": {"message": "needless"},
+    }
+    parts = Informers(EmulatedKube(), ManualClock()).running_pods._selection.parts
+    page = decode(msgspec.json.encode({"items": [pod]}), page_of(parts))
+    assert page is not None
+    assert "needless" not in str(page)
+    assert PodNeeds.of(page["items"][0]) == PodNeeds.of(pod)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from functools import cache, partial
+from functools import cache, cached_property, partial
 from typing import Final
 
 from gpustack_delivery.cli.doctor.objects import ClusterObjects
@@ -31,10 +31,12 @@ from gpustack_delivery.cli.doctor.pods.facts import (
 from gpustack_delivery.cli.doctor.statuses import LARGER_DISK
 from gpustack_delivery.cli.doctor.workloads import RESTART_OUTDATED
 from gpustack_delivery.cli.other_volumes import OtherVolumes
+from gpustack_delivery.decisions.authorization import MountGrant
 from gpustack_delivery.decisions.health import NO_PLUGIN, NODE_DOWN, is_stranded
+from gpustack_delivery.decisions.node.access import REFUSAL_REMEDY, may_have
 from gpustack_delivery.decisions.node.reporting import NEVER_FITS, is_stalled
 from gpustack_delivery.decisions.pods.mount_events import MountEvent
-from gpustack_delivery.decisions.pods.restarting import Obstacle, obstacle
+from gpustack_delivery.decisions.pods.restarting import Obstacle, PodNeeds, Restarts
 from gpustack_delivery.decisions.pods.volumes import (
     VolumeAttributes,
     model_volume_names,
@@ -46,9 +48,11 @@ from gpustack_delivery.errors import FailureReason, Forbidden
 from gpustack_delivery.kube.objects import event_time, get_or_none, last_event
 from gpustack_delivery.node.delivery_faults import HUB_FAILURES
 from gpustack_delivery.vocabulary.artifact import DEGRADED, ArtifactStatus, ModelArtifact
+from gpustack_delivery.vocabulary.audience import UNRECORDED
 from gpustack_delivery.vocabulary.conditions import holds
+from gpustack_delivery.vocabulary.consumers import MODEL_DEPLOYMENTS, ModelDeployment
 from gpustack_delivery.vocabulary.node_store import ModelState
-from gpustack_delivery.vocabulary.resources import SECRETS, Json
+from gpustack_delivery.vocabulary.resources import CLAIMS, Json, Resource
 from gpustack_delivery.vocabulary.sources import HubSource
 from gpustack_delivery.vocabulary.wire import optional_time
 
@@ -83,7 +87,12 @@ class Judge:
         self._objects = objects
         self._now = now
         self._others = OtherVolumes(objects.kube)
-        self._is_deleted = cache(partial(_is_deleted, objects))
+
+    @cached_property
+    def _restarts(self) -> Restarts:
+        objects = self._objects
+        deployment = cache(partial(_deployment, objects))
+        return Restarts(objects.artifacts, deployment, cache(partial(_is_deleted, objects)))
 
     def diagnose(self, pod: Json) -> list[Diagnosis]:
         """Return what is wrong with a Pod, or why a Pod that uses a model is not running yet."""
@@ -97,10 +106,10 @@ class Judge:
 
     def _of_undeleted(self, pod: Json, volumes: Sequence[VolumeAttributes]) -> list[Diagnosis]:
         is_mounted = volumes_are_mounted(pod) and not lost_its_sandbox(pod)
-        if not volumes and (has_ended(pod) or is_mounted):
-            return []
         if has_ended(pod):
-            return self._of_ended(pod)
+            return self._of_ended(pod) if volumes else []
+        if is_mounted and not volumes:
+            return self._of_restart(pod)
         if volumes and pod["spec"].get("nodeName") in self._objects.down:
             # Nothing updates the Pod's status or its Events any more.
             verb = "may have stopped" if phase(pod) == "Running" else CANNOT_START
@@ -166,8 +175,7 @@ class Judge:
     ) -> Iterator[Diagnosis | None]:
         yield diagnose_damage(self._objects, pod, volumes, self._now)
         yield self._of_containers(pod, volumes)
-        for volume in volumes:
-            yield self._of_restart(pod, volume)
+        yield from self._of_restart(pod) or (self._of_doubt(pod, volume) for volume in volumes)
 
     def _of_containers(self, pod: Json, volumes: Sequence[VolumeAttributes]) -> Diagnosis | None:
         failing = diagnose_containers(pod, self._now)
@@ -183,17 +191,38 @@ class Judge:
             return Diagnosis("may yet start", f"waiting for the container {running[-1]}")
         return self._of_events(pod, volumes, since=mounted_at(pod))
 
-    def _of_restart(self, pod: Json, volume: VolumeAttributes) -> Diagnosis | None:
-        """Say what would keep a mounted volume from being mounted again, here or elsewhere."""
+    def _of_restart(self, pod: Json) -> list[Diagnosis]:
+        """Say what would keep a running Pod from being started again, here or elsewhere."""
+        needs = PodNeeds.of(pod)
+        if needs is None:
+            return []
+        found = []
+        for cause, why, volume in self._restarts.hindrances(pod["metadata"]["namespace"], needs):
+            if volume is None:
+                remedy = "it goes with its last Pod, so copy the model to a new claim and artifact"
+            elif cause is Obstacle.SECRET_DELETED:
+                remedy = "create it again"
+            else:
+                remedy = _remedy_for_refusal(volume, artifact_of(self._objects, pod, volume))
+            found.append(Diagnosis(_CANNOT_RESTART, why, remedy + _KEEP_THEM, ours=True))
+        return found
+
+    def _of_doubt(self, pod: Json, volume: VolumeAttributes) -> Diagnosis | None:
+        """Warn of an obstacle to a restart that only the node or the source could confirm."""
         artifact = artifact_of(self._objects, pod, volume)
-        found = obstacle(volume, artifact, partial(self._is_deleted, pod["metadata"]["namespace"]))
-        if found:
-            cause, why = found
-            is_secret = cause is Obstacle.SECRET_DELETED
-            remedy = "create it again" if is_secret else _remedy_for_refusal(volume, artifact)
-            return Diagnosis(_CANNOT_RESTART, why, remedy + _KEEP_THEM, ours=True)
         source = artifact.spec.source if artifact else None
-        if volume.secret or not (isinstance(source, HubSource) and source.secret_name):
+        if not (artifact and artifact.status.resolved and isinstance(source, HubSource)):
+            return None
+        uid, namespace = artifact.metadata.uid, artifact.metadata.namespace
+        grant = MountGrant(uid, source, artifact.spec.patterns, artifact.status.resolved, namespace)
+        store = self._objects.stores.get(pod["spec"].get("nodeName", ""))
+        trusts = bool(store and store.spec and store.spec.trust_expected_digest)
+        if not may_have(grant, UNRECORDED, self._objects.artifacts.values(), trusts_digests=trusts):
+            why = f"{volume.artifact} has only the expectedDigest of a model that may be private"
+            return Diagnosis(
+                "may not start again", why, f"unless it was imported, {REFUSAL_REMEDY}"
+            )
+        if volume.secret or not source.secret_name:
             return None
         return Diagnosis(
             "may not start on a node that lacks the model",
@@ -288,9 +317,17 @@ class Judge:
         return events.get(metadata["uid"], [])
 
 
-def _is_deleted(objects: ClusterObjects, namespace: str, secret: str) -> bool:
+def _deployment(objects: ClusterObjects, name: str, namespace: str) -> ModelDeployment | None:
     with suppress(Forbidden):
-        return get_or_none(objects.kube, SECRETS, secret, namespace) is None
+        body = get_or_none(objects.kube, MODEL_DEPLOYMENTS, name, namespace)
+        return ModelDeployment.from_wire(body) if body else None
+    return None
+
+
+def _is_deleted(objects: ClusterObjects, kind: Resource, name: str, namespace: str) -> bool:
+    with suppress(Forbidden):
+        body = get_or_none(objects.kube, kind, name, namespace)
+        return body is None or (kind == CLAIMS and "deletionTimestamp" in body["metadata"])
     return False
 
 

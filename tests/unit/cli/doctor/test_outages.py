@@ -78,63 +78,6 @@ def test_refused_pods_are_warnings(env: Installation, capsys: Capture) -> None:
     assert doctor.run(arguments(flag, "--strict"), env.clock) == 1
 
 
-def use_an_empty_mirror(env: Installation) -> None:
-    env.set_settings({"model-artifact-huggingface-endpoint": env.cluster.add_hub().url})
-
-
-def revoke(env: Installation) -> None:
-    use_an_empty_mirror(env)
-    env.set_settings({"model-artifact-revalidate-interval": "1m"})
-
-
-def delete_the_artifact(env: Installation) -> None:
-    env.cluster.client.delete(API, "ModelArtifact", "tiny", namespace="team-a")
-
-
-def delete_the_secret(env: Installation) -> None:
-    env.cluster.client.delete("v1", "Secret", "login", namespace="team-a")
-
-
-def lose_the_hub_and_the_plugin(env: Installation) -> None:
-    env.hub.faults.add(Status(503), at="any")
-    env.set_settings({"model-artifact-revalidate-interval": "1m"})
-    env.embedded._plugins[0].stop()
-
-
-@pytest.mark.parametrize(
-    ("cause", "lose_access", "words"),
-    [
-        ("RevocationDue", use_an_empty_mirror, "the next revalidation will revoke tiny"),
-        ("ArtifactRevoked", revoke, "the Setting model-artifact-huggingface-endpoint"),
-        ("ArtifactDeleted", delete_the_artifact, "there is no 'tiny'"),
-        ("SecretDeleted", delete_the_secret, "the volume's Secret login does not exist"),
-        ("NoSource", lose_the_hub_and_the_plugin, "neither its source nor a node"),
-    ],
-)
-def test_a_running_pod_that_could_not_start_again_is_a_problem(
-    env: Installation, capsys: Capture, cause: str, lose_access, words: str
-) -> None:
-    """Only the Pod counts: neither an artifact that nothing uses, nor one that never resolved."""
-    metadata = {"name": "login", "namespace": "team-a"}
-    env.cluster.client.create({"apiVersion": "v1", "kind": "Secret", "metadata": metadata})
-    env.artifact("tiny", "team-b")
-    env.resolved("tiny", "team-b")
-    env.artifact("typo", "team-b", "acme/nosuch")
-    env.files(add_pod(env, "app", {"artifactName": "tiny"}, nodePublishSecretRef={"name": "login"}))
-    flag = f"--kubeconfig={env.cluster.kubeconfig()}"
-    assert doctor.run(arguments(flag), env.clock) == 0
-    lose_access(env)
-    until_counted(env, f'gpustack_worker_unrestartable_pods{{cause="{cause}"}}')
-    assert env.embedded._worker is not None
-    metrics = env.embedded._worker._metrics.render().decode()
-    assert sum(map(float, re.findall(r"unrestartable_pods{.*} (.*)", metrics))) == 1
-    capsys.readouterr()
-    found = run_doctor(env.cluster, capsys)["Pods"]
-    assert "1 Pod would not survive an eviction or a reboot (team-a/app on node-a)" in found
-    assert words in found
-    assert doctor.run(arguments(flag), env.clock) == 1
-
-
 def test_a_node_whose_plugin_is_gone_is_reported_with_its_stuck_pods(
     env: Installation, capsys: Capture
 ) -> None:
