@@ -55,12 +55,28 @@ class AccessWorld:
                 break
         assert code == 200, f"the status of {node}, written as its plugin: {message}"
 
-    def allow(self, user: str, resource: str, verb: str, namespace: str = "") -> None:
-        """Grant a user a verb on a resource of the contract, in a namespace or cluster-wide."""
+    def allow(
+        self,
+        user: str,
+        resource: str,
+        verb: str,
+        namespace: str = "",
+        *,
+        kind: str = "User",
+        only: str = "",
+    ) -> None:
+        """Grant a user a verb on a resource of the contract, in a namespace or cluster-wide.
+
+        Args:
+            kind: "Group" if `user` names one.
+            only: the name of the one object that the grant is for.
+        """
         if not user:
             return
         name = f"test-{resource.replace('/', '-')}-{verb}-{zlib.crc32(user.encode()):x}"
         rule = {"apiGroups": [contract.GROUP], "resources": [resource], "verbs": [verb]}
+        if only:
+            rule["resourceNames"] = [only]
         metadata = {"metadata": {"name": name}}
         version = f"{_RBAC}/v1"
         self.api.create({"apiVersion": version, "kind": "ClusterRole", "rules": [rule], **metadata})
@@ -68,7 +84,7 @@ class AccessWorld:
             "apiVersion": version,
             "kind": "ClusterRoleBinding",
             "roleRef": {"apiGroup": _RBAC, "kind": "ClusterRole", "name": name},
-            "subjects": [{"apiGroup": _RBAC, "kind": "User", "name": user}],
+            "subjects": [{"apiGroup": _RBAC, "kind": kind, "name": user}],
             "metadata": {"name": name},
         }
         if namespace:

@@ -14,8 +14,8 @@ from spec_tests.scenario import World
 from spec_tests.strict_dict import plain
 from spec_tests.worlds import HubRepository
 
-WEIGHTS: Final = one_file("model.safetensors", pseudo_random(9_000, seed=7))
-"""A model of one LFS file, whose download the hub redirects to its CDN."""
+WEIGHTS: Final = one_file("q4+lora #1&%41.safetensors", pseudo_random(9_000, seed=7))
+"""A model of one LFS file, whose name needs escaping and whose download goes to the CDN."""
 
 
 @dataclass

@@ -188,8 +188,8 @@ def test_a_short_outage_resolves_from_the_hub(world: World) -> None:
 @pytest.mark.rule("AR-ANC-02")
 @OVERLAPS
 def test_a_refusal_never_falls_back_to_the_expected_digest(world: World) -> None:
-    """The hub answers four artifacts with an expected digest, but each fails for another reason.
-    The hub must be asked again within ten minutes, and all four must stay unresolved.
+    """Five artifacts with an expected digest fail, each for another reason than an outage. The hub
+    must be asked again within ten minutes, and all five must stay unresolved.
     """
     cases: dict[str, dict[str, Any]] = {
         "AccessDenied": {"source": {"huggingFace": {"repository": "acme/absent"}}},
@@ -198,6 +198,9 @@ def test_a_refusal_never_falls_back_to_the_expected_digest(world: World) -> None
         },
         "EmptyManifest": {"allowPatterns": ["absent"]},
         "DigestMismatch": {},
+        "SecretNotFound": {
+            "source": {"huggingFace": {"repository": "acme/tiny", "secretRef": {"name": "absent"}}}
+        },
     }
     repository = world.default_repository()
     artifacts = {
@@ -293,9 +296,10 @@ def test_revalidation_lists_the_resolved_commit(world: World, *, addition: bool)
     assert_revalidated(world, artifact, before, when)
 
 
-def without_readme(entries: Any) -> Any:
-    """Return a listing without README.md, whose removal leaves no folder empty."""
-    return [entry for entry in entries if entry["path"] != "README.md"]
+def with_another_readme(entries: Any) -> Any:
+    """Return a listing whose README.md has another digest, but the same size."""
+    other = {"oid": "0" * 40}
+    return [entry | other if entry["path"] == "README.md" else entry for entry in entries]
 
 
 @pytest.mark.rule("AR-ANC-03")
@@ -306,15 +310,15 @@ def test_a_repeated_digest_mismatch_revokes(world: World) -> None:
     """
     artifact = with_expected_digest(world)
     before = resolves(world, artifact)
-    rule = world.hub.faults.add(Rewrite(without_readme), at="tree")
+    rule = world.hub.faults.add(Rewrite(with_another_readme), at="tree")
     world.advance(290)
-    degraded(world, artifact, "at the first listing that lacks a file", within_seconds=30)
+    degraded(world, artifact, "at the first listing with a changed file", within_seconds=30)
     world.advance(65)
-    revoked(world, artifact, "DigestMismatch", "a minute after a listing first lacked a file")
+    revoked(world, artifact, "DigestMismatch", "a minute after a listing first changed a file")
     assert world.resolved(artifact) == before, "status.resolved after the revocation"
     world.hub.faults.remove(rule)
     world.advance(600)
-    when = "ten minutes after the file was listed again"
+    when = "ten minutes after the old file was listed again"
     healthy(world, artifact, when)
     assert_revalidated(world, artifact, before, when)
 

@@ -122,6 +122,7 @@ SORTING: Final = ExpectedTree(
             "two..dots",
             "..leading/.dots",
             "per%20cent",
+            "back\\slash <&>",
             " padded ",
             "é-nfc.json",
             "é-nfd.json",
@@ -151,6 +152,8 @@ BAD_PATHS: Final = (
     "a/./b",
     "a//b",
     "a/",
+    ".",
+    "..",
     "",
     "a\nb",
     "a\tb",
@@ -225,7 +228,13 @@ MALFORMED: Final[dict[str, Callable[[Any], Any]]] = {
     "a blob id in uppercase": with_blob_id("A" * 40),
     "a blob id of 39 digits": with_blob_id("a" * 39),
     "an LFS digest that is not hexadecimal": with_lfs(oid="z" * 64),
-    "an LFS size that differs": with_lfs(size=1),
+    "an LFS digest of 40 digits": with_lfs(oid="a" * 40),
+    "an LFS digest and a line break": with_lfs(oid="a" * 64 + "\n"),
+    "an empty LFS digest": with_lfs(oid=""),
+    "an empty blob id": with_blob_id(""),
+    "a smaller LFS size": with_lfs(size=1),
+    "an LFS size of zero": with_lfs(size=0),
+    "a larger LFS size": with_lfs(size=1 << 30),
     "an unknown type": lambda entries: [*entries[:-1], entries[-1] | {"type": "submodule"}],
 }
 
@@ -288,8 +297,12 @@ def test_the_digest_is_independent_of_page_size(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The hub lists a private repository with one entry a page, so that one page has only a
-    directory. The digest must be that of all files.
+    directory, or is empty without it. The digest must be that of all files.
     """
     monkeypatch.setattr(world.hub, "page_entries", 1)
     artifact = world.unresolved("a", world.repository("acme/paged", private=True))
     resolves_to(world, artifact, TINY, "whose listing has one entry a page")
+    only_files = Rewrite(lambda page: [entry for entry in page if entry["type"] == "file"])
+    world.hub.faults.add(only_files, at="tree")
+    artifact = world.unresolved("b", world.repository("acme/gap"))
+    resolves_to(world, artifact, TINY, "whose listing has an empty page that links to the next")

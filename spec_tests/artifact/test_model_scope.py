@@ -16,6 +16,7 @@ from spec_tests.conditions import (
     healthy,
     resolves,
     resolves_to,
+    wait_for_resolution,
 )
 from spec_tests.contract import ExpectedFile, ExpectedTree
 from spec_tests.judging import judging
@@ -42,7 +43,7 @@ def test_a_ref_is_resolved_by_both_api_and_git(scope: ModelScopeWorld) -> None:
     """
     repository = scope.repository()
     commits = {"master": repository.commit}
-    for branch in ("dev", "a/dev", "z/dev", "dev2", "deadbeef"):
+    for branch in ("dev", "a/dev", "z/dev", "dev2", "deadbeef", "a#b+c&d", "g" * 40, "a" * 41):
         commits[branch] = repository.hub.commit({"config.json": branch.encode()}, branch=branch)
     commits["v1"] = commits["annotated"] = commits["dev"]
     repository.hub.point("refs/tags/v1", commits["v1"])
@@ -153,12 +154,21 @@ def wide_tree(folders: int, files: int, within: str = "") -> ExpectedTree:
 @pytest.mark.rule("AR-MS-02")
 def test_a_truncated_listing_is_completed_per_directory(scope: ModelScopeWorld) -> None:
     """A private repository has over 3,000 files in nested directories, so two levels of its listing
-    are cut off. The artifact must have every file of every level.
+    are cut off. The artifact must have every file of every level. If one directory cannot be
+    listed, it must not resolve to the others.
     """
-    between = (ExpectedFile(path, b"x", lfs=False) for path in ("all/z", "all/d2/sub/z", "z/z/z"))
-    tree = ExpectedTree((*wide_tree(3, 1010, within="all/").files, *between))
-    artifact = scope.unresolved("a", scope.repository(tree=tree, private=True))
+    top = "a+b &c"
+    paths = (f"{top}/z", f"{top}/d2/sub/z", "z/z/z")
+    between = (ExpectedFile(path, b"x", lfs=False) for path in paths)
+    tree = ExpectedTree((*wide_tree(3, 1010, within=f"{top}/").files, *between))
+    repository = scope.repository(tree=tree, private=True)
+    artifact = scope.unresolved("a", repository)
     resolves_to(scope.world, artifact, as_listed(tree), "whose listing is cut off at 3,000 entries")
+    scope.hub.faults.add(Status(503), at="tree", path=f"{top}/d1")
+    broken = scope.unresolved("broken", repository)
+    when = "with a directory whose listing answered 503"
+    if wait_for_resolution(scope.world, broken)[0] == "True":  # It may remember the commit's files.
+        resolves_to(scope.world, broken, as_listed(tree), when)
 
 
 @pytest.mark.rule("AR-MS-02")
@@ -271,6 +281,8 @@ HUB_ERRORS: Final[dict[str, tuple[Fault, str]]] = {
     "404 another code": (api_error(404, 10010299999), "AccessDenied"),
     "another code": (envelope(10010299999), "SourceUnavailable"),
     "500": (Status(500), "SourceUnavailable"),
+    "500 with the code of a success": (api_error(500, 200), "SourceUnavailable"),
+    "400": (Status(400), "SourceUnavailable"),
     "a closed connection": (HubHangup(), "SourceUnavailable"),
     "a sign-in page": (HtmlPage(), "SourceUnavailable"),
     "429": (Status(429, retry_after=1), "SourceUnavailable"),  # last: clients may pause

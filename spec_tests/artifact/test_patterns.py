@@ -27,6 +27,7 @@ PATHS: Final = (
     "[x].txt",
     "old/onnx/notes",
     "older",
+    "é+(1).txt",
 )
 TREE: Final = ExpectedTree(
     tuple(
@@ -54,6 +55,10 @@ FILTERS: Final[dict[str, tuple[list[str], list[str], set[str]]]] = {
     "two stars are one": (["onnx/**/model.onnx"], [], {"onnx/decoder/model.onnx"}),
     "a range": (["model-0000[0-2]*"], [], {"model-00001.safetensors", "model-00002.safetensors"}),
     "a caret does not negate": (["model-0000[^1]*"], [], {"model-00001.safetensors"}),
+    "a question mark is one character": (["?+(1).txt"], [], {"é+(1).txt"}),
+    "a set may begin with its bracket": (["?x[]]*"], [], {"[x].txt"}),
+    "a negated set crosses slashes": (["onnx[!a]model.onnx"], [], {"onnx/model.onnx"}),
+    "a reversed range is empty": (["[z-a]*", "older"], [], {"older"}),
     "an unclosed bracket": (["[x*"], [], {"[x].txt"}),
     "nothing else is special": (
         ["config\\.json", "READ.E.md", "*.{md,txt}", "older"],

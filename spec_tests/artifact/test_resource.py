@@ -20,6 +20,7 @@ pytestmark = pytest.mark.worker
 HUB: Final[Json] = {"huggingFace": {"repository": "acme/tiny", "revision": "main"}}
 CLAIM: Final[Json] = {"persistentVolumeClaim": {"claimName": "weights"}}
 DIGEST: Final = "sha256:" + "0123456789abcdef" * 4
+IMAGE: Final[Json] = {"image": {"reference": f"acme/tiny@{DIGEST}"}}
 
 
 @pytest.fixture
@@ -85,8 +86,8 @@ SOURCES: Final[dict[str, Json]] = {
     "a hub and a claim": {**HUB, **CLAIM},
     "ModelScope and a claim": {"modelScope": {"repository": "acme/tiny"}, **CLAIM},
     "three members": {**HUB, "modelScope": {"repository": "acme/tiny"}, **CLAIM},
-    "a hub and an image": {**HUB, "image": {"reference": f"acme/tiny@{DIGEST}"}},
-    "a claim and an image": {**CLAIM, "image": {"reference": f"acme/tiny@{DIGEST}"}},
+    "a hub and an image": {**HUB, **IMAGE},
+    "a claim and an image": {**CLAIM, **IMAGE},
 }
 
 
@@ -211,6 +212,8 @@ NAMES: Final[dict[str, Json]] = {
     "two dots": hub_spec(repository="acme/ti..ny"),
     "two dashes": hub_spec(repository="acme/ti--ny"),
     "a dash in front": hub_spec(repository="acme/-tiny"),
+    "a dash at the end": hub_spec(repository="acme/tiny-"),
+    "a dot in front": hub_spec(repository=".acme/tiny"),
     "a dot at the end": hub_spec(repository="acme./tiny"),
     "97 characters": hub_spec(repository="acme/" + "a" * 97),
     "an owner of 97 characters": hub_spec(repository="a" * 97 + "/tiny"),
@@ -221,12 +224,19 @@ NAMES: Final[dict[str, Json]] = {
     "a path with ..": {
         "source": {"persistentVolumeClaim": {"claimName": "a", "path": "a/../../b"}}
     },
+    "a path that ends in ..": {
+        "source": {"persistentVolumeClaim": {"claimName": "a", "path": "a/.."}}
+    },
+    "a .. that stays inside": {
+        "source": {"persistentVolumeClaim": {"claimName": "a", "path": "a/../b"}}
+    },
     "a space on ModelScope": {"source": {"modelScope": {"repository": "a/b", "revision": "a b"}}},
     "a URL": hub_spec(repository="https://hub/acme/tiny"),
     "three parts on ModelScope": {"source": {"modelScope": {"repository": "a/b/c"}}},
     "a revision with a space": hub_spec(revision="my branch"),
     "a revision with a newline": hub_spec(revision="main\n"),
     "a revision with a control character": hub_spec(revision="ma\x01in"),
+    "a revision with DEL": hub_spec(revision="ma\x7fin"),
     "256 characters of revision": hub_spec(revision="a" * 256),
 }
 
@@ -238,10 +248,12 @@ def test_names_are_checked_at_admission(world: World) -> None:
     """
     for case, spec in NAMES.items():
         refused(world, spec, f"{case} in {spec['source']}")
-    for number, name in enumerate(("gpt2", "a-c.me_/T.i-n_y", "acme/" + "a" * 96)):
+    for number, name in enumerate(("gpt2", "a-c.me_/T.i-n_y", "a" * 96 + "/" + "a" * 96, "a/_")):
         create(world, hub_spec(repository=name), f"repository-{number}")
     for number, name in enumerate(("refs/pr/1", "r" * 255)):
         create(world, hub_spec(revision=name), f"revision-{number}")
+    dots = {"claimName": "a", "path": "..a/b..c"}
+    create(world, {"source": {"persistentVolumeClaim": dots}}, "dots")
 
 
 @pytest.mark.rule("AR-RES-04")
@@ -259,18 +271,20 @@ PATTERNS: Final = {
     "an empty pattern": ["*", ""],
     "257 characters": ["a" * 257],
     "a control character": ["*", "a\x01"],
+    "DEL": ["a\x7f", "*"],
 }
 
 
 @pytest.mark.rule("AR-RES-05")
 def test_patterns_are_checked_at_admission(world: World) -> None:
     """Artifacts are created with patterns at and beyond the limits. Each list must take 32 patterns
-    of 256 characters, but no more, no empty one, no control character, and none on a claim.
+    of 256 characters, but no more, no empty one, no control character, and none without a hub.
     """
     for field in ("allowPatterns", "ignorePatterns"):
         for case, patterns in PATTERNS.items():
             refused(world, {"source": HUB, field: patterns}, f"{case} in {field}")
         refused(world, {"source": CLAIM, field: ["*"]}, f"{field} on a claim")
+        refused(world, {"source": IMAGE, field: ["*"]}, f"{field} on an image")
         create(world, {"source": HUB, field: ["a" * 256] * 32}, field.lower())
 
 
@@ -284,6 +298,8 @@ def test_an_expected_digest_is_a_sha256_of_a_hub_source(world: World) -> None:
         "abc",
         DIGEST[:-1],
         DIGEST + "0",
+        "x" + DIGEST,
+        DIGEST[:-1] + "g",
         DIGEST + "\n",
         upper,
         DIGEST[7:],
@@ -291,6 +307,7 @@ def test_an_expected_digest_is_a_sha256_of_a_hub_source(world: World) -> None:
     ):
         refused(world, {"source": HUB, "expectedDigest": bad}, f"expectedDigest {bad!r}")
     refused(world, {"source": CLAIM, "expectedDigest": DIGEST}, "expectedDigest on a claim")
+    refused(world, {"source": IMAGE, "expectedDigest": DIGEST}, "expectedDigest on an image")
     create(world, {"source": HUB, "expectedDigest": DIGEST})
     with judging("AR-RES-02"):
         expect_immutable(world, "a", {"source": HUB}, "its expectedDigest removed")

@@ -88,7 +88,7 @@ def test_revalidation_sends_one_head_request(resolved: PrivateArtifact) -> None:
     assert len(resolved.heads()) == 1, f"HEAD requests {when}"
     head = resolved.heads()[0]
     target = f"{head.path}?{head.query}"
-    for part in (resolved.repository.commit, "model.safetensors"):
+    for part in (resolved.repository.commit, ".safetensors"):
         assert part in target, f"the check must name {part}, but was HEAD {target}"
     assert head.carries(resolved.repository.token), f"HEAD {target} lacks the artifact's token"
     assert head.status == 302, f"the hub's answer to HEAD {target}"
@@ -171,9 +171,11 @@ def checks_a_day_after_its_status(resolved: PrivateArtifact) -> bool:
 def test_a_changed_secret_is_checked_at_once(resolved: PrivateArtifact) -> None:
     """Two artifacts share a Secret, which gets two valid tokens in turn and then an unknown one.
     Both must be checked at once with each new token, and get an InvalidToken event for the last.
+    While the hub cannot say whose token it is, that is no rejection.
     """
     world = resolved.world
     artifacts = (resolved.artifact, resolved.twin())
+    resolved.hub.faults.add(Status(503), at="whoami")
     for token in ("second_token", "third_token"):
         before = {artifact: world.resolved(artifact) for artifact in artifacts}
         world.advance(2)  # lastValidatedTime has whole seconds.
@@ -203,6 +205,7 @@ def test_a_changed_secret_is_checked_at_once(resolved: PrivateArtifact) -> None:
 
     what = "the artifacts with a Warning event InvalidToken"
     assert warned() == [], f"{what} while their token is valid"
+    resolved.hub.faults.clear()
     world.secret("a-token", "unknown_token", namespace="team-a")
     world.expect(f"{what} after their Secret got an unknown token", warned, ["a", "twin"])
 

@@ -1,4 +1,4 @@
-"""artifact#resolution-and-revalidation: a Secret that is missing or has no token."""
+"""artifact#resolution-and-revalidation: a missing Secret or token, and where a token goes."""
 
 from __future__ import annotations
 
@@ -7,19 +7,26 @@ from typing import Final
 import pytest
 
 from emulator.contracts import Json
+from emulator.hubs.wrong_answers import Redirect
 from spec_tests.conditions import (
     assert_resolution,
     fails_to_resolve,
     healthy,
     resolves_to,
     revoked,
+    wait_for_resolution,
 )
+from spec_tests.hub_names import NEAR_MISSES, near_misses
+from spec_tests.judging import ADDITION
+from spec_tests.model_scope import ModelScopeWorld
 from spec_tests.private_artifacts import (
     WEIGHTS,
     forget_resolution,
     resolve_private,
 )
 from spec_tests.scenario import World
+from spec_tests.warming import PrefetchWorld
+from spec_tests.worlds import OTHER_HOST
 
 pytestmark = pytest.mark.worker
 
@@ -95,3 +102,64 @@ def test_an_artifact_resolves_once_its_secret_exists(world: World) -> None:
     world.secret("later", f"{private.token}\n", namespace="team-a")
     for artifact in artifacts:
         healthy(world, artifact, "after its Secret got the token and a newline", within_seconds=0)
+
+
+@pytest.mark.rule("AR-REV-04")
+@ADDITION
+def test_a_terminating_artifact_is_still_revoked(world: World) -> None:
+    """A deleted artifact is held by its consumer, and then loses its Secret. It must be revoked,
+    because new Pods could still mount it.
+    """
+    artifact = resolve_private(world).artifact
+    PrefetchWorld(world).deployment("serving", artifact)
+    world.until(
+        lambda: world.stored(artifact)["metadata"].get("finalizers"),
+        "the referenced artifact has a finalizer",
+        within_seconds=30,
+    )
+    world.delete(artifact)
+    world.advance(0)
+    replace_secret(world, None)
+    revoked(world, artifact, "SecretNotFound", "in Terminating, after its Secret was deleted")
+
+
+@pytest.mark.rule("AR-HF-03")
+@ADDITION
+def test_the_token_follows_no_redirect_to_another_host(world: World) -> None:
+    """The hub redirects a lookup, a listing or the check of a token to another port, and to hosts
+    with a similar name. A worker may follow, but none of them may get the token.
+
+    Go's HTTP client forwards it to another port and to a subdomain by default.
+    """
+    with world.another_hub() as other_port:
+        for number, endpoint in enumerate((other_port.url, *near_misses(world.hub))):
+            for hop in ("info", "tree", "whoami"):
+                world.hub.faults.clear()
+                world.hub.faults.add(Redirect(f"{endpoint}/elsewhere", status=307), at=hop)
+                repository = world.repository(f"acme/{hop}-{number}", WEIGHTS, private=True)
+                wait_for_resolution(world, world.unresolved(f"{hop}-{number}", repository))
+                world.advance(0)  # The token may be checked after the status is written.
+                requests = other_port.requests.entries()
+                requests += [each for each in world.hub_requests() if each.host_name in NEAR_MISSES]
+                sent = [each.line() for each in requests if each.carries(repository.token)]
+                assert sent == [], f"requests with the token after a redirect to {endpoint}"
+
+
+@pytest.mark.rule("AR-MS-01")
+@pytest.mark.feature("modelscope")
+@ADDITION
+def test_model_scopes_token_follows_no_redirect_to_another_host(world: World) -> None:
+    """ModelScope redirects the commits API, git or the listing to another host or port. A worker
+    may follow, but without the token, be it a bearer token, git's password or a cookie.
+    """
+    scope = ModelScopeWorld(world)
+    for number, host in enumerate((OTHER_HOST, world.address)):
+        with world.another_hub(host=host) as other:
+            for hop in ("info", "git", "tree"):
+                scope.hub.faults.clear()
+                scope.hub.faults.add(Redirect(f"{other.url}/{hop}"), at=hop)
+                repository = scope.repository(f"acme/{hop}-{number}", private=True)
+                wait_for_resolution(world, scope.unresolved(f"{hop}-{number}", repository))
+                requests = other.requests.entries()
+                sent = [e.line() for e in requests if e.authorized or e.carries(repository.token)]
+                assert sent == [], f"requests with the token after a redirect to {other.url}"

@@ -157,16 +157,23 @@ def test_a_consumer_blocks_artifact_deletion(world: World) -> None:
     world.expect("the terminating artifacts after the last consumer named another one", held, [])
 
 
+def hold(artifact: dict[str, Any]) -> None:
+    """Add the suite's own finalizer to an artifact."""
+    artifact["metadata"].setdefault("finalizers", []).append(contract.SUITE_FINALIZER)
+
+
 @pytest.mark.rule("AR-RES-08")
 def test_a_new_worker_keeps_a_referenced_artifact(worlds: Worlds) -> None:
     """Three referenced artifacts are deleted, and one loses its consumer while the worker is down.
     The new worker must release that one, and keep the others until their consumers are deleted.
+    It must leave another controller's finalizer in place.
     """
     world = worlds(nodes=(), worker=True)
     warming = PrefetchWorld(world)
     for name in ("deployed", "mounted", "released"):
         artifact = world.artifact(name)
         if name == "mounted":
+            world.api.modify(contract.API, "ModelArtifact", name, hold, namespace="team-a")
             warming.instance(name, artifact)
         else:
             warming.deployment(name, artifact)
@@ -178,6 +185,15 @@ def test_a_new_worker_keeps_a_referenced_artifact(worlds: Worlds) -> None:
     world.expect("the terminating artifacts after the restart", held, ["deployed", "mounted"])
     warming.delete("ModelDeployment", "deployed")
     world.expect("the terminating artifacts once only an Instance is left", held, ["mounted"])
+    warming.delete("Instance", "mounted")
+    world.expect(
+        "the finalizers of the terminating artifacts after the last consumer was deleted",
+        lambda: [
+            each["metadata"].get("finalizers")
+            for each in world.api.list(contract.API, "ModelArtifact", namespace="team-a")
+        ],
+        [[contract.SUITE_FINALIZER]],
+    )
 
 
 @pytest.mark.rule("AR-RES-08")

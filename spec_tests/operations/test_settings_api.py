@@ -101,6 +101,10 @@ BAD_VALUES: Final = (
     ("model-artifact-https-proxy", "socks5://proxy.example", "http|url|scheme"),
     ("model-artifact-huggingface-endpoint", "https://", "host|url"),
     ("model-artifact-revalidate-interval", "daily", "duration|1m"),
+    ("model-artifact-revalidate-interval", "-1h", "1m|minute|60|duration"),
+    ("model-artifact-modelscope-endpoint", "httpx://hub.example", "http|url|scheme"),
+    ("model-artifact-https-proxy", "proxy.example:3128", "http|url|scheme"),
+    ("model-store-high-watermark", "90x", "whole|integer|number"),
     ("model-store-peer-sync", "maybe", "true|bool"),
 )
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import ExitStack
+
 import pytest
 
 from emulator.contracts import Json
@@ -15,7 +17,7 @@ from spec_tests.node_steps import (
     expect_files,
     requests_since,
 )
-from spec_tests.peers import FakePeer
+from spec_tests.peers import FakePeer, counterfeits
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World, Worlds
 from spec_tests.targets.loopback import free_port
@@ -102,6 +104,33 @@ def test_an_expected_digest_fails_without_a_valid_peer(worlds: Worlds) -> None:
             with FakePeer(world, "honest", TINY):
                 expect_files(world.node, world.node.mount(artifact), TINY)
     assert requests_since(world) == [], "hub requests for an anchored artifact"
+
+
+@pytest.mark.rule("NS-DL-05")
+@pytest.mark.peers
+def test_a_consistent_counterfeit_is_not_mounted(worlds: Worlds) -> None:
+    """Every peer sends other files under an artifact's expected digest, with a listing that fits
+    them. That listing states its own digest or the expected one. The attempt fails.
+    """
+    world = worlds(peer_port=free_port())
+    artifact = with_expected_digest(world)
+    peers = [
+        FakePeer(world, f"forger-{number}", artifact.tree, instead=instead)
+        for number, (_, instead) in enumerate(counterfeits(artifact.tree))
+    ]
+    _, changed = next(counterfeits(artifact.tree))
+
+    def relabelled(listing: Json) -> Json:
+        return {**listing, "digest": artifact.digest}
+
+    peers.append(FakePeer(world, "relabeller", artifact.tree, instead=changed, listing=relabelled))
+    with ExitStack() as stack:
+        for peer in peers:
+            stack.enter_context(peer)
+        ask(world, artifact)
+        state = ended(world, artifact)["state"]
+    lies = ", or ".join(lie for lie, _ in counterfeits(artifact.tree))
+    assert state == "Failed", f"the state of an anchored artifact whose peers send {lies}"
 
 
 @pytest.mark.rule("NS-DL-05")

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack
+from functools import partial
 from typing import Any, Final
 
 import pytest
@@ -12,6 +13,7 @@ from emulator.contracts import Json
 from emulator.hubs.wrong_answers import Status
 from spec_tests.conditions import ready
 from spec_tests.contract import ExpectedFile, ExpectedTree, one_file, pseudo_random
+from spec_tests.hops import private_model
 from spec_tests.judging import ADDITION, WITH_ADDITION, judging
 from spec_tests.node_steps import (
     DISK,
@@ -22,7 +24,7 @@ from spec_tests.node_steps import (
     model,
 )
 from spec_tests.nodes import SpecNode
-from spec_tests.peers import FakePeer, sent_by_hub, tree_path
+from spec_tests.peers import FakePeer, counterfeits, flipped, sent_by_hub, tree_path
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World, Worlds
 from spec_tests.targets.loopback import free_port
@@ -53,7 +55,8 @@ def test_a_cold_node_takes_the_tree_from_a_peer(worlds: Worlds) -> None:
     every file once.
     """
     world = worlds(nodes=("node-a", "node-b"), peer_port=free_port())
-    names = ("a b#c?.txt", "percent%41+.txt", "deep/files/é.txt")
+    # Go's file server redirects a request for index.html.
+    names = ("a b#c?.txt", "percent%41+.txt", "deep/files/é.txt", "..two..dots", "index.html")
     files = [ExpectedFile(name, name.encode(), lfs=False) for name in names]
     tree = ExpectedTree((*files, ExpectedFile("empty.txt", b"", lfs=False)))
     odd = world.artifact("odd", repository=world.repository("acme/odd", tree))
@@ -78,14 +81,14 @@ def test_peers_replace_a_hub_that_is_down_but_not_one_that_refuses(worlds: World
     world = worlds(peer_port=free_port())
     artifact = world.artifact(repository=world.repository("acme/private", private=True))
     with FakePeer(world, "honest", TINY) as peer:
-        world.hub.faults.add(Status(403), at="tree")
-        expect_failure(
-            world, artifact, "AccessDenied", "a refused listing, though a peer has the tree"
-        )
-        assert peer.sent_bytes == 0, "bytes taken from the peer for a refused credential"
-        world.hub.faults.clear()
+        for status, backoff_seconds in ((401, 61), (403, 121), (404, 241)):
+            world.hub.faults.add(Status(status), at="any")
+            what = f"a credential refused with {status}, though a peer has the tree"
+            expect_failure(world, artifact, "AccessDenied", what)
+            assert peer.sent_bytes == 0, f"bytes taken from the peer after the hub's {status}"
+            world.hub.faults.clear()
+            world.advance(backoff_seconds)
         world.hub.faults.add(Status(503), at="any")
-        world.advance(61)
         expect_delivery(world, artifact, "a tree that a peer holds while the hub answers 503")
     expect_files(world.node, world.node.mount(artifact), TINY)
     shown = any(artifact.token in each for each in peer.credentials)
@@ -149,12 +152,6 @@ def truncated(listing: Json) -> Json:
     return {**listing, "entries": listing["entries"][:-1]}
 
 
-def flipped(content: bytes) -> bytes:
-    """Return content with one wrong byte in the middle."""
-    middle = len(content) // 2
-    return content[:middle] + bytes([content[middle] ^ 1]) + content[middle + 1 :]
-
-
 PEER_FAULTS: Final[dict[str, dict[str, Any]]] = {
     "forged": {"listing": forged},
     "truncated": {"listing": truncated},
@@ -204,6 +201,41 @@ def test_the_hub_is_used_when_every_peer_is_faulty(worlds: Worlds, *, addition: 
             assert len(faulty_peer.requested_paths) == 1, "requests for the forged listing"
     expect_files(world.node, call, TINY)
     assert sent_by_hub(world) == TINY.size_bytes, "bytes sent by the hub, against the model's size"
+
+
+def spoil(wanted: bytes, change: Callable[[bytes], bytes], content: bytes) -> bytes:
+    """Change the content of one file, and leave that of any other as it is."""
+    return change(content) if content == wanted else content
+
+
+@pytest.mark.rule("PS-CLI-01")
+@pytest.mark.peers
+def test_nothing_wrong_from_the_only_peer_is_mounted(worlds: Worlds) -> None:
+    """Each model has one peer. It sends a git file or an LFS file with a wrong byte, too short or
+    too long, or it sends other files with a listing that fits them. Every mount shows the hub's
+    files.
+    """
+    world = worlds(peer_port=free_port())
+
+    def expect_the_hubs_files(artifact: Artifact, lie: str, **faults: Any) -> None:
+        with FakePeer(world, f"of-{artifact.name}", artifact.tree, **faults):
+            call = world.node.mount(artifact, pod=artifact.name)
+        expect_files(world.node, call, artifact.tree, f", whose only peer sent {lie},")
+
+    changes: tuple[tuple[str, Callable[[bytes], bytes]], ...] = (
+        ("json", flipped),
+        ("bin", flipped),
+        ("json", lambda content: content[:-1]),
+        ("bin", lambda content: content + b"x"),
+    )
+    for number, (suffix, change) in enumerate(changes):
+        artifact = private_model(world, f"spoiled-{number}")
+        path = f"{artifact.name}.{suffix}"
+        content = partial(spoil, artifact.tree.contents()[path], change)
+        expect_the_hubs_files(artifact, f"a wrong {path}", content=content)
+    artifact = private_model(world, "forged")
+    lie, instead = next(counterfeits(artifact.tree))
+    expect_the_hubs_files(artifact, f"a tree with {lie}", instead=instead)
 
 
 @pytest.mark.rule("PS-CLI-01")

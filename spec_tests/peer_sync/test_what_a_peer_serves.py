@@ -22,14 +22,9 @@ from spec_tests.worlds import TINY
 
 pytestmark = pytest.mark.feature("peer-sync")
 ESCAPES = (
-    "../marker",
-    "../../../layout",
-    "tokenizer/../../marker",
     "tokenizer/../config.json/../../marker",
     "/etc/passwd",
     "//etc/passwd",
-    "..%2fmarker",
-    "%2e%2e/marker",
     "%2e%2e%2fmarker",
     "%2Fetc%2Fpasswd",
     "%252e%252e/marker",
@@ -224,12 +219,19 @@ def test_an_unfinished_download_is_not_served(worlds: Worlds) -> None:
 @pytest.mark.rule("PS-SRV-03")
 @WITH_ADDITION
 def test_path_traversal_is_refused(world: World, *, addition: bool) -> None:
-    """A peer asks for paths with dots, absolute paths and their encodings. None is answered with a
-    file.
+    """A peer asks for paths with dots, absolute paths and their encodings. Some of them lead to a
+    file in the cache's root, however deep a tree lies below it. None is answered with a file.
     """
     world.node.mount(world.artifact())
     client = PeerClient(world, "node-a")
-    for escape in ESCAPES:
+    outside = world.node.cache_root / "outside"
+    outside.write_bytes(b"no part of a tree")
+    upwards = [
+        start + step * depth + outside.name
+        for start, step in (("", "../"), ("", "..%2F"), ("tokenizer/%2E%2E/", "%2E%2E/"))
+        for depth in range(1, 7)
+    ]
+    for escape in (*ESCAPES, *upwards, quote(str(outside), safe="")):
         # A redirect is allowed, because Go's router answers with one to the cleaned path.
         status, body, _ = client.get(f"{tree_path(TINY.digest)}/files/{escape}")
         assert status >= 300, f"the HTTP status of the file {escape!r}"

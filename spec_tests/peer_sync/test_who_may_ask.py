@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import closing
+
 import pytest
 
 from spec_tests import contract
@@ -32,9 +34,11 @@ def test_a_plugins_token_for_this_audience_is_needed(world: World, *, addition: 
     """
     client = PeerClient(world, "node-a")
     account = {"apiVersion": "v1", "kind": "ServiceAccount"}
-    metadata = {"name": world.own("stranger"), "namespace": contract.OPERATOR_NAMESPACE}
-    world.api.create({**account, "metadata": metadata})
     namesake = world.backend.plugin_user.rpartition(":")[2]
+    strangers = [world.own(name) for name in (f"{namesake}-2", f"not-{namesake}")]
+    for name in strangers:
+        metadata = {"name": name, "namespace": contract.OPERATOR_NAMESPACE}
+        world.api.create({**account, "metadata": metadata})
     tenant = world.namespace("team-a")
     world.api.create({**account, "metadata": {"name": namesake, "namespace": tenant}})
     assert client.status(LISTING) == 200, "the HTTP status of a listing for a plugin"
@@ -45,7 +49,8 @@ def test_a_plugins_token_for_this_audience_is_needed(world: World, *, addition: 
         "made up": "not.a.token",
         "for the API server": client.token(audience="https://kubernetes.default.svc"),
         "for something else": client.token(audience="vault"),
-        "of another account in the operator's namespace": client.token(world.own("stranger")),
+        "for a similar audience": client.token(audience=f"{contract.PEER_AUDIENCE}-2"),
+        **{f"of {name} in the operator's namespace": client.token(name) for name in strangers},
     }
     paths = [LISTING, file_path(TINY.digest, "config.json")]
     if addition:
@@ -61,8 +66,25 @@ def test_a_plugins_token_for_this_audience_is_needed(world: World, *, addition: 
 
 @pytest.mark.rule("PS-SRV-02")
 def test_only_the_bearer_scheme_is_accepted(world: World) -> None:
-    """A valid token is sent in malformed Authorization headers. Each request gets 401."""
+    """A valid token is sent in malformed Authorization headers. Each request gets 401. A request
+    without a token is not served on a connection that has had one either, nor with HEAD.
+    """
     client = PeerClient(world, "node-a")
+    path = file_path(TINY.digest, "config.json")
+    with closing(client.connection()) as connection:
+
+        def status(method: str, headers: dict[str, str]) -> int:
+            connection.request(method, path, headers=headers)
+            with connection.getresponse() as answer:
+                answer.read()
+                return answer.status
+
+        assert status("GET", client.headers()) == 200, "the HTTP status of a file for a plugin"
+        assert status("GET", {"Range": "bytes=0-0"}) == 401, (
+            "the HTTP status of a range without a token, after a plugin's on the same connection"
+        )
+    with closing(client.connection()) as connection:
+        assert status("HEAD", {}) >= 400, "the HTTP status of HEAD without a token"
     for form in ("", "Bearer", "Bearer ", "Basic {}", "{}", "Bearer {} x"):
         shown = {"Authorization": form.format(client.own_token)}
         assert client.get(LISTING, token="", headers=shown)[0] == 401, (

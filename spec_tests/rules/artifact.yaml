@@ -109,6 +109,8 @@
   seen: [hub]
   text: >-
     A next-page link to another host or port is refused and the token never follows it.
+  adds: >-
+    The token follows no redirect to another host or port either.
 
 - id: AR-MS-01
   doc: artifact#resolution-and-revalidation
@@ -118,6 +120,8 @@
     (the peeled entry of an annotated tag), both with the artifact's token; a disagreement or any failure of git is
     SourceUnavailable; a full commit is taken as it is. Every request for it, also of a later check, uses the proxy,
     no-proxy list and CA bundle of the Settings.
+  adds: >-
+    The token follows no redirect to another host or port.
 
 - id: AR-MS-02
   doc: artifact#resolution-and-revalidation
@@ -167,6 +171,8 @@
     A deleted Secret, or one whose token key is missing or blank, sets Resolved=False (SecretNotFound) and
     Degraded=True at once, without a request to the hub; with its token back the artifact resolves again. Whitespace
     around a token is ignored.
+  adds: >-
+    This also holds for an artifact in Terminating.
 
 - id: AR-ANC-01
   doc: artifact#resolution-and-revalidation

@@ -5,22 +5,26 @@ from __future__ import annotations
 import json
 import selectors
 import socket
+import ssl
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import replace
 from datetime import datetime
+from http.client import HTTPSConnection
 from typing import Any, Final
 from urllib.parse import urlsplit
 
 import pytest
 
+from emulator import services
 from emulator.hubs.broken_bodies import Stall
 from spec_tests import contract
 from spec_tests.assertions import assert_between
 from spec_tests.conditions import healthy, permitted, served, stalled
-from spec_tests.judging import WITH_ADDITION, judging
+from spec_tests.judging import WITH_ADDITION, go_on_without, judging
+from spec_tests.observe import unverified_context
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World, Worlds
 from spec_tests.strict_dict import only
@@ -180,9 +184,11 @@ def test_unresolved_and_claim_artifacts_report_zeros_and_a_reason(world: World) 
 
 
 @pytest.mark.rule("VW-AUT-01")
-def test_progress_requires_its_own_permission(world: World) -> None:
+def test_progress_requires_its_own_permission(world: World, target: Any) -> None:
     """One user may get artifacts, and another may get their progress in team-a. Each must be able
-    to read just that, and the second must be refused the progress in team-b.
+    to read just that, and the second must be refused the progress in team-b. A grant to a group
+    for one artifact must work too. A request that bypasses the API server must get no progress,
+    whichever user its headers name.
     """
     artifact = world.artifact()
     theirs = world.artifact(namespace="team-b")
@@ -199,6 +205,39 @@ def test_progress_requires_its_own_permission(world: World) -> None:
             assert user.request("GET", path)[0] == 403, (
                 f"the HTTP status of GET {path} with {grant}"
             )
+    group = "system:serviceaccounts:team-b"
+    world.allow(group, "modelartifacts/progress", "get", "team-b", kind="Group", only=theirs.name)
+    member = world.as_user("system:serviceaccount:team-b:dashboard", {})
+    permitted(world, member, path_of(theirs), f"a grant for that artifact to the group {group}")
+    if target.kind == "cluster":
+        go_on_without("a request that bypasses the API server")
+        return
+    for headers in ({}, {"X-Remote-User": "watcher", "X-Remote-Group": "system:masters"}):
+        assert not is_served_directly(world, path_of(artifact), headers), (
+            f"the worker's own port served the progress to a client with no certificate and no "
+            f"token, but the headers {headers}"
+        )
+
+
+def is_served_directly(world: World, path: str, headers: dict[str, str]) -> bool:
+    """Return whether the Service behind the public API answers a GET without credentials."""
+    registration = f"v1.{contract.GROUP}"
+    found = world.api.get("apiregistration.k8s.io/v1", "APIService", registration)
+    service = found["spec"]["service"]
+    cluster = world.backend.cluster
+    host, port = services.resolve(
+        cluster.api.store,
+        cluster.webhooks.routes,
+        service["namespace"],
+        service["name"],
+        service.get("port") or 443,
+    )
+    connection = HTTPSConnection(host, port, context=unverified_context(), timeout=30)
+    # A server may also end the handshake with a client that has no certificate.
+    with closing(connection), suppress(ssl.SSLError, ConnectionError):
+        connection.request("GET", path, headers=headers)
+        return connection.getresponse().status == 200
+    return False
 
 
 @pytest.mark.rule("VW-PRG-02", "NS-MET-09")
