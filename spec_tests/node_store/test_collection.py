@@ -217,20 +217,23 @@ def test_a_pinned_tree_is_not_collected(small: World) -> None:
     small.expect("trees after the last pin was withdrawn", lambda: on_disk(small, *models), [])
 
 
-@pytest.mark.rule("NS-GC-04", "NS-GC-08", "NS-MET-06")
+@pytest.mark.rule("NS-GC-04", "NS-GC-07", "NS-GC-08", "NS-MET-06")
 def test_a_partial_is_removed_after_a_day_without_a_mount(small: World) -> None:
     """Three downloads end unfinished. Two hours later one is resumed in vain, and a mount asks for
     another while no download can start. On a full disk, each partial download stays for 24 hours
-    after the last mount that asked for it, and beyond that while the spec is invalid.
+    after the last mount that asked for it, and beyond that while the spec is invalid. A fourth,
+    whose digest is pinned, stays until the pin is withdrawn.
     """
     names = ["abandoned", "resumed", "asked-for"]
     sizes = (290_000, 310_000, 330_000)
     models = [model(small, name, size, 200_000) for name, size in zip(names, sizes, strict=True)]
     _, resumed, asked_for = models
-    stalls = [AllButOneStall(artifact, offset=1000) for artifact in models]
+    pinned = model(small, "pinned", 270_000, 200_000)
+    small.reconfigure(lambda spec: spec.update(pinned=[pinned.digest]))
+    stalls = [AllButOneStall(artifact, offset=1000) for artifact in (*models, pinned)]
     for stall in stalls:
         small.hub.faults.add(stall)
-    leave_unfinished(small, *models)
+    leave_unfinished(small, *models, pinned)
     small.advance(2 * 3600)
     leave_unfinished(small, resumed)
     small.reconfigure(lambda spec: spec["hub"].update(caBundleConfigMap="no-such-bundle"))
@@ -252,9 +255,13 @@ def test_a_partial_is_removed_after_a_day_without_a_mount(small: World) -> None:
     small.reconfigure(lambda spec: spec["hub"].pop("caBundleConfigMap"))
     small.advance(301)
     small.expect("partial downloads 25 hours after any mount", lambda: on_disk(small, *models), [])
+    with judging("NS-GC-07"):
+        assert on_disk(small, pinned) == ["pinned"], "pinned partial downloads after 27 hours"
+    small.reconfigure(lambda spec: spec.pop("pinned"))
+    await_collection(small, pinned)
     with judging("NS-MET-06"):
         counted = small.node.metrics().value("gpustack_model_manager_gc_removed_bytes_total")
-        what = "gc_removed_bytes_total after three partial downloads were removed"
+        what = "gc_removed_bytes_total after four partial downloads were removed"
         assert_between(counted, sum(stall.spared_bytes for stall in stalls), held, what)
 
 
@@ -273,7 +280,13 @@ def leave_unfinished(world: World, *artifacts: Artifact) -> None:
 def test_a_failure_is_forgotten_after_a_day(small: World, *, addition: bool) -> None:
     """A digest fails twice, two hours apart and without leaving a file, and the plugin restarts
     later. The status lists the digest for 24 hours after the second failure, and then no longer.
+    Another failed digest stays listed for as long as its partial download is on disk.
     """
+    unfinished = model(small, "unfinished", 290_000, 200_000)
+    small.reconfigure(lambda spec: spec.update(pinned=[unfinished.digest]))
+    small.hub.faults.add(AllButOneStall(unfinished, offset=1000))
+    leave_unfinished(small, unfinished)
+    was_listed = bool(small.node.entry(unfinished.digest))
     artifact = model(small, "unlucky", MEGABYTE)
     fail = fail_by_the_spec if addition else fail_at_the_hub
     fail(small, artifact)
@@ -286,6 +299,8 @@ def test_a_failure_is_forgotten_after_a_day(small: World, *, addition: bool) -> 
     assert state == "Failed", "the state 23 hours after the second failure"
     small.advance(2 * 3600)
     assert small.node.entry(artifact.digest) == {}, "the status entry 25 hours after the failure"
+    if was_listed and on_disk(small, unfinished):
+        assert small.node.entry(unfinished.digest), "the failure of a partial download is unlisted"
 
 
 def fail_at_the_hub(world: World, artifact: Artifact) -> None:
