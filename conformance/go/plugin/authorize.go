@@ -41,7 +41,8 @@ func (d *driver) authorize(request *csi.NodePublishVolumeRequest) (*api.ModelArt
 		broken = "the artifact must have the UID that the volume names"
 	case artifact.Spec.Source.HuggingFace == nil:
 		broken = "the artifact's source must be Hugging Face"
-	case !meta.IsStatusConditionTrue(artifact.Status.Conditions, api.ConditionResolved):
+	case !meta.IsStatusConditionTrue(artifact.Status.Conditions, api.ConditionResolved),
+		artifact.Status.Resolved.ManifestDigest == "":
 		broken = "the artifact must be resolved"
 	case artifact.Status.Resolved.ManifestDigest != attributes[api.AttributeDigest]:
 		broken = "the artifact must have the digest that the volume names"
