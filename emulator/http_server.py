@@ -18,7 +18,7 @@ import threading
 import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from typing import Final, Self
+from typing import Any, Final, Self
 
 from emulator.http_messages import (
     Body,
@@ -33,12 +33,16 @@ from emulator.http_messages import (
 __all__ = ["Body", "FileSlice", "Headers", "Request", "Response", "Server"]
 
 _CUT_SECONDS: Final = 2.0
+_TLS_HANDSHAKE: Final = b"\x16"
 _RESET: Final = struct.pack("ii", 1, 0)
 _log = logging.getLogger(__name__)
 
 
 class Server:
     """A threaded HTTP/1.1 server. After `stop` it can be started again on the same port."""
+
+    also_plain = False
+    """Whether a server with TLS also answers plain HTTP, on the same port."""
 
     def __init__(
         self,
@@ -129,14 +133,14 @@ class Server:
     def _serve(self, connection: socket.socket, client: tuple[str, int]) -> None:
         """Handle a connection's requests until either side ends it."""
         try:
-            certificate = None
-            if isinstance(connection, ssl.SSLSocket):
+            if not isinstance(connection, ssl.SSLSocket):
+                self._converse(connection, client)
+            elif self.also_plain and _first_byte(connection) != _TLS_HANDSHAKE:
+                with socket.fromfd(connection.fileno(), connection.family, connection.type) as raw:
+                    self._converse(raw, client)
+            else:
                 connection.do_handshake()
-                certificate = connection.getpeercert() or None
-            with connection.makefile("rb") as reader:
-                while request := read_request(connection, reader, client, certificate):
-                    if not self._respond(connection, request):
-                        break
+                self._converse(connection, client, connection.getpeercert() or None)
         except ConnectionResetError:
             connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET)
         except OSError:
@@ -146,6 +150,14 @@ class Server:
         finally:
             del self._connections[connection]
             connection.close()
+
+    def _converse(
+        self, connection: socket.socket, client: tuple[str, int], certificate: Any = None
+    ) -> None:
+        with connection.makefile("rb") as reader:
+            while request := read_request(connection, reader, client, certificate):
+                if not self._respond(connection, request):
+                    break
 
     def _respond(self, connection: socket.socket, request: Request) -> bool:
         """Handle one request; return whether to keep the connection."""
@@ -174,6 +186,11 @@ class Server:
                     self._poll.unregister(connection)
         options = f"{request.headers.get('Connection')} {dict(response.headers).get('Connection')}"
         return not (callable(response.body) or "close" in options.lower() or self._stopping)
+
+
+def _first_byte(connection: ssl.SSLSocket) -> bytes:
+    """Return the first byte that a client has sent, below TLS, and leave it unread."""
+    return socket.socket.recv(connection, 1, socket.MSG_PEEK)
 
 
 def _shutdown(connection: socket.socket, how: int) -> None:

@@ -10,7 +10,7 @@ from typing import Final
 
 from emulator.contracts import Json
 from spec_tests.conditions import retry_at
-from spec_tests.contract import ExpectedFile, ExpectedTree, pseudo_random
+from spec_tests.contract import METADATA_BYTES, ExpectedFile, ExpectedTree, pseudo_random
 from spec_tests.nodes import SpecNode
 from spec_tests.observe import CsiResult, PublishCall, files_containing
 from spec_tests.pods import Artifact
@@ -79,6 +79,17 @@ def ended(world: World, artifact: Artifact, *, began: float = 0.0) -> Json:
 def expect_delivery(world: World, artifact: Artifact, what: str) -> None:
     """Request a mount, and check that the attempt which it starts or joins succeeds."""
     _attempt(world, artifact, "Ready", what)
+
+
+def expect_resume(world: World, artifact: Artifact, what: str) -> None:
+    """Check that the next attempt succeeds, and not by resuming in vain and starting over."""
+    before = len(world.hub_requests())
+    expect_delivery(world, artifact, what)
+    world.advance(0)  # The hub counts the bytes of a response only after it has sent them.
+    sent = sum(entry.sent_bytes for entry in world.hub_requests()[before:])
+    size = artifact.tree.size_bytes
+    if sent > size + METADATA_BYTES:
+        raise AssertionError(f"{what}: the hub sent {sent:,} bytes for a model of {size:,}")
 
 
 def expect_failure(world: World, artifact: Artifact, reason: str, what: str) -> Json:

@@ -20,12 +20,13 @@ from emulator.hubs.replies import HubReply, Subject, content_reply, text_reply
 from emulator.hubs.repository import CommittedFile
 
 _PREFIX = "/lfs/"
-_URL_LIFETIME_SECONDS = 3600.0
 _RANGE_FROM_BYTES = 50_000_000_000  # as on real CDNs, a larger file is only served in ranges
 
 
 class ContentHost:
     """A fake CDN that serves a hub's large files by signed URL."""
+
+    url_lifetime_seconds = 3600.0
 
     def __init__(self, clock: Clock, range_status: int = 206) -> None:
         self._range_status = range_status
@@ -40,7 +41,7 @@ class ContentHost:
         with self._lock:
             self._contents[digest] = file.content
         path = f"{_PREFIX}{digest}/{quote(file.path)}"
-        expires = int(self._clock.now() + _URL_LIFETIME_SECONDS)
+        expires = int(self._clock.now() + self.url_lifetime_seconds)
         signature = self._signature(path, expires, only_range)
         policy = ""
         if only_range:

@@ -154,6 +154,10 @@ class Hub(ABC):
             self._hub.stop(drain_seconds=0.0)
             self._cdn.stop(drain_seconds=0.0)
 
+    def accept_plain_http(self) -> None:
+        """Let a hub on HTTPS also answer plain HTTP, under the same host and port."""
+        self._hub.also_plain = True
+
     def stop_content_host(self) -> None:
         """Refuse connections to the content host only."""
         self._cdn.stop(drain_seconds=0.0)

@@ -35,6 +35,7 @@ class LoggedRequest:
     sent_bytes: int = 0
     ended: float | None = None
     endpoint_path: str = ""
+    raw_path: str = ""  # `path` before it was decoded
 
     @property
     def host_name(self) -> str:
@@ -106,6 +107,7 @@ class RequestLog:
                 self._in_flight,
                 request.query,
                 endpoint_path=endpoint_path,
+                raw_path=request.path,
             )
             self._entries.append(entry)
         return entry

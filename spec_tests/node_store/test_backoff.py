@@ -8,14 +8,16 @@ from typing import Any, Final
 import pytest
 
 from emulator.contracts import Json
-from emulator.hubs.broken_bodies import Close, Flip, Stall
+from emulator.hubs.broken_bodies import Close, Flip, Reset, Stall
 from emulator.hubs.wrong_answers import HubDelay, Status
 from spec_tests.conditions import failed, ready, retry_at, stalled
-from spec_tests.contract import large, one_file, pseudo_random
+from spec_tests.contract import ExpectedFile, ExpectedTree, large, one_file, pseudo_random
+from spec_tests.hops import expect_tokens_only_at_the_hub
 from spec_tests.judging import ADDITION, WITH_ADDITION, go_on_without, judging
 from spec_tests.node_steps import (
     DISK,
     ask,
+    content_of,
     expect_answer,
     expect_delivery,
     expect_failure,
@@ -228,7 +230,7 @@ def test_a_corrected_secret_succeeds_after_the_backoff(world: World) -> None:
 @WITH_ADDITION
 def test_an_attempt_without_mount_calls_is_canceled(world: World, *, addition: bool) -> None:
     """For five minutes no authorized mount asks for a slow download, though other calls arrive. The
-    attempt is canceled then and no sooner, and the next mount resumes it at once.
+    attempt is canceled then and no sooner, writes nothing more, and the next mount resumes it.
     """
     other = model(world, "other")
     # A resume may keep whole files only. Of so many, some are finished in any order of requests.
@@ -250,6 +252,11 @@ def test_an_attempt_without_mount_calls_is_canceled(world: World, *, addition: b
     )
     reason = world.node.entry(artifact.digest).get("reason") or "Canceled"  # it need not be listed
     assert reason == "Canceled", "the reason of an attempt that no mount asked for"
+    world.advance(1)
+    held = world.node.cached_bytes()
+    world.advance(20)  # A longer wait could hide a backoff.
+    grown = world.node.cached_bytes() - held
+    assert grown < 10 * rate, "bytes written in the 20 s after the cancellation"
     before = len(world.hub_requests(host="cdn"))
     world.reconfigure(lambda spec: spec["download"].update(bytesPerSecond=0))
     with judging("NS-DL-28"):
@@ -324,47 +331,57 @@ def test_a_stalled_range_is_retried_from_its_last_byte(world: World) -> None:
 
 @pytest.mark.rule("NS-DL-15")
 def test_a_range_that_fails_once_is_retried(world: World) -> None:
-    """The connection breaks once in the middle of each of 24 files. No file's ranges keep
-    failing, so the first attempt delivers the model.
+    """The connection of each of 24 LFS and git files is closed or reset once, in the middle or
+    before the last byte. No file's ranges keep failing, so the first attempt delivers the model.
     """
-    artifact = model(world, "model", *range(2001, 4400, 100))
-    for file in artifact.tree.files:
-        world.hub.faults.add(Close(offset=1000), path=file.path, times=1)
+    files = []
+    for size in range(2001, 4400, 100):
+        lfs = size % 3 > 0
+        path = f"{size}.bin" if lfs else f"{size}.json"
+        files.append(ExpectedFile(path, content_of(path, size), lfs=lfs))
+        fault = Close(offset=size - 1) if size % 200 == 1 else Reset(offset=1000)
+        world.hub.faults.add(fault, path=path, times=1)
+    artifact = world.artifact(repository=world.repository(tree=ExpectedTree(tuple(files))))
     expect_delivery(world, artifact, "a download with one broken connection for each file")
     expect_files(world.node, world.node.mount(artifact), artifact.tree)
 
 
 @pytest.mark.rule("NS-DL-15")
-@ADDITION
-def test_a_range_that_stays_silent_fails_the_attempt(world: World) -> None:
-    """A range stalls every time that it is requested. The attempt still runs after 160 seconds, and
+@WITH_ADDITION
+def test_a_range_that_stays_silent_fails_the_attempt(world: World, *, addition: bool) -> None:
+    """A range stalls every time that it is requested. If the attempt fails, that is
+    SourceUnavailable and no cancellation. Beyond the contract, it still runs after 160 seconds, and
     has failed after 260.
     """
-    artifact = world.artifact()
+    artifact = world.artifact(repository=world.repository(private=True))
     world.hub.faults.add(Stall(offset=1000), path=MODEL)
     world.node.publish(world.node.call(artifact))
     stalled(world)
     for _ in range(8):
         world.advance(20)
-    assert world.node.entry(artifact.digest)["state"] == "Downloading", "the state after 160 s"
-    world.expect(
-        "the state after 260 s",
-        lambda: world.node.entry(artifact.digest)["state"],
-        "Failed",
-        within_seconds=100,
-    )
+    early = world.node.entry(artifact.digest)
+    for _ in range(5):
+        world.advance(20)
+    late = world.node.entry(artifact.digest)
+    assert late, "the status must list a download that a mount asked for 260 s ago"
+    if late["state"] != "Downloading":
+        assert late.get("reason") == "SourceUnavailable", "the reason after a range stayed silent"
+    if addition:
+        assert early["state"] == "Downloading", "the state after 160 s"
+        assert late["state"] == "Failed", "the state after 260 s"
 
 
-@pytest.mark.rule("NS-DL-18")
+@pytest.mark.rule("NS-DL-18", "NS-DL-22", "NS-DL-23")
 @pytest.mark.parametrize("after", ["an outage", pytest.param("a restart", marks=ADDITION)])
 def test_a_download_resumes_mid_file(world: World, after: str) -> None:
-    """An attempt ends when 150 MiB of a 200 MiB file have arrived. The next attempt fetches less
-    than the whole file, and the mounted file is correct.
+    """An attempt ends when 150 MiB of a private file of 200 MiB have arrived. The next attempt
+    fetches less than the whole file, and the mounted file is correct. What is saved for it holds no
+    token, and the content host gets none.
     """
     size = 200 * 2**20 + 4099  # No range's length divides it.
     tree = one_file(MODEL, large(201, seed=5)[:size])
-    artifact = world.artifact(repository=world.repository("acme/large", tree))
-    world.hub.faults.add(Stall(offset=150 * 2**20), path=MODEL)
+    artifact = world.artifact(repository=world.repository("acme/large", tree, private=True))
+    world.hub.faults.add(Stall(offset=150 * 2**20 + 12_345), path=MODEL)
     call = world.node.call(artifact)
     world.node.publish(call)
     stalled(world)
@@ -376,6 +393,8 @@ def test_a_download_resumes_mid_file(world: World, after: str) -> None:
         world.advance(30)  # the stalled range is asked for again
         failed(world, artifact)
     world.hub.faults.clear()
+    with judging("NS-DL-22"):
+        assert world.leaks().get("NS-DL-22", []) == [], "tokens beside a partial download"
     requests_before = len(world.hub_requests(host="cdn"))
     if after == "a restart":
         world.node.start_plugin()
@@ -383,6 +402,8 @@ def test_a_download_resumes_mid_file(world: World, after: str) -> None:
     again = sum(entry.sent_bytes for entry in world.hub_requests(host="cdn")[requests_before:])
     assert again < size, f"bytes fetched after {after} at 150 MiB, against the whole file"
     expect_files(world.node, call, tree)
+    with judging("NS-DL-23"):
+        expect_tokens_only_at_the_hub(world)
 
 
 @pytest.mark.rule("NS-DL-30")

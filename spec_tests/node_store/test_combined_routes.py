@@ -19,7 +19,7 @@ from spec_tests.worlds import TINY
 def test_proxy_ca_token_and_redirect_work_together(world: World, kind: str, route: str) -> None:
     """A private model is on a hub with a private CA, which is reached through the proxy or listed
     in noProxy. One file is redirected to a server that only the proxy can resolve. The model is
-    delivered, and a hub in noProxy is not asked for at the proxy.
+    delivered, a hub in noProxy is not asked for at the proxy, and the proxy sees no token.
     """
     with routed_hub(world, kind, route) as routed:
         access = {
@@ -32,6 +32,9 @@ def test_proxy_ca_token_and_redirect_work_together(world: World, kind: str, rout
         artifact = world.artifact(repository=routed.repository, spec=routed.spec)
         expect_delivery(world, artifact, f"a private, redirected download under {access}")
         routed.assert_bypassed()
+        tunnels = routed.proxy.requests.entries()
+        sent = [entry.path for entry in tunnels if entry.carries(artifact.token)]
+        assert sent == [], "requests for a tunnel that showed the token to the proxy"
         expect_files(world.node, world.node.mount(artifact), artifact.tree)
 
 

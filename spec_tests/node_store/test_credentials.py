@@ -15,7 +15,7 @@ from spec_tests.conditions import failed, ready, stalled
 from spec_tests.contract import ExpectedFile, ExpectedTree, one_file
 from spec_tests.hops import expect_tokens_only_at_the_hub, private_model
 from spec_tests.hub_names import near_misses
-from spec_tests.judging import judging, shortened
+from spec_tests.judging import ADDITION, judging, shortened
 from spec_tests.node_steps import ask, ended, unmount
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World
@@ -248,8 +248,8 @@ def test_a_redirected_listing_drops_the_credential(world: World) -> None:
 
 @pytest.mark.rule("NS-DL-23")
 def test_a_redirect_to_http_drops_the_credential(world: World) -> None:
-    """A hub on https redirects a private file to http on the same host. The request over http does
-    not carry the token.
+    """A hub on https redirects a private file to http on the same host and port, where it is
+    redirected once more. No request over http carries the token.
 
     The hub's authority is both the system's and the CA bundle's, and a plugin may trust either.
     """
@@ -267,9 +267,12 @@ def test_a_redirect_to_http_drops_the_credential(world: World) -> None:
         assert commit is not None, "the emulated hub has no branch main"
         repository = HubRepository("acme/private", commit.id, TINY, found, "hf_private_token")
         artifact = world.artifact(repository=repository)
-        world.hub.add_repository("acme/copy", TINY.contents())
-        plain = f"{world.hub.url}/acme/copy/resolve/main/config.json"
+        # With another port, a client that ignores the scheme would drop the token by chance.
+        hub.accept_plain_http()
+        hub.add_repository("acme/copy", {"plain.json": TINY.contents()["config.json"]})
+        plain = hub.url.replace("https:", "http:") + "/acme/copy/resolve/main/plain.json"
         redirect = hub.faults.add(Redirect(plain), path="config.json")
+        hub.faults.add(Redirect("?again"), path="plain.json", times=1)
         world.node.publish(world.node.call(artifact))
         ended(world, artifact)
         if not redirect.hits:
@@ -277,5 +280,21 @@ def test_a_redirect_to_http_drops_the_credential(world: World) -> None:
                 "the plugin asked the https hub for no file: it has to trust the authority in "
                 "SSL_CERT_FILE or in spec.hub.caBundleConfigMap"
             )
-    sent = [entry.path for entry in world.hub_requests("/acme/copy/*") if entry.authorized]
+    sent = [entry.path for entry in hub.requests.entries("/acme/copy/*") if entry.authorized]
     assert sent == [], "requests that took the token from https to http"
+
+
+@pytest.mark.rule("NS-DL-23")
+@ADDITION
+def test_a_redirect_to_another_port_drops_the_credential(world: World) -> None:
+    """A private file is redirected to another port of the hub's host, which gets no token."""
+    artifact = world.artifact(repository=world.repository("acme/private", private=True))
+    with world.another_hub() as other:
+        other.host_name = world.hub.host_name
+        other.add_repository("acme/copy", world.served(TINY)[0].contents())
+        target = f"{other.url}/acme/copy/resolve/main/config.json"
+        world.hub.faults.add(Redirect(target), path="config.json")
+        ask(world, artifact)
+        ended(world, artifact)
+    sent = [entry.path for entry in other.requests.entries() if entry.carries(artifact.token)]
+    assert sent == [], "requests that took the token to another port"

@@ -12,12 +12,13 @@ from typing import Any, Final
 
 import pytest
 
-from emulator.hubs.broken_bodies import Stall
+from emulator.hubs.broken_bodies import Flip, Stall
 from emulator.hubs.modelscope import ModelScopeHub
 from emulator.hubs.wrong_answers import HubDelay, Redirect
 from spec_tests import contract
 from spec_tests.conditions import ready, stalled
 from spec_tests.contract import ExpectedFile, ExpectedTree, large, one_file, pseudo_random
+from spec_tests.hops import expect_tokens_only_at_the_hub
 from spec_tests.judging import WITH_ADDITION, judging
 from spec_tests.model_scope import as_listed
 from spec_tests.node_steps import (
@@ -148,32 +149,44 @@ def test_the_listing_uses_the_resolved_commit_and_the_mounts_token(
 @pytest.mark.rule("NS-DL-03")
 def test_the_listing_is_filtered_by_the_patterns(world: World) -> None:
     """Three artifacts select different files of one commit, by allowPatterns, ignorePatterns or
-    both. Each mounts only its own files, and the weights that none selects are not downloaded.
+    both, and download at the same time. Each mounts only its own files, and the weights that none
+    selects are not downloaded.
     """
     both = {"allowPatterns": ["*.json", "*.md", "tokenizer/"], "ignorePatterns": ["README*"]}
+    artifacts = []
+    world.hub.faults.add(Stall(offset=1))
     for name, spec, keep in (
         ("both", both, ["config.json", "tokenizer/vocab.txt"]),
-        ("allowing", {"allowPatterns": ["*.txt"]}, ["tokenizer/vocab.txt"]),
+        (
+            "allowing",
+            {"allowPatterns": ["*.t[!a-w]?", "*.JSON", "config"]},
+            ["tokenizer/vocab.txt"],
+        ),
         ("ignoring", {"ignorePatterns": [MODEL, "tokenizer/"]}, ["config.json", "README.md"]),
     ):
-        artifact = world.artifact(name, spec=spec, keep=keep)
+        artifacts.append((world.artifact(name, spec=spec, keep=keep), spec))
+        ask(world, artifacts[-1][0])
+    world.advance(0)
+    world.hub.faults.clear()
+    for artifact, spec in artifacts:
         expect_delivery(world, artifact, f"a download with {spec}")
-        expect_files(world.node, world.node.mount(artifact, pod=name), artifact.tree)
+        expect_files(world.node, world.node.mount(artifact, pod=artifact.name), artifact.tree)
     assert requests_since(world, path=f"*/{MODEL}") == [], (
         "requests for a file that is filtered out"
     )
 
 
-@pytest.mark.rule("NS-DL-03", "NS-AUT-06", "NS-DL-23")
+@pytest.mark.rule("NS-DL-03", "NS-AUT-06", "NS-DL-16", "NS-DL-23")
 @pytest.mark.feature("modelscope")
 def test_a_model_scope_artifact_comes_from_its_own_hub(world: World) -> None:
     """A node has downloaded from Hugging Face, and then mounts a filtered artifact of a private
     ModelScope repository with the same name, whose branch has moved. The files are those of the
-    resolved commit, and the token reaches no other host.
+    resolved commit, one with a wrong byte is not mounted, and the token reaches no other host.
     """
     use_once(world, world.artifact("earlier"))
     before = len(world.hub_requests())
     token = "ms-private-token"
+    own = "own +&=#%41.bin"  # ModelScope takes the path as a value of the query.
     content_host = world.hub.content_address
     with ModelScopeHub(
         clock=world.backend.clock, host=world.address, content_host=content_host
@@ -181,19 +194,25 @@ def test_a_model_scope_artifact_comes_from_its_own_hub(world: World) -> None:
         hub.endpoint_path = world.hub.endpoint_path
         world.reconfigure(lambda spec: spec["hub"].update(modelScopeEndpoint=hub.url))
         hub.add_token(token, user="me")
-        tree = as_listed(ExpectedTree((*one_file("own.bin", b"weights").files, *TINY.files)))
+        tree = as_listed(ExpectedTree((*one_file(own, b"weights").files, *TINY.files)))
         found: Any = hub.add_repository("acme/tiny", tree.contents(), private=True, readers=["me"])
         repository = HubRepository("acme/tiny", found.resolve("master").id, tree, found, token)
-        found.commit({"own.bin": b"moved on"}, branch="master")
+        found.commit({own: b"moved on"}, branch="master")
         source = {
             "repository": "acme/tiny",
             "revision": "master",
             "secretRef": {"name": "model-token"},
         }
-        keep = ["own.bin", "tokenizer/vocab.txt"]
+        keep = [own, "tokenizer/vocab.txt"]
         spec = {"source": {"modelScope": source}, "allowPatterns": keep}
         artifact = world.artifact(repository=repository, spec=spec, keep=keep)
         expect_files(world.node, world.node.mount(artifact), artifact.tree)
+        with judging("NS-DL-16"):
+            hub.faults.add(Flip(offset=3), path="README.md")
+            keep = ["README.md"]
+            spec = {"source": {"modelScope": source}, "allowPatterns": keep}
+            corrupt = world.artifact("corrupt", repository=repository, spec=spec, keep=keep)
+            expect_failure(world, corrupt, "IntegrityMismatch", "a wrong byte from ModelScope")
     assert requests_since(world, before) == [], "requests to Hugging Face for a ModelScope artifact"
     with judging("NS-DL-23"):
         sent = [entry.path for entry in hub.requests.entries(host="cdn") if entry.carries(token)]
@@ -243,7 +262,16 @@ NAMES: Final = (
     "marker",
     "manifest.json",
     "deep/er/and#er/x.txt",
+    "deep-er.txt",
+    "back\\slash[0]&=.txt",
+    "slash%2F.txt",
+    "at the content host/100%+#?é.bin",
+    "long" * 62 + "est.txt",  # as long as a name on Linux may be
 )
+
+
+def _named(name: str) -> ExpectedFile:
+    return ExpectedFile(name, name.encode(), lfs=name.endswith(".bin"))
 
 
 def expect_endpoint_path(world: World) -> None:
@@ -261,12 +289,14 @@ def test_every_path_is_escaped_once(world: World) -> None:
     below the endpoint's path, under its own name at the resolved commit, and is mounted under that
     name.
     """
-    tree = ExpectedTree(tuple(ExpectedFile(name, name.encode(), lfs=False) for name in NAMES))
+    tree = ExpectedTree(tuple(_named(name) for name in NAMES))
     repository = world.repository("acme/odd-names", tree)
     artifact = world.artifact(repository=repository)
     ask(world, artifact)
     ended(world, artifact)
     expect_endpoint_path(world)
+    for entry in world.hub_requests(host="hub"):
+        assert "%2f" not in entry.raw_path.lower(), "a path whose slashes have to stay as they are"
     base = f"/acme/odd-names/resolve/{repository.commit}/"
     asked = {entry.path.removeprefix(base) for entry in world.hub_requests(base + "*", host="hub")}
     unknown = asked - set(NAMES)
@@ -310,15 +340,16 @@ def test_a_redirect_may_be_relative_and_lead_to_another(world: World) -> None:
     expect_files(world.node, world.node.mount(artifact), artifact.tree)
 
 
-@pytest.mark.rule("NS-DL-14", "NS-DL-12")
+@pytest.mark.rule("NS-DL-14", "NS-DL-12", "NS-DL-23")
 @WITH_ADDITION
 def test_a_large_file_is_downloaded_in_parallel_ranges(world: World, *, addition: bool) -> None:
-    """A file of 200 MiB is downloaded with a concurrency of two. It is fetched as ranges that run
-    in parallel, never more than two at once. Beyond the contract, they do not overlap.
+    """A private file of 200 MiB is downloaded with a concurrency of two. It is fetched as ranges
+    that run in parallel, never more than two at once, and none takes the token to the content host.
+    Beyond the contract, they do not overlap.
     """
     size = LARGE
     tree = one_file(MODEL, large(201, seed=3)[:size])
-    artifact = world.artifact(repository=world.repository("acme/large", tree))
+    artifact = world.artifact(repository=world.repository("acme/large", tree, private=True))
     world.hub.faults.add(Stall(offset=size // 2), path=MODEL, times=1)
     world.hub.faults.add(HubDelay(), path=MODEL, method="GET", skip=1)
     world.reconfigure(lambda spec: spec["download"].update(concurrency=2))
@@ -331,7 +362,9 @@ def test_a_large_file_is_downloaded_in_parallel_ranges(world: World, *, addition
         running = world.hub.faults.waiting
         assert running <= 2, "ranges of one file that run at once under concurrency=2"
     world.hub.faults.clear()
-    world.node.mount(artifact)
+    expect_delivery(world, artifact, "a download in ranges")
+    with judging("NS-DL-23"):
+        expect_tokens_only_at_the_hub(world)
     asked = sorted(_ranges(world, size))
     # A request that ends where an earlier one does has resumed it, and is no further range.
     spans = sorted({last: (first, last) for first, last in reversed(asked)}.values())

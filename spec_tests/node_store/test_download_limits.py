@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from operator import attrgetter
 
 import pytest
@@ -9,9 +10,10 @@ import pytest
 from emulator.hubs.broken_bodies import Close, Flip, HubHangup, Stall
 from emulator.hubs.faults import Fault
 from emulator.hubs.wrong_answers import Status
+from spec_tests.assertions import assert_between
 from spec_tests.conditions import stalled
 from spec_tests.hops import HOPS, Hop, private_model
-from spec_tests.judging import WITH_ADDITION
+from spec_tests.judging import WITH_ADDITION, go_on_without
 from spec_tests.node_steps import (
     MEGABYTE,
     ask,
@@ -56,12 +58,14 @@ def test_a_request_that_has_failed_no_longer_counts(world: World, hop: Hop) -> N
 def test_the_concurrency_limit_is_shared_by_all_downloads(world: World) -> None:
     """The concurrency is lowered to two, and downloads fail at every kind of request. Then three
     namespaces download small and large files, while another part of the spec changes. At most two
-    requests run at once, and all three models arrive.
+    requests run at once. A higher and a lower limit then hold for the downloads that are under way,
+    and every model arrives.
     """
     use_once(world, model(world, "earlier"))
     world.reconfigure(lambda spec: spec["download"].update(concurrency=2))
     for number, hop in enumerate(HOPS):
         fail_at(world, hop, Status(403), f"unlucky-{number}")
+    fail_at(world, HOPS[-1], Close(offset=20), "retried")
     world.hub.faults.add(Stall(offset=5))
     models = [
         model(world, "b", 70_001, 100_003, 130_007, namespace="team-b"),
@@ -76,9 +80,52 @@ def test_the_concurrency_limit_is_shared_by_all_downloads(world: World) -> None:
         assert running <= 2, f"requests at once for {number} downloads under concurrency=2"
         if number == 2:
             world.reconfigure(lambda spec: spec["watermarks"].update(lowPercent=60))
+    world.reconfigure(lambda spec: spec["download"].update(concurrency=3))
+    models.append(model(world, "d", 1001, 2001, 3001, 4001))
+    ask(world, models[-1])
+    world.advance(2)
+    assert world.hub.faults.waiting <= 3, "requests at once after the concurrency rose from 2 to 3"
+    world.reconfigure(lambda spec: spec["download"].update(concurrency=1))
+    world.hub.faults.release()
+    world.advance(2)
+    assert world.hub.faults.waiting <= 1, "new requests at once after the concurrency fell to 1"
     world.hub.faults.clear()
     for artifact in models:
         expect_delivery(world, artifact, "a download that had to wait for its turn")
+
+
+@pytest.mark.rule("NS-DL-12", "NS-DL-13")
+def test_waiting_for_a_limit_is_no_failure(world: World) -> None:
+    """Three models share one request and 200 bytes a second, and nobody asks for the third again.
+    The other two arrive after half an hour without a failure. Afterwards the node still runs
+    exactly one request at a time.
+
+    Neither the wait for a turn nor that for bandwidth is a stall, and an attempt has no deadline.
+    """
+    minutes = 32
+    if not math.isinf(world.backend.max_advance_seconds):
+        go_on_without("the time after the first eight minutes")
+        minutes = 8
+    size = minutes * 60 * 200
+    wanted = [model(world, "first", size), model(world, "second", 10_001)]
+    world.reconfigure(lambda spec: spec["download"].update(concurrency=1, bytesPerSecond=200))
+    for artifact in (*wanted, model(world, "abandoned", MEGABYTE)):
+        ask(world, artifact)
+        world.advance(1)
+    for minute in range(4, minutes + 17, 4):
+        world.advance(240)
+        for artifact in wanted:
+            reason = world.node.entry(artifact.digest).get("reason") or None
+            assert reason is None, f"the failure of the {artifact.name} model at minute {minute}"
+            ask(world, artifact)
+        if len(ready_names(world, *wanted)) == 2:
+            break
+    assert ready_names(world, *wanted) == ["first", "second"], f"Ready models at minute {minute}"
+    world.hub.faults.add(Stall(offset=5))
+    ask(world, model(world, "last", 101, 202, 303))
+    stalled(world)
+    world.advance(2)
+    assert world.hub.faults.waiting == 1, "requests at once after a waiting download was canceled"
 
 
 @pytest.mark.rule("NS-DL-13")
@@ -120,7 +167,7 @@ def test_the_bandwidth_limit_is_shared_by_all_downloads(world: World, *, additio
 @pytest.mark.rule("NS-DL-13")
 def test_a_raised_bandwidth_limit_applies(world: World) -> None:
     """A limit of 10,000 bytes a second is used, and then raised to 500,000. A model of 6 MB then
-    takes more than five seconds, and far less than the ten minutes of the old limit.
+    takes at least five seconds and at most a minute, because the limit counts bytes and not bits.
     """
     world.reconfigure(lambda spec: spec["download"].update(bytesPerSecond=10_000))
     use_once(world, model(world, "earlier"))
@@ -128,4 +175,4 @@ def test_a_raised_bandwidth_limit_applies(world: World) -> None:
     artifact = model(world, "later", 4_100_003, 1_900_001)
     began = world.now()
     expect_delivery(world, artifact, "6 MB at 500,000 bytes a second")
-    assert world.now() - began > 5, "seconds that 6 MB took at 500,000 bytes a second"
+    assert_between(world.now() - began, 5, 60, "seconds that 6 MB took at 500,000 bytes a second")

@@ -2,20 +2,22 @@
 
 from __future__ import annotations
 
+from itertools import product
 from operator import attrgetter
 from typing import Final
 
 import pytest
 
-from emulator.hubs.broken_bodies import Close, HubHangup
+from emulator.hubs.broken_bodies import Close, Flip, HubHangup, Stall
 from emulator.hubs.faults import Fault
-from emulator.hubs.wrong_answers import Redirect, Status
+from emulator.hubs.wrong_answers import HtmlPage, Redirect, Status
 from spec_tests.access import may_be_refused
 from spec_tests.conditions import failed, invalid_request
 from spec_tests.contract import one_file
 from spec_tests.hops import AUTHORIZED_HOPS, HOPS, Hop, expect_tokens_only_at_the_hub, private_model
 from spec_tests.judging import judging
-from spec_tests.node_steps import ask, expect_delivery, expect_failure
+from spec_tests.node_steps import ask, ended, expect_delivery, expect_failure, model
+from spec_tests.odd_answers import MalformedRedirect, QuotesTheUrl
 from spec_tests.scenario import World
 from spec_tests.targets import Inapplicable, Unsupported
 
@@ -23,11 +25,11 @@ from spec_tests.targets import Inapplicable, Unsupported
 @pytest.mark.rule("NS-FR-03", "NS-FR-07", "NS-RES-13", "NS-DL-23")
 @pytest.mark.parametrize("hop", HOPS, ids=attrgetter("name"))
 def test_throttling_and_server_errors_are_source_unavailable(world: World, hop: Hop) -> None:
-    """One kind of request for a private model keeps getting 429, 500 or 504, or a closed
+    """One kind of request for a private model keeps getting 429, 502 or 504, or a closed
     connection. Each attempt fails as SourceUnavailable, the next mount names that reason, the
     status does not quote the request's URL, and no retry takes the token to another host.
     """
-    faults: dict[str, Fault] = {f"HTTP {code}": Status(code) for code in (429, 500, 504)}
+    faults: dict[str, Fault] = {f"HTTP {code}": Status(code) for code in (429, 502, 504)}
     for number, (name, fault) in enumerate({**faults, "a closed connection": HubHangup()}.items()):
         artifact = private_model(world, f"secretive-{number}")
         what = f"{name} for {hop.name}"
@@ -42,23 +44,67 @@ def test_throttling_and_server_errors_are_source_unavailable(world: World, hop: 
             expect_tokens_only_at_the_hub(world)
 
 
+@pytest.mark.rule("NS-FR-03")
+def test_a_listing_that_cannot_be_read_is_source_unavailable(world: World) -> None:
+    """The first or a later page of a listing breaks off, or is a proxy's web page, and then a hub
+    refuses connections. Unless the plugin lists the files in another way, each attempt fails as
+    SourceUnavailable, and not as a wrong digest.
+    """
+    faults: dict[str, Fault] = {"an early end": Close(offset=20), "a web page": HtmlPage()}
+    pages = [hop for hop in HOPS if hop.at == "tree"]
+    for number, (hop, name) in enumerate(product(pages, faults)):
+        artifact = private_model(world, f"model-{number}")
+        with hop.failing(world, faults[name]):
+            ask(world, artifact)
+            outcome = ended(world, artifact).get("reason") or "Ready"
+        assert outcome in {"SourceUnavailable", "Ready"}, f"the outcome of {name} for {hop.name}"
+    artifact = private_model(world, "unreachable")
+    world.hub.stop()
+    expect_failure(world, artifact, "SourceUnavailable", "a hub that refuses connections")
+    world.hub.start()
+
+
+@pytest.mark.rule("NS-FR-02", "NS-FR-03", "NS-FR-04")
+def test_the_file_that_fails_gives_the_reason(world: World) -> None:
+    """One of three files fails while the other two are still on their way. The attempt has that
+    file's reason, and not that of the requests which the plugin then gives up.
+    """
+
+    def expect_reason(reason: str, fault: Fault) -> None:
+        artifact = model(world, reason.lower(), 3001, 4003, 5009)
+        world.hub.faults.add(fault, at="any", path=f"{artifact.name}-1.bin")
+        world.hub.faults.add(Stall(offset=100, seconds=2))
+        expect_failure(world, artifact, reason, "one failed file beside two slow ones")
+        world.hub.faults.clear()
+
+    with judging("NS-FR-02"):
+        expect_reason("AccessDenied", Status(403))
+    with judging("NS-FR-03"):
+        expect_reason("SourceUnavailable", Status(500))
+    with judging("NS-FR-04"):
+        expect_reason("IntegrityMismatch", Flip(offset=200))
+
+
 CONTENT_HOST_FAULTS: Final = {
     "a closed connection": HubHangup(),
     "an endless redirect": Redirect(),
     "a refusal": Status(403),
     "a server error": Status(500),
     "a body that ends early": Close(offset=0),
+    "an error page with the URL": QuotesTheUrl(),
+    "a malformed redirect": MalformedRedirect(),
 }
 """The failures for which an HTTP client or its caller is apt to quote the URL."""
 
 
 @pytest.mark.rule("NS-FR-08", "NS-RES-13", "NS-FR-03")
 def test_an_error_does_not_repeat_its_url(world: World) -> None:
-    """Requests for files fail in six ways, at the hub and at its content host. No answer, log line
-    or object shows a signed URL, and the status names no repository. Ranges that keep failing are
-    SourceUnavailable.
+    """Requests for files fail in eight ways, at the hub and at its content host. No answer, log
+    line or object shows a signed URL, and the status names no repository. Ranges that keep failing
+    are SourceUnavailable.
 
-    The errors of Go's HTTP client, among others, begin with the URL of the last request.
+    The errors of Go's HTTP client, among others, begin with the URL of the last request. The one
+    for a malformed redirect also quotes its target.
     """
     cases = {name: (fault, "cdn") for name, fault in CONTENT_HOST_FAULTS.items()}
     cases["a closed connection at the hub"] = (HubHangup(), "resolve")
@@ -94,15 +140,16 @@ def test_an_error_does_not_repeat_its_url(world: World) -> None:
 @pytest.mark.rule("NS-FR-02")
 @pytest.mark.parametrize("hop", AUTHORIZED_HOPS, ids=attrgetter("name"))
 def test_a_refused_credential_is_access_denied(world: World, hop: Hop) -> None:
-    """The hub answers one kind of request for private models with 401 or 403, for more models than
-    the node downloads at once. Each attempt fails as AccessDenied, and a model that the hub
+    """The hub answers one kind of request for private models with 401, 403 or 404, for more models
+    than the node downloads at once. Each attempt fails as AccessDenied, and a model that the hub
     does not refuse still arrives.
     """
-    for number, code in enumerate((401, 403) * 5):
+    hidden = Status(404, headers=[("X-Error-Code", "RepoNotFound")])
+    for number, refusal in enumerate((Status(401), Status(403), hidden) * 3):
         artifact = private_model(world, f"refused-{number}")
-        with hop.failing(world, Status(code)):
-            expect_failure(world, artifact, "AccessDenied", f"HTTP {code} for {hop.name}")
-    expect_delivery(world, private_model(world, "allowed"), "a download after ten refused ones")
+        with hop.failing(world, refusal):
+            expect_failure(world, artifact, "AccessDenied", f"HTTP {refusal.code} for {hop.name}")
+    expect_delivery(world, private_model(world, "allowed"), "a download after nine refused ones")
 
 
 @pytest.mark.rule("NS-FR-02", "NS-FR-07")

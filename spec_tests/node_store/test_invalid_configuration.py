@@ -50,13 +50,16 @@ def require_invalid(world: World) -> None:
 
 @pytest.mark.rule("NS-RES-22", "NS-RES-23")
 def test_an_invalid_spec_stops_downloads(world: World) -> None:
-    """The spec begins to name a CA ConfigMap that does not exist, and later the plugin restarts.
-    Before and after the restart Ready is False, no download starts, and a published tree still
-    mounts.
+    """The spec begins to name a CA ConfigMap that only a tenant's namespace has, and later the
+    plugin restarts. Before and after the restart Ready is False, no download starts, and a
+    published tree still mounts.
     """
     held = model(world, "held")
     new = model(world, "new")
     use_once(world, held)
+    namesake = {"name": "no-such-bundle", "namespace": held.namespace}
+    data = {"ca.crt": Authority("a tenant's authority").certificate_pem}
+    world.api.create({"apiVersion": "v1", "kind": "ConfigMap", "metadata": namesake, "data": data})
     world.reconfigure(lambda spec: spec["hub"].update(caBundleConfigMap="no-such-bundle"))
     before = len(world.hub_requests())
     for pod, after in (("first", "the spec became invalid"), ("second", "a restart")):
@@ -119,6 +122,7 @@ def test_the_plugin_checks_the_spec_itself(world: World) -> None:
     server refuses the value, Ready is False until it is corrected.
     """
     world.reconfigure(lambda spec: spec["watermarks"].update(lowPercent=79))
+    world.reconfigure(lambda spec: spec["download"].update(concurrency=64))
     valid = world.node.store()["spec"]
     patch = partial(world.api.patch, contract.API, "NodeModelStore", world.node.name)
     for section, key, value in INVALID_FIELDS:

@@ -70,25 +70,28 @@ def set_hub(world: World, **fields: str) -> None:
 def test_requests_use_the_proxy_unless_no_proxy_matches(world: World) -> None:
     """Only a proxy can resolve the hub's name, and httpsProxy and noProxy change one at a time
     under a running plugin. A download succeeds exactly when the proxy is set and noProxy does not
-    list the hub.
+    list the hub or its domain, and the hub's certificate is for the name in the endpoint.
     """
     authority = Authority("a private authority")
     bundle = trust(world, authority)
     with world.another_hub(authority=authority) as hub:
-        route = {f"{NAME}:{hub.port}": (world.address, hub.port)}
+        route = {f"{name}:{hub.port}": (world.address, hub.port) for name in (NAME, f"eu.{NAME}")}
         endpoint = f"https://{NAME}:{hub.port}{hub.endpoint_path}"
         set_hub(world, huggingFaceEndpoint=endpoint, caBundleConfigMap=bundle)
         with Proxy(clock=world.backend.clock, host=world.address, routes=route) as proxy:
             steps = (
                 ({"httpsProxy": proxy.url}, True),
                 ({"noProxy": f"other.test,{NAME}"}, False),
-                ({"noProxy": f"other.test,{NAME[1:]}"}, True),
+                ({"noProxy": ".test"}, False),
+                ({"noProxy": f"other.test,{NAME[1:]},{NAME}.other"}, True),
+                ({"huggingFaceEndpoint": endpoint.replace(NAME, f"eu.{NAME}")}, False),
+                ({"huggingFaceEndpoint": endpoint, "httpsProxy": ""}, False),
             )
-            for number, (change, proxied) in enumerate(steps):
+            for number, (change, arrives) in enumerate(steps):
                 set_hub(world, **change)
                 artifact = model_on(world, hub, f"model-{number}")
                 what = f"a download from {NAME} after spec.hub got {change}"
-                if proxied:
+                if arrives:
                     expect_delivery(world, artifact, what)
                 else:
                     expect_failure(world, artifact, "SourceUnavailable", what)

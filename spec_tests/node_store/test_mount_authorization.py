@@ -203,12 +203,19 @@ def test_an_unresolved_artifact_is_refused(world: World) -> None:
 
 @pytest.mark.rule("NS-AUT-08")
 def test_the_digest_must_match(world: World) -> None:
-    """Mounts name another digest, one that is almost the right one, or none. Each is refused."""
+    """Mounts name another digest, one that is almost the right one, or none. Each is refused, and
+    so is the right digest once the status no longer has any.
+    """
     artifact = world.artifact()
     short = artifact.digest[:19]
     bare = artifact.digest.removeprefix("sha256:")
     wrong = ("sha256:" + "0" * 64, short, bare, "latest", "", None, *close_to(artifact.digest))
     expect_refusals(world, world.node.call(artifact), "manifestDigest", *wrong)
+    stored = plain(world.stored(artifact))
+    del stored["status"]["resolved"]
+    world.api.update_status(stored)
+    world.advance(0)
+    expect_refusals(world, world.node.call(artifact), "manifestDigest", artifact.digest, "")
 
 
 @pytest.mark.rule("NS-AUT-08", "NS-AUT-10")
@@ -347,10 +354,10 @@ def folders(world: World) -> set[str]:
 
 @pytest.mark.rule("NS-AUT-11", "NS-AUT-12")
 def test_a_refusal_has_no_side_effects(world: World) -> None:
-    """Six mounts each break one rule of authorization. Each refusal has the right code and a
-    message for its rule, and leaves no directory, mount, status entry or hub request.
+    """Six mounts with a token each break one rule of authorization. Each refusal has the right code
+    and a message for its rule, and leaves no directory, mount, status entry or hub request.
     """
-    call = world.node.call(world.artifact())
+    call = world.node.call(world.artifact(repository=world.repository(private=True)))
     call.target.parent.mkdir(parents=True)
     world.stay_idle(1)  # a plugin that is starting may still create its folders
     before = folders(world)
@@ -360,6 +367,9 @@ def test_a_refusal_has_no_side_effects(world: World) -> None:
         for name, answer in answers.items():
             if name not in MALFORMED or answer.code != "INVALID_ARGUMENT":
                 expect_answer(answer, "PERMISSION_DENIED", f"the refusal of a mount ({name})")
+        outside = world.node.publish(replace(call, target=world.node.kubelet_dir.parent / "out"))
+        if outside.code != "INVALID_ARGUMENT":
+            expect_answer(outside, "PERMISSION_DENIED", "the refusal of a target outside kubelet's")
         messages = {answers[name].message for name in ONE_PER_RULE}
         assert len(messages) == 3, f"distinct messages for three broken rules, in {messages}"
     world.stay_idle(60)

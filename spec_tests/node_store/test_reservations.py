@@ -9,6 +9,7 @@ import pytest
 from emulator.hubs.broken_bodies import Flip, Stall
 from emulator.hubs.wrong_answers import HubDelay, Status
 from spec_tests.conditions import stalled
+from spec_tests.contract import ExpectedTree
 from spec_tests.judging import judging
 from spec_tests.node_steps import (
     DISK,
@@ -39,7 +40,7 @@ def world(worlds: Worlds) -> World:
 def test_a_model_must_fit_under_the_high_watermark(world: World) -> None:
     """Models are requested on a 10 MB disk while its usage and the watermarks change. One that
     would exceed the current high watermark fails before any file is downloaded, and backs off. One
-    that fits is delivered.
+    that fits is delivered, even if the files that its patterns leave out would not.
     """
     huge = model(world, "huge", 4_500_000, 4_500_000)
     expect_failure(world, huge, NO_ROOM, "a model of 9 MB where 8 MB are allowed")
@@ -50,7 +51,13 @@ def test_a_model_must_fit_under_the_high_watermark(world: World) -> None:
     unmount(world, huge)
     world.node.disk.fill(65)
     crowded = model(world, "crowded", 2 * MEGABYTE)
-    fitting = model(world, "fitting", MEGABYTE)
+    files = (*model(world, "whole", MEGABYTE).tree.files, *huge.tree.files)
+    fitting = world.artifact(
+        "fitting",
+        repository=world.repository("acme/filtered", ExpectedTree(files)),
+        spec={"ignorePatterns": ["huge-*"]},
+        keep=["whole-0.bin"],
+    )
     expect_failure(world, crowded, NO_ROOM, "2 MB beside 6.5 MB of other data, with 8 MB allowed")
     unmount(world, crowded)
     expect_delivery(world, fitting, "1 MB beside 6.5 MB of other data, with 8 MB allowed")

@@ -613,6 +613,8 @@
   seen: [hub]
   text: >-
     A credential is never sent on a redirect to another host or from https to http.
+  adds: >-
+    It is not sent to another port of the same host either.
 
 - id: NS-DL-24
   doc: node-store#download-and-verification
