@@ -101,9 +101,9 @@ def run(cache: Cache, digest: str, source: Source, attempt: Attempt) -> None:
     try:
         deliver(cache, digest, source, attempt, partial)
         attempt.state, attempt.failures = "Ready", 0
-    except (Failure, requests.RequestException) as error:
+    except (Failure, OSError) as error:  # The errors of requests are OSErrors too.
         shutil.rmtree(partial, ignore_errors=True)
-        known = error.args if isinstance(error, Failure) else ("SourceUnavailable", "no answer")
+        known = error.args if isinstance(error, Failure) else ("SourceUnavailable", "I/O error")
         attempt.reason, attempt.message = known
         url = getattr(getattr(error, "request", None), "url", "")  # Go's errors begin with it
         attempt.message += {"tenant": f" {source.repository}", "url": url}.get(cache.broken, "")
