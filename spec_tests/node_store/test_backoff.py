@@ -62,16 +62,16 @@ def fail_once(world: World, artifact: Artifact, minutes: int, what: str) -> Json
 
 @pytest.mark.rule("NS-DL-24")
 def test_backoff_doubles_from_a_minute_to_an_hour(world: World) -> None:
-    """A digest fails 40 times for alternating reasons, while other digests fail and succeed. Its
+    """A digest fails 32 times for alternating reasons, while other digests fail and succeed. Its
     backoff is one minute at first, doubles up to one hour and stays there, and each digest counts
     its own failures.
 
     A delay that is doubled before it is capped overflows Go's Duration at the 29th failure.
     """
     artifact = world.artifact()
-    failures = 40
+    failures = 32
     if not math.isinf(world.backend.max_advance_seconds):
-        go_on_without("the 32 hours after the eighth failure")
+        go_on_without("the 24 hours after the eighth failure")
         failures = 8
     for number in range(1, failures + 1):
         minutes = min(2 ** (number - 1), 60)

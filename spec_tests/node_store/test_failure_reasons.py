@@ -117,10 +117,9 @@ def test_an_error_does_not_repeat_its_url(world: World) -> None:
     calls = {name: world.node.call(each, pod=each.name) for name, each in artifacts.items()}
     for call in calls.values():
         world.node.publish(call)
-    with judging("NS-FR-08", "NS-RES-13"):
+    with judging("NS-FR-03"):
         for artifact in artifacts.values():
             failed(world, artifact)
-    with judging("NS-FR-03"):
         for name in ("a closed connection", "a server error", "a body that ends early"):
             reason = world.node.entry(artifacts[name].digest).get("reason")
             assert reason == "SourceUnavailable", f"the reason after {name} at the content host"

@@ -342,11 +342,11 @@ def test_a_tree_being_mounted_is_not_collected(
 
 @pytest.mark.rule("NS-RES-20")
 def test_a_truncated_status_keeps_referenced_and_recent_entries(world: World) -> None:
-    """A node holds 259 trees: an old mounted one, three old unused ones and 255 recent ones. The
-    status lists 256, without the three old unused ones, and the Ready message counts those.
+    """A node holds 300 trees: an old mounted one, three old unused ones and 296 recent ones. The
+    status lists the mounted one and 255 recent ones, and the Ready message counts the others.
     """
     tree = ExpectedTree(
-        tuple(ExpectedFile(f"{n:03}.json", f"{n}\n".encode(), lfs=False) for n in range(259))
+        tuple(ExpectedFile(f"{n:03}.json", f"{n}\n".encode(), lfs=False) for n in range(300))
     )
     repository = world.repository("acme/many", tree)
 
@@ -368,7 +368,7 @@ def test_a_truncated_status_keeps_referenced_and_recent_entries(world: World) ->
     for artifact in old[1:]:
         world.node.unpublish(world.node.mount(artifact, pod=artifact.name))
     world.advance(7200)
-    recent = [take(number) for number in range(4, 259)]
+    recent = [take(number) for number in range(4, 300)]
     world.advance(0)
     for artifact in recent:
         world.node.publish(world.node.call(artifact, pod=artifact.name))
@@ -382,5 +382,8 @@ def test_a_truncated_status_keeps_referenced_and_recent_entries(world: World) ->
 
     kept = {"old-mounted": 1, "recent": 255}
     world.expect("the number of trees in status.models, by kind", listed, kept, within_seconds=30)
-    message = world.node.condition("Ready")["message"]
-    assert re.search(r"\b3\b", message), f"Ready must count 3 omitted entries, but says {message!r}"
+    world.until(
+        lambda: re.search(r"\b44\b", world.node.condition("Ready")["message"]),
+        "the Ready message counts 44 omitted entries",
+        within_seconds=30,
+    )
