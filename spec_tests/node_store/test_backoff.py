@@ -372,6 +372,7 @@ def test_a_range_that_stays_silent_fails_the_attempt(world: World, *, addition: 
 
 
 @pytest.mark.rule("NS-DL-18", "NS-DL-22", "NS-DL-23")
+@pytest.mark.usefixtures("claims_downloads")
 @pytest.mark.parametrize("after", ["an outage", pytest.param("a restart", marks=ADDITION)])
 def test_a_download_resumes_mid_file(world: World, after: str) -> None:
     """An attempt ends when 150 MiB of a private file of 200 MiB have arrived. The next attempt

@@ -341,6 +341,7 @@ def test_a_redirect_may_be_relative_and_lead_to_another(world: World) -> None:
 
 
 @pytest.mark.rule("NS-DL-14", "NS-DL-12", "NS-DL-23")
+@pytest.mark.usefixtures("claims_downloads")
 @WITH_ADDITION
 def test_a_large_file_is_downloaded_in_parallel_ranges(world: World, *, addition: bool) -> None:
     """A private file of 200 MiB is downloaded with a concurrency of two. It is fetched as ranges
