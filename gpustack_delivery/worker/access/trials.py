@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Hashable
+from contextlib import nullcontext
 from dataclasses import dataclass, field, replace
 from math import inf
 from typing import Final
@@ -65,7 +66,7 @@ class _Round:
     Attributes:
         answers: by question.
         paused_until: by server and credential, after its rate limit was reached.
-        admitted: the servers and credentials that have had another outcome than a rate limit.
+        admitted: the servers that have had another outcome than a rate limit, with any credential.
         unanswered: by server, the repositories that have timed out since it last answered.
         silences: by server, the failure that stands in for further trials.
     """
@@ -113,7 +114,7 @@ class Trials:
                 if answer is None:
                     return TrialResult(status, 0.0)
                 this_round.answers[question] = answer
-            elif login in this_round.admitted or login not in this_round.paused_until:
+            elif server_of(source) in this_round.admitted or login not in this_round.paused_until:
                 return TrialResult(status, wait)
             elif (patience := this_round.began + _LIMITED_SECONDS - now) > 0:
                 return TrialResult(status, min(wait, patience))
@@ -140,7 +141,8 @@ class Trials:
         silence = this_round.silences.get(server)
         if silence is not None and began < silence.valid_until:
             return silence
-        with leaving_a_reserve():
+        # A first trial may use the reserve, or our own restraint would pass for the server's 429.
+        with leaving_a_reserve() if server in this_round.admitted else nullcontext():
             outcome = self._sources.run(
                 artifact,
                 hub_step(artifact.spec, artifact.status).action,
@@ -157,10 +159,10 @@ class Trials:
         failure = outcome if isinstance(outcome, StepFailure) else None
         if failure and failure.cause is Cause.RATE_LIMIT:
             this_round.paused_until[login] = now + (failure.pause_seconds or UNAVAILABLE_SECONDS)
-            if login not in this_round.admitted:
+            if server not in this_round.admitted:
                 self._context.observer.hub_queried(failure.reason)
             return None
-        this_round.admitted.add(login)
+        this_round.admitted.add(server)
         self._context.observer.hub_queried(failure.reason if failure else "Answered")
         with self._lock:
             if failure is None or failure.answered or failure.cause is Cause.SERVER_ERROR:

@@ -10,10 +10,12 @@ from emulator.certificates import Authority
 from gpustack_delivery.causes import Cause
 from gpustack_delivery.errors import HubFault, ResolutionReason
 from gpustack_delivery.kube.objects import list_all
+from gpustack_delivery.net.rate_limits import RateLimits, leaving_a_reserve
 from gpustack_delivery.vocabulary import settings
 from gpustack_delivery.vocabulary.artifact import ArtifactStatus
-from gpustack_delivery.vocabulary.resources import CONFIG_MAPS, MODEL_ARTIFACTS
+from gpustack_delivery.vocabulary.resources import CONFIG_MAPS, MODEL_ARTIFACTS, SECRETS
 from tests.unit.emulated_kube import EmulatedKube
+from tests.unit.fakes import secret_data
 from tests.unit.worker.controllers.artifact_harness import DAY, HEALTHY, ArtifactHarness
 from tests.unit.worker.controllers.test_token_checks import sharing_a_secret, store_token
 from tests.unit.worker.fake_hub import FakeHub
@@ -199,6 +201,32 @@ def test_a_mirror_that_answers_only_429_fails_its_trials(pause: float) -> None:
         harness.hub.probe_fault = None
         harness.advance(pause + 70)
         assert degraded_reasons(harness.kube) == {"Healthy": 20}
+
+
+def test_the_reserve_that_trials_leave_blames_no_artifact(monkeypatch) -> None:
+    """Copies of one token share its limit, which also outlasts the next change."""
+    kube = EmulatedKube()
+    for name in map(str, range(8)):
+        metadata = {"name": name, "namespace": "team"}
+        kube.put(SECRETS, {"metadata": metadata, "data": secret_data({"token": "hf_same"})})
+        source = {"repository": f"org/m{name}", "revision": "main", "secretRef": {"name": name}}
+        spec = {"source": {"huggingFace": source}}
+        kube.put(MODEL_ARTIFACTS, {"metadata": metadata, "spec": spec})
+    with ArtifactHarness(kube) as harness:
+        limits = RateLimits(harness.clock)
+
+        def probe(*_: object) -> None:
+            if pause := limits.left(MIRROR, None):
+                raise HubFault(UNAVAILABLE, "", pause_seconds=pause).because(Cause.RATE_LIMIT)
+
+        with leaving_a_reserve():
+            for left in (100, 25):
+                limits.record(MIRROR, None, 200, {"RateLimit": f'"api";r={left};t=299'})
+        monkeypatch.setattr(harness.hub, "probe", probe)
+        set_setting(kube, ENDPOINT, MIRROR)
+        harness.settle()
+        harness.advance(250)
+        assert degraded_reasons(kube) == {"Healthy": 8}
 
 
 def test_a_new_proxy_password_is_a_change_that_tenants_cannot_guess() -> None:
