@@ -81,7 +81,11 @@ class Health:
         if informers.running_pods.stale_seconds < CUT_OFF_SECONDS:
             counts.update(dict.fromkeys(Obstacle, 0))
         restarts = Restarts(
-            informers.artifacts.items(), informers.deployments.get, self._is_deleted
+            informers.artifacts.items(),
+            informers.deployments.get,
+            self._is_deleted,
+            informers.node_stores.items().values(),
+            informers.plugins.items().values(),
         )
         for (namespace, _), needs in informers.running_pods.items().items():
             found = needs and next(restarts.hindrances(namespace, needs), None)

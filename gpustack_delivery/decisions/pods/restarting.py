@@ -6,7 +6,7 @@ worker's metric and `doctor` both ask here. Failures of the Pod's node have thei
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass
 from enum import StrEnum
 from functools import cached_property
@@ -19,9 +19,16 @@ from gpustack_delivery.decisions.artifacts.connection_changes import (
 from gpustack_delivery.decisions.pods.claims import claim_name
 from gpustack_delivery.decisions.pods.volumes import VolumeAttributes, used_model_volumes
 from gpustack_delivery.decisions.readiness import never_mounts, refusal
-from gpustack_delivery.vocabulary.artifact import DEGRADED, ClaimSource, ModelArtifact
+from gpustack_delivery.vocabulary.artifact import (
+    DEGRADED,
+    ArtifactStatus,
+    ClaimSource,
+    ModelArtifact,
+)
 from gpustack_delivery.vocabulary.conditions import holds
 from gpustack_delivery.vocabulary.consumers import MODEL_DEPLOYMENTS, ModelDeployment
+from gpustack_delivery.vocabulary.node_store import NodeModelStore
+from gpustack_delivery.vocabulary.plugin_pods import PluginPod
 from gpustack_delivery.vocabulary.resources import CLAIMS, SECRETS, Json, Resource
 from gpustack_delivery.vocabulary.sources import HubSource
 
@@ -80,6 +87,8 @@ class Restarts:
     artifacts: Mapping[tuple[str, str], ModelArtifact]
     deployment: Callable[[str, str], ModelDeployment | None]
     is_deleted: Callable[[Resource, str, str], bool]
+    stores: Collection[NodeModelStore]
+    plugins: Collection[PluginPod]
 
     def hindrances(self, namespace: str, needs: PodNeeds) -> Iterator[Hindrance]:
         """Yield what would keep a running Pod from being started again."""
@@ -112,6 +121,13 @@ class Restarts:
             if isinstance(artifact.spec.source, ClaimSource)
         }
 
+    @cached_property
+    def _lacks_peers(self) -> bool:
+        """Return whether there are several nodes, and they cannot download from each other."""
+        enabled = any(one.spec and one.spec.peer_sync_enabled is not False for one in self.stores)
+        served = any(pod.peer_port for pod in self.plugins)
+        return len({pod.node for pod in self.plugins}) > 1 and not (enabled and served)
+
     def _of_volume(self, namespace: str, volume: VolumeAttributes) -> tuple[Obstacle, str] | None:
         """Follow a mount: the plugin's authorization, kubelet's Secret, and then the delivery."""
         name = volume.artifact
@@ -128,8 +144,14 @@ class Restarts:
         is_own = isinstance(source, HubSource) and source.secret_name == volume.secret
         if volume.secret and not is_own and self.is_deleted(SECRETS, volume.secret, namespace):
             return Obstacle.SECRET_DELETED, f"the volume's Secret {volume.secret} does not exist"
-        if holds(status.conditions, DEGRADED) and not status.nodes.ready:
+        return self._of_delivery(name, status)
+
+    def _of_delivery(self, name: str, status: ArtifactStatus) -> tuple[Obstacle, str] | None:
+        is_degraded = holds(status.conditions, DEGRADED)
+        if is_degraded and not status.nodes.ready:
             return Obstacle.NO_SOURCE, f"neither its source nor a node can deliver {name}"
         if failed_trial(status) == REFUSED_AFTER_CHANGE:
             return Obstacle.REVOCATION_DUE, f"the next revalidation will revoke {name}"
+        if is_degraded and status.nodes.ready == 1 and self._lacks_peers:
+            return Obstacle.NO_SOURCE, f"only one node has {name}, and peer sync is off"
         return None

@@ -90,9 +90,10 @@ class Judge:
 
     @cached_property
     def _restarts(self) -> Restarts:
-        objects = self._objects
+        objects, stores = self._objects, self._objects.stores.values()
         deployment = cache(partial(_deployment, objects))
-        return Restarts(objects.artifacts, deployment, cache(partial(_is_deleted, objects)))
+        gone = cache(partial(_is_deleted, objects))
+        return Restarts(objects.artifacts, deployment, gone, stores, objects.plugins)
 
     def diagnose(self, pod: Json) -> list[Diagnosis]:
         """Return what is wrong with a Pod, or why a Pod that uses a model is not running yet."""

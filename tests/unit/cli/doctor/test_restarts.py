@@ -14,11 +14,11 @@ from gpustack_delivery.ports import ListSelection
 from gpustack_delivery.vocabulary.artifact import DEGRADED, ModelArtifact
 from gpustack_delivery.vocabulary.conditions import holds
 from gpustack_delivery.vocabulary.resources import Json
-from gpustack_delivery.vocabulary.settings import DELIVERY_MODE
+from gpustack_delivery.vocabulary.settings import DELIVERY_MODE, PEER_SYNC
 from tests.unit.cli.doctor.test_cluster import arguments, run_doctor
 from tests.unit.cli.doctor.test_outages import Capture, env, until_counted
 from tests.unit.cli.team import add_pod
-from tests.unit.installed.installation import API, Installation
+from tests.unit.installed.installation import API, Installation, installed
 
 __all__ = ["env"]
 RUNNABLE = {"nodeName": "node-a", "containers": [{"name": "main", "image": "x"}]}
@@ -145,20 +145,30 @@ def test_a_deployment_whose_engine_downloads_needs_its_artifact_too(
     assert "its ModelDeployment creates no Pod until the ModelArtifact tiny is resolved" in found
 
 
-def test_a_degraded_artifact_that_a_node_holds_is_no_obstacle(env: Installation) -> None:
-    env.mounted("first", "tiny", "team-a")
-    env.hub.faults.add(Status(503), at="any")
-    env.set_settings({"model-artifact-revalidate-interval": "1m"})
-
+@pytest.mark.parametrize(
+    ("nodes", "port", "peer_sync", "lost"),
+    [(1, 0, "false", 0), (2, 32445, "true", 0), (2, 32445, "false", 1), (2, 0, "true", 1)],
+)
+def test_the_only_copy_of_a_degraded_artifact_must_reach_other_nodes(
+    capsys: Capture, nodes: int, port: int, peer_sync: str, lost: int
+) -> None:
     def degraded() -> bool:
         body = env.cluster.client.get(API, "ModelArtifact", "tiny", namespace="team-a")
         status = ModelArtifact.from_wire(body).status
         return holds(status.conditions, DEGRADED) and status.nodes.ready == 1
 
-    env.until(degraded, "the outage shows", 30)
-    env.cluster.settle()
-    assert set(unrestartable(env).values()) == {0}
-    assert env.mounted("second", "tiny", "team-a")
+    with installed({"modelManager": {"port": port}}, settings={PEER_SYNC.name: peer_sync}) as env:
+        for name in ("node-a", "node-b")[:nodes]:
+            env.embedded.start_plugin(env.cluster.add_node(name))
+        env.artifact("tiny", "team-a")
+        env.resolved("tiny", "team-a")
+        env.mounted("first", "tiny", "team-a")
+        env.hub.faults.add(Status(503), at="any")
+        env.set_settings({"model-artifact-revalidate-interval": "1m"})
+        env.until(degraded, "the outage shows", 30)
+        env.cluster.settle()
+        assert unrestartable(env)["NoSource"] == lost
+        assert ("would not survive" in run_doctor(env.cluster, capsys)["Pods"]) == lost
 
 
 @pytest.mark.parametrize("code", [403, 429])
