@@ -7,7 +7,7 @@ and to find the files. An unknown kind of source reads as None.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from typing import Any, Final, Self, TypeAlias
 
@@ -18,13 +18,12 @@ from gpustack_delivery.vocabulary.conditions import (
     find,
     holds,
     read_conditions,
-    write_conditions,
 )
 from gpustack_delivery.vocabulary.metadata import Metadata
 from gpustack_delivery.vocabulary.patterns import Patterns
 from gpustack_delivery.vocabulary.resources import Json
 from gpustack_delivery.vocabulary.sources import HubKind, HubSource
-from gpustack_delivery.vocabulary.wire import optional_time, overlay, present, write_optional_time
+from gpustack_delivery.vocabulary.wire import Always, Time, Wire
 
 # The Degraded reason when the hub denies a public model and the refused-source Setting is Keep.
 SOURCE_REFUSED: Final = "SourceRefused"
@@ -100,20 +99,20 @@ class ArtifactSpec:
 
 
 @dataclass(frozen=True, slots=True)
-class Resolved:
+class Resolved(Wire):
     """`status.resolved`: what the artifact resolved to. The digest never changes.
 
     A claim or an image has only a `resolved_time`. Under `DigestSource.EXPECTED` there is a digest
     but no revision, file count or size, until the hub confirms the digest.
     """
 
-    resolved_time: float
+    resolved_time: Always[Time] = 0.0
     manifest_digest: str = ""
     digest_source: DigestSource | None = None
     revision: str = ""
     file_count: int = 0
     size_bytes: int = 0
-    last_validated_time: float | None = None
+    last_validated_time: Time | None = None
 
     @property
     def is_proved(self) -> bool:
@@ -126,84 +125,35 @@ class Resolved:
     @classmethod
     def from_wire(cls, wire: Mapping[str, Any]) -> Self:
         """Read `status.resolved`; `digestSource` defaults to Hub if there is a digest."""
-        digest = wire.get("manifestDigest", "")
-        source = None
-        if wire.get("digestSource"):
-            source = DigestSource(wire["digestSource"])
-        elif digest:
-            source = DigestSource.HUB
-        return cls(
-            resolved_time=optional_time(wire.get("resolvedTime")) or 0.0,
-            manifest_digest=digest,
-            digest_source=source,
-            revision=wire.get("revision", ""),
-            file_count=wire.get("fileCount", 0),
-            size_bytes=wire.get("sizeBytes", 0),
-            last_validated_time=optional_time(wire.get("lastValidatedTime")),
-        )
-
-    def to_wire(self, stored: Mapping[str, Any] | None = None) -> Json:
-        """Write `status.resolved` over the stored one."""
-        fields = {
-            "revision": self.revision,
-            "manifestDigest": self.manifest_digest,
-            "digestSource": self.digest_source,
-            "fileCount": self.file_count,
-            "sizeBytes": self.size_bytes,
-            "resolvedTime": write_optional_time(self.resolved_time),
-            "lastValidatedTime": write_optional_time(self.last_validated_time),
-        }
-        return overlay(stored or {}, fields)
+        resolved = super(Resolved, cls).from_wire(wire)
+        if resolved.manifest_digest and not resolved.digest_source:
+            return replace(resolved, digest_source=DigestSource.HUB)
+        return resolved
 
 
 @dataclass(frozen=True, slots=True)
-class NodeCounts:
-    """Node counts by the digest's state; the percentage is None if no node is downloading."""
+class NodeCounts(Wire):
+    """Node counts by the digest's state; the percentage is None if no node is downloading.
 
-    ready: int = 0
-    downloading: int = 0
-    failed: int = 0
+    gpustack-operator's CRD requires all three counts.
+    """
+
+    ready: Always[int] = 0
+    downloading: Always[int] = 0
+    failed: Always[int] = 0
     downloading_percent: int | None = None
 
-    @classmethod
-    def from_wire(cls, wire: Mapping[str, Any]) -> Self:
-        """Read the counts."""
-        return cls(
-            wire.get("ready", 0),
-            wire.get("downloading", 0),
-            wire.get("failed", 0),
-            wire.get("downloadingPercent"),
-        )
-
-    def to_wire(self) -> Json:
-        """Write all three counts, as gpustack-operator's CRD requires, or none if all are zero."""
-        if self == NodeCounts():
-            return {}
-        counts = {"ready": self.ready, "downloading": self.downloading, "failed": self.failed}
-        if self.downloading_percent is not None:
-            counts["downloadingPercent"] = self.downloading_percent
-        return counts
-
 
 @dataclass(frozen=True, slots=True)
-class LastAccess:
+class LastAccess(Wire):
     """`status.lastAccess`: the connection and the Secret's version that last worked."""
 
     connection: str = ""
     secret_version: str = ""
 
-    @classmethod
-    def from_wire(cls, wire: Mapping[str, Any]) -> Self:
-        """Read `status.lastAccess`."""
-        return cls(wire.get("connection", ""), wire.get("secretVersion", ""))
-
-    def to_wire(self) -> Json:
-        """Write `status.lastAccess`."""
-        return present({"connection": self.connection, "secretVersion": self.secret_version})
-
 
 @dataclass(frozen=True, slots=True)
-class ArtifactStatus:
+class ArtifactStatus(Wire):
     """An artifact's status.
 
     `signers` has the labels of the signers whose signatures were verified. `accepted_role` names
@@ -220,36 +170,20 @@ class ArtifactStatus:
 
     @classmethod
     def from_wire(cls, wire: Mapping[str, Any]) -> Self:
-        """Read a status."""
-        resolved = None
-        if wire.get("resolved"):
-            resolved = Resolved.from_wire(wire["resolved"])
-        return cls(
-            observed_generation=wire.get("observedGeneration", 0),
-            resolved=resolved,
-            nodes=NodeCounts.from_wire(wire.get("nodes") or {}),
-            conditions=read_conditions(wire),
-            signers=read_signers(wire),
-            accepted_role=wire.get("acceptedRole", ""),
-            last_access=LastAccess.from_wire(wire.get("lastAccess") or {}),
-        )
+        """Read a status, including the signers of one that an older release wrote."""
+        status = super(ArtifactStatus, cls).from_wire(wire)
+        if status.resolved and not wire["resolved"]:
+            status = replace(status, resolved=None)
+        if not status.signers and holds(status.conditions, SIGNED):
+            status = replace(status, signers=read_signers(wire))
+        return status
 
     def to_wire(self, stored: Mapping[str, Any] | None = None) -> Json:
-        """Write a status over the stored one, whose unknown members survive."""
-        stored = stored or {}
-        resolved = None
-        if self.resolved:
-            resolved = self.resolved.to_wire(stored.get("resolved"))
-        fields = {
-            "observedGeneration": self.observed_generation,
-            "resolved": resolved,
-            "nodes": self.nodes.to_wire(),
-            "conditions": write_conditions(self.conditions),
-            "signers": list(self.signers),
-            "acceptedRole": self.accepted_role,
-            "lastAccess": self.last_access.to_wire(),
-        }
-        return overlay(stored, fields)
+        """Write a status over the stored one; the unknown keys of `resolved` are kept too."""
+        wire = super(ArtifactStatus, self).to_wire(stored)
+        if stored and self.resolved:
+            wire["resolved"] = self.resolved.to_wire(stored.get("resolved"))
+        return wire
 
     @property
     def digest(self) -> str:

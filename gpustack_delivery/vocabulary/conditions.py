@@ -12,10 +12,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Any, Final, Self
+from typing import Annotated, Any, Final
 
-from gpustack_delivery.vocabulary.resources import Json
-from gpustack_delivery.vocabulary.wire import optional_time, present, write_optional_time
+from gpustack_delivery.vocabulary.wire import Always, Key, Time, Wire
 
 TRUE: Final = "True"
 FALSE: Final = "False"
@@ -23,39 +22,15 @@ UNKNOWN: Final = "Unknown"
 
 
 @dataclass(frozen=True, slots=True)
-class Condition:
+class Condition(Wire):
     """One condition: `status` is True, False or Unknown as text; times count from the epoch."""
 
-    type: str
-    status: str
-    reason: str
-    message: str = ""
-    transition_time: float | None = None
+    type: str = ""
+    status: Always[str] = UNKNOWN
+    reason: str = ""
+    message: Always[str] = ""
+    transition_time: Annotated[Time | None, Key("lastTransitionTime")] = None
     observed_generation: int = 0
-
-    @classmethod
-    def from_wire(cls, wire: Mapping[str, Any]) -> Self:
-        """Read a condition."""
-        return cls(
-            type=wire.get("type", ""),
-            status=wire.get("status", UNKNOWN),
-            reason=wire.get("reason", ""),
-            message=wire.get("message", ""),
-            transition_time=optional_time(wire.get("lastTransitionTime")),
-            observed_generation=wire.get("observedGeneration", 0),
-        )
-
-    def to_wire(self) -> Json:
-        """Write a condition."""
-        return present(
-            {
-                "type": self.type,
-                "status": self.status,
-                "reason": self.reason,
-                "observedGeneration": self.observed_generation,
-                "lastTransitionTime": write_optional_time(self.transition_time),
-            }
-        ) | {"message": self.message}
 
 
 Conditions = tuple[Condition, ...]
@@ -64,11 +39,6 @@ Conditions = tuple[Condition, ...]
 def read_conditions(status: Mapping[str, Any]) -> Conditions:
     """Read the conditions of an object's status."""
     return tuple(Condition.from_wire(wire) for wire in status.get("conditions") or ())
-
-
-def write_conditions(conditions: Iterable[Condition]) -> list[Json]:
-    """Write conditions in their order."""
-    return [condition.to_wire() for condition in conditions]
 
 
 def find(conditions: Iterable[Condition], kind: str) -> Condition | None:

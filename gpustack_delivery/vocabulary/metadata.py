@@ -6,35 +6,18 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Self
 
-from gpustack_delivery.vocabulary.resources import Json
-from gpustack_delivery.vocabulary.wire import present
+from gpustack_delivery.vocabulary.wire import Always, Wire
 
 
 @dataclass(frozen=True, slots=True)
-class OwnerReference:
+class OwnerReference(Wire):
     """An entry of `metadata.ownerReferences`."""
 
-    api_version: str
-    kind: str
-    name: str
-    uid: str
+    api_version: Always[str] = ""
+    kind: Always[str] = ""
+    name: Always[str] = ""
+    uid: Always[str] = ""
     controller: bool = False
-
-    @classmethod
-    def from_wire(cls, wire: Mapping[str, Any]) -> Self:
-        """Read an owner reference."""
-        return cls(
-            wire.get("apiVersion", ""),
-            wire.get("kind", ""),
-            wire.get("name", ""),
-            wire.get("uid", ""),
-            bool(wire.get("controller")),
-        )
-
-    def to_wire(self) -> Json:
-        """Write an owner reference."""
-        named = {"apiVersion": self.api_version, "kind": self.kind, "name": self.name}
-        return named | {"uid": self.uid} | present({"controller": self.controller})
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,12 +6,11 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final, Self
 
-from gpustack_delivery.vocabulary.conditions import Conditions, read_conditions, write_conditions
+from gpustack_delivery.vocabulary.conditions import Conditions
 from gpustack_delivery.vocabulary.duration import parse_duration
 from gpustack_delivery.vocabulary.metadata import Metadata
-from gpustack_delivery.vocabulary.resources import Json
 from gpustack_delivery.vocabulary.selector import Selector
-from gpustack_delivery.vocabulary.wire import optional, overlay
+from gpustack_delivery.vocabulary.wire import Wire, optional
 
 PROGRESSING: Final = "Progressing"
 AVAILABLE: Final = "Available"
@@ -84,7 +83,7 @@ class PrefetchSpec:
 
 
 @dataclass(frozen=True, slots=True)
-class PrefetchStatus:
+class PrefetchStatus(Wire):
     """A prefetch's status.
 
     `lapsed_nodes` records the copies whose TTL expired under the observed generation, because a
@@ -97,30 +96,6 @@ class PrefetchStatus:
     lapsed_nodes: tuple[str, ...] = ()
     observed_generation: int = 0
     conditions: Conditions = ()
-
-    @classmethod
-    def from_wire(cls, wire: Mapping[str, Any]) -> Self:
-        """Read a status."""
-        return cls(
-            wire.get("desiredNodes", 0),
-            wire.get("readyNodes", 0),
-            wire.get("downloadingNodes", 0),
-            tuple(wire.get("lapsedNodes") or ()),
-            wire.get("observedGeneration", 0),
-            read_conditions(wire),
-        )
-
-    def to_wire(self, stored: Mapping[str, Any] | None = None) -> Json:
-        """Write a status over the stored one."""
-        fields = {
-            "desiredNodes": self.desired_nodes,
-            "readyNodes": self.ready_nodes,
-            "downloadingNodes": self.downloading_nodes,
-            "lapsedNodes": list(self.lapsed_nodes),
-            "observedGeneration": self.observed_generation,
-            "conditions": write_conditions(self.conditions),
-        }
-        return overlay(stored or {}, fields)
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,6 +14,7 @@ from gpustack_delivery.vocabulary.stores import (
     READY,
     SELECTOR_OVERLAP,
     ModelStore,
+    PoolCapacity,
     StoreSpec,
     StoreStatus,
 )
@@ -62,17 +63,13 @@ def describe(
     conditions = store.status.conditions
     for condition in (_ready(store, len(matched), lost, pending), _overlap(overlapping)):
         conditions = assign(conditions, condition, now=now)
-    total_bytes = None
-    stored_bytes = None
+    total = None
     if reported:
-        total_bytes = sum(capacity.total_bytes for capacity in reported)
-        stored_bytes = sum(capacity.stored_bytes for capacity in reported)
-    return StoreStatus(
-        nodes=len(matched),
-        total_bytes=total_bytes,
-        stored_bytes=stored_bytes,
-        conditions=conditions,
-    )
+        total = PoolCapacity(
+            total_bytes=sum(capacity.total_bytes for capacity in reported),
+            stored_bytes=sum(capacity.stored_bytes for capacity in reported),
+        )
+    return StoreStatus(nodes=len(matched), capacity=total, conditions=conditions)
 
 
 def _applied(store: ModelStore, node: PoolNode) -> bool:

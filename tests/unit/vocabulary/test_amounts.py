@@ -14,7 +14,6 @@ from gpustack_delivery.vocabulary.wire import (
     format_micro_time,
     format_time,
     optional_time,
-    overlay,
     parse_time,
     present,
     write_optional_time,
@@ -118,10 +117,7 @@ def test_times_have_whole_seconds_and_need_a_zone() -> None:
         parse_time("2026-09-25T08:00:00")
 
 
-def test_overlay_keeps_unknown_fields() -> None:
-    """Members of a newer schema survive; a known member that became empty is removed."""
-    stored = {"known": 1, "emptied": 2, "newer": False}
-    assert overlay(stored, {"known": 3, "emptied": 0}) == {"known": 3, "newer": False}
+def test_present_drops_empty_members() -> None:
     assert present({"zero": 0, "no": False, "text": "", "list": [], "map": {}, "one": 1}) == {
         "one": 1
     }

@@ -8,7 +8,6 @@ from gpustack_delivery.vocabulary.conditions import (
     find,
     holds,
     read_conditions,
-    write_conditions,
 )
 
 READY = Condition("Ready", "True", "Serving", "all well", 100.0, 3)
@@ -16,7 +15,7 @@ LOW = Condition("CapacityLow", "False", "WithinWatermarks", "", 100.0)
 
 
 def test_conditions_survive_a_round_trip() -> None:
-    wire = write_conditions((READY, LOW))
+    wire = [READY.to_wire(), LOW.to_wire()]
     assert wire[1] == {
         "type": "CapacityLow",
         "status": "False",

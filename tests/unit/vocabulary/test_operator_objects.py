@@ -4,7 +4,7 @@ import pytest
 
 from gpustack_delivery.errors import ApiFault
 from gpustack_delivery.vocabulary import resources
-from gpustack_delivery.vocabulary.artifact import ModelArtifact, NodeCounts
+from gpustack_delivery.vocabulary.artifact import ArtifactStatus, ModelArtifact, NodeCounts
 from gpustack_delivery.vocabulary.consumers import MODEL_DEPLOYMENTS
 from gpustack_delivery.vocabulary.node_store import NodeModelStore
 from gpustack_delivery.vocabulary.prefetch import ModelPrefetch
@@ -92,7 +92,7 @@ def test_every_duration_of_go_is_a_ttl(kube, duration, seconds):
 def test_node_counts_are_written_together():
     """gpustack-operator's CRD requires `ready`, `downloading` and `failed`, even if zero."""
     assert NodeCounts(ready=1).to_wire() == {"ready": 1, "downloading": 0, "failed": 0}
-    assert NodeCounts().to_wire() == {}
+    assert ArtifactStatus(nodes=NodeCounts()).to_wire() == {}
 
 
 def test_the_accelerator_type_of_a_role_is_refused_with_advice(kube):

@@ -8,7 +8,7 @@ from typing import Any
 from gpustack_delivery.decisions.prefetches.pooling import PoolNode, describe
 from gpustack_delivery.vocabulary.conditions import Condition, find
 from gpustack_delivery.vocabulary.node_store import DownloadLimits, NodeModelStore
-from gpustack_delivery.vocabulary.stores import ModelStore, StoreStatus
+from gpustack_delivery.vocabulary.stores import ModelStore, PoolCapacity, StoreStatus
 
 NOW = 1_000_000.0
 GPU = {"pool": "gpu"}
@@ -55,8 +55,7 @@ def test_only_matching_nodes_count_and_only_reporting_ones_add_capacity() -> Non
     nodes = {"a": node("p", total=10), "b": node("p"), "c": PoolNode({}, has_plugin=True)}
     status = describe(store("p", GPU), [store("q", {"pool": "cpu"})], nodes, NOW)
     assert status.nodes == 2
-    assert status.total_bytes == 10
-    assert status.stored_bytes == 5
+    assert status.capacity == PoolCapacity(total_bytes=10, stored_bytes=5)
     assert reasons(status) == {
         "Ready": ("True", "Applied"),
         "SelectorOverlap": ("False", "Exclusive"),
@@ -66,7 +65,7 @@ def test_only_matching_nodes_count_and_only_reporting_ones_add_capacity() -> Non
 def test_a_pool_without_nodes_is_ready_and_has_no_capacity() -> None:
     status = describe(store("p", GPU), [], {"c": PoolNode({}, has_plugin=True)}, NOW)
     assert status.nodes == 0
-    assert status.total_bytes is None
+    assert status.capacity is None
     assert reasons(status)["Ready"] == ("True", "NoNodes")
 
 
