@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass, fields, is_dataclass
 from pathlib import Path
 from typing import Any
 
@@ -21,6 +23,8 @@ from gpustack_delivery.vocabulary.resources import (
     Json,
     Resource,
 )
+from gpustack_delivery.vocabulary.sources import HubKind
+from gpustack_delivery.vocabulary.wire import Wire
 from tests.unit import emulated_kube
 
 CRDS = Path(__file__).parents[3] / "chart" / "crds"
@@ -52,6 +56,7 @@ SHORT_NAMES = {
 }
 # Fields whose type alone does not yield a valid value.
 SAMPLES: dict[str, Any] = {
+    "digestSource": "Expected",
     "ttlAfterLastUse": "72h",
     "expectedDigest": "sha256:" + "0" * 64,
     "nodeSelector": {"matchExpressions": [{"key": "a", "operator": "In", "values": ["b"]}]},
@@ -78,10 +83,9 @@ def sample(name: str, node: Json) -> Any:
     else:
         kind = node["type"]
     if name in SAMPLES or kind == "string":
-        values = node.get("enum") or [SAMPLES.get(name, f"a {name}")]
         if node.get("format") == "date-time":
             return "2026-09-25T06:00:00Z"
-        return values[0]
+        return SAMPLES.get(name) or node.get("enum", [f"a {name}"])[0]
     if kind == "object":
         return {key: sample(key, child) for key, child in node.get("properties", {}).items()}
     if kind == "array":
@@ -111,36 +115,82 @@ def test_every_field_survives_a_round_trip(
     assert round_trip(wire) == wire
 
 
-def without_each_field(wire: Json) -> Iterator[Json]:
-    """Yield copies of an object that each lack one field, at any depth."""
-    for name, value in wire.items():
-        yield {key: kept for key, kept in wire.items() if key != name}
-        if isinstance(value, dict):
-            yield from (wire | {name: part} for part in without_each_field(value))
+def without_each_field(path: str, wire: Any) -> Iterator[tuple[str, Any]]:
+    """Yield the path of each field of a sample, at any depth, with a copy that lacks it."""
+    if isinstance(wire, list):
+        yield from ((below, [part]) for below, part in without_each_field(f"{path}[]", wire[0]))
+    elif isinstance(wire, dict):
+        for name, value in wire.items():
+            yield f"{path}.{name}", {key: kept for key, kept in wire.items() if key != name}
+            for below, part in without_each_field(f"{path}.{name}", value):
+                yield below, wire | {name: part}
+
+
+def unset_fields(record: Any) -> Iterator[str]:
+    """Yield the names of a record's fields, at any depth, that are empty or have their default."""
+    if isinstance(record, tuple):
+        yield from unset_fields(record[0])
+    elif is_dataclass(record):
+        for one in fields(record):
+            value = getattr(record, one.name)
+            if not value or value == one.default:
+                yield f"{type(record).__name__}.{one.name}"
+            else:
+                yield from unset_fields(value)
+
+
+def mismatches(record: Any, part: str, wire: Json) -> list[str]:
+    """Name each field that only the type or only the CRD has, given a sample of the whole CRD."""
+    whole = record.from_wire(wire)
+    found = [f"the CRD lacks {name}" for name in unset_fields(whole)]
+    for path, partial in without_each_field(part, wire):
+        with suppress(ValueError):  # the field is required, and therefore read
+            if record.from_wire(partial) == whole:
+                found.append(f"{record.__name__} lacks {path}")
+    return found
 
 
 @pytest.mark.parametrize(
-    ("plural", "source", "read"),
+    ("plural", "part", "record"),
     [
-        ("modelartifacts", "huggingFace", artifact.ArtifactSpec.from_wire),
-        ("modelartifacts", "modelScope", artifact.ArtifactSpec.from_wire),
-        ("modelartifacts", "persistentVolumeClaim", artifact.ArtifactSpec.from_wire),
-        ("modelartifacts", "image", artifact.ArtifactSpec.from_wire),
-        ("modelstores", "", stores.StoreSpec.from_wire),
-        ("modelstorebindings", "", stores.BindingSpec.from_wire),
-        ("modelprefetches", "", prefetch.PrefetchSpec.from_wire),
+        ("modelartifacts", "status", artifact.ArtifactStatus),
+        ("nodemodelstores", "spec", node_store.NodeStoreSpec),
+        ("nodemodelstores", "status", node_store.NodeStoreStatus),
+        ("modelstores", "spec", stores.StoreSpec),
+        ("modelstores", "status", stores.StoreStatus),
+        ("modelstorebindings", "spec", stores.BindingSpec),
+        ("modelstorebindings", "status", stores.BindingStatus),
+        ("modelprefetches", "spec", prefetch.PrefetchSpec),
+        ("modelprefetches", "status", prefetch.PrefetchStatus),
     ],
 )
-def test_every_spec_field_is_read(plural: str, source: str, read: Callable[[Json], object]) -> None:
-    """`from_wire` reads every spec field of the CRD: omitting any one changes its result."""
-    wire = sample("spec", schema(plural)["properties"]["spec"])
-    if source:
-        wire["source"] = {source: wire["source"][source]}
-    else:
-        for refused in ("source", "sourceMemory"):  # only admission looks at them
-            wire.pop(refused, None)
-    for partial in without_each_field(wire):
-        assert read(partial) != read(wire), partial
+def test_each_type_has_the_fields_of_its_crd(plural: str, part: str, record: type) -> None:
+    wire = sample(part, schema(plural)["properties"][part])
+    for refused in ("source", "sourceMemory"):  # only admission looks at them
+        wire.pop(refused, None)
+    assert mismatches(record, part, wire) == []
+
+
+def test_each_source_has_the_fields_of_its_crd() -> None:
+    wire = sample("spec", schema("modelartifacts")["properties"]["spec"])
+    assert set(wire["source"]) >= set(HubKind)
+    for name, member in wire["source"].items():
+        assert mismatches(artifact.ArtifactSpec, "spec", wire | {"source": {name: member}}) == []
+
+
+@dataclass(frozen=True)
+class Drifted(Wire):
+    """A type with a field that was added to it alone."""
+
+    shared: int = 0
+    only_in_type: bool = False
+
+
+def test_a_field_on_one_side_only_is_named() -> None:
+    assert mismatches(Drifted, "spec", {"shared": 7, "onlyInCrd": 7}) == [
+        "the CRD lacks Drifted.only_in_type",
+        "Drifted lacks spec.onlyInCrd",
+    ]
 
 
 @pytest.mark.parametrize(("plural", "part", "round_trip"), RECORDS)
