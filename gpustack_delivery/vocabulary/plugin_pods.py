@@ -21,6 +21,7 @@ class PluginPod:
 
     `address` is empty before it has one, `peer_port` 0 when it declares none. `ready` is false as
     soon as the Pod is being deleted. `readiness_changed_at` is the time of its Ready condition.
+    `secure_port` serves the metrics and the progress of downloads.
     """
 
     node: str
@@ -30,6 +31,7 @@ class PluginPod:
     terminating: bool = False
     created_at: float | None = None
     readiness_changed_at: float | None = None
+    secure_port: int = SECURE_PORT
 
     @property
     def peer_address(self) -> str:
@@ -47,22 +49,25 @@ class PluginPod:
         """Read a Pod."""
         spec = body.get("spec") or {}
         status = body.get("status") or {}
-        ports = [
-            port["containerPort"]
-            for container in spec.get("containers") or ()
-            for port in container.get("ports") or ()
-            if port.get("name") == PEER_PORT_NAME
-        ]
-        peer_port = ports[0] if ports else 0
         conditions = {one["type"]: one for one in status.get("conditions") or ()}
         readiness = conditions.get("Ready", {})
         terminating = bool(body["metadata"].get("deletionTimestamp"))
         return cls(
             node=spec.get("nodeName", ""),
             address=status.get("podIP", ""),
-            peer_port=peer_port,
+            peer_port=_port(spec, PEER_PORT_NAME, default=0),
             ready=readiness.get("status") == "True" and not terminating,
             terminating=terminating,
             created_at=optional_time(body["metadata"].get("creationTimestamp")),
             readiness_changed_at=optional_time(readiness.get("lastTransitionTime")),
+            secure_port=_port(spec, "https", default=SECURE_PORT),
         )
+
+
+def _port(spec: Mapping[str, Any], name: str, *, default: int) -> int:
+    """Return the number of the first container port with this name."""
+    for container in spec.get("containers") or ():
+        for port in container.get("ports") or ():
+            if port.get("name") == name:
+                return int(port["containerPort"])
+    return default

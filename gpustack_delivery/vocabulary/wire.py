@@ -136,13 +136,13 @@ class Wire:
             ValueError: a field without a default is absent, or a value is invalid.
             AttributeError, TypeError: an object or a list has the wrong type.
         """
-        schema = _schema_of(cls)
+        schema = _schema_of(cls)  # type: ignore[arg-type]  # every class is hashable
         values = schema.defaults.copy()  # faster than leaving them to msgspec
         for key, member in wire.items():
             field = schema.fields.get(key)
             if field is None or member is None:
                 continue
-            if type(member) is field.hint:
+            if type(member) is field.hint:  # most members need no conversion
                 values[field.name] = member
             elif (value := field.format.read(member)) is not None:
                 values[field.name] = value
@@ -158,7 +158,7 @@ class Wire:
             stored: this part of the object as the server holds it. Its unknown keys are kept, so
                 that an older writer does not drop those of a newer schema.
         """
-        known = _schema_of(type(self)).fields
+        known = _schema_of(type(self)).fields  # type: ignore[arg-type]  # as above
         wire = {key: member for key, member in (stored or {}).items() if key not in known}
         for key, field in known.items():
             value = getattr(self, field.name)
@@ -169,6 +169,8 @@ class Wire:
 
 @dataclass(frozen=True, slots=True)
 class _Field:
+    """A dataclass field with its annotation, and what its marks say."""
+
     name: str
     hint: object
     default: object
@@ -178,13 +180,16 @@ class _Field:
 
 @dataclass(frozen=True, slots=True)
 class _Schema:
-    fields: dict[str, _Field]  # by key
-    defaults: dict[str, object]  # by name
+    """A class's fields by their keys, and its defaults by the fields' names."""
+
+    fields: dict[str, _Field]
+    defaults: dict[str, object]
 
 
 @cache
 def _schema_of(cls: Any) -> _Schema:
-    # msgspec shares its analysis of a class before that is complete, which crashes other threads.
+    # msgspec 0.19 shares its analysis of a class before it is complete, which crashes the process
+    # if two threads meet a class at once.
     with _FIRST_USE:
         msgspec.json.Decoder(cls)
     hints = get_type_hints(cls, include_extras=True)
@@ -211,7 +216,7 @@ def _format_of(hint: Any) -> Format:
     if issubclass(hint, Wire):
         return Format(lambda member: hint.from_wire(member or {}), hint.to_wire)
     if issubclass(hint, Enum):
-        return Format(lambda member: member or None)
+        return Format(lambda member: member or None)  # msgspec checks the value
     return Format(lambda member: hint(member) if isinstance(member, hint) else None)
 
 

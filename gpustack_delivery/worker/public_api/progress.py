@@ -9,8 +9,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Mapping
-from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
@@ -29,7 +28,7 @@ from gpustack_delivery.ports import (
 )
 from gpustack_delivery.vocabulary.artifact import ModelArtifact
 from gpustack_delivery.vocabulary.node_store import ModelEntry, ModelState, NodeModelStore
-from gpustack_delivery.vocabulary.plugin_pods import COMPONENT_SELECTOR, SECURE_PORT
+from gpustack_delivery.vocabulary.plugin_pods import COMPONENT_SELECTOR, PluginPod
 from gpustack_delivery.vocabulary.resources import (
     GROUP,
     MODEL_ARTIFACTS,
@@ -49,34 +48,6 @@ LIVE_SECONDS: Final = 2.0
 _ARTIFACT_SECONDS: Final = 3.0
 
 _log = logging.getLogger(__name__)
-
-
-@dataclass(frozen=True, slots=True)
-class PluginEndpoint:
-    """Where a node's plugin listens; the address is empty unless its Pod is ready."""
-
-    node: str
-    address: str
-    port: int
-
-    @classmethod
-    def from_wire(cls, body: Mapping[str, Any]) -> PluginEndpoint:
-        """Read the plugin's Pod."""
-        spec = body.get("spec") or {}
-        status = body.get("status") or {}
-        ready = not body["metadata"].get("deletionTimestamp") and any(
-            condition["type"] == "Ready" and condition["status"] == "True"
-            for condition in status.get("conditions") or ()
-        )
-        ports = [
-            port["containerPort"]
-            for container in spec.get("containers") or ()
-            for port in container.get("ports") or ()
-            if port.get("name") == "https"
-        ]
-        address = status.get("podIP", "") if ready else ""
-        port = ports[0] if ports else SECURE_PORT
-        return cls(spec.get("nodeName", ""), address, port)
 
 
 class ProgressApi:
@@ -105,7 +76,7 @@ class ProgressApi:
             kube, clock, ListSelection(NODE_MODEL_STORES), NodeModelStore.from_wire
         )
         pods = ListSelection(PODS, namespace, label_selector=COMPONENT_SELECTOR)
-        self._pods = Informer(kube, clock, pods, PluginEndpoint.from_wire)
+        self._pods = Informer(kube, clock, pods, PluginPod.from_wire)
 
     def start(self) -> None:
         """Start the informers."""
@@ -176,7 +147,8 @@ class ProgressApi:
 
         Rules: VW-PRG-02, NS-MET-09.
         """
-        plugins = {plugin.node: plugin for plugin in self._pods.items().values() if plugin.address}
+        pods = self._pods.items().values()
+        plugins = {plugin.node: plugin for plugin in pods if plugin.ready and plugin.address}
         downloading = sorted(
             node
             for node, entry in entries.items()
@@ -190,13 +162,15 @@ class ProgressApi:
         readings = zip(downloading, read, strict=True)
         return {node: received for node, received in readings if received is not None}
 
-    def _received(self, plugin: PluginEndpoint, digest: str) -> int | None:
+    def _received(self, plugin: PluginPod, digest: str) -> int | None:
         """Return the bytes that one node has of a digest, None if unknown.
 
         Rules: VW-PRG-02, NS-MET-09.
         """
         try:
-            raw = self._plugins.read(plugin.address, plugin.port, timeout_seconds=LIVE_SECONDS)
+            raw = self._plugins.read(
+                plugin.address, plugin.secure_port, timeout_seconds=LIVE_SECONDS
+            )
             downloads = msgspec.json.decode(raw, type=_Downloads).downloads
         except (HostFault, msgspec.DecodeError, msgspec.ValidationError) as fault:
             _log.info("no live reading of a download: %s", fault)

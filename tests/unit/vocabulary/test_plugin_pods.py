@@ -21,3 +21,8 @@ def test_a_plugin_pod_is_ready_until_it_is_being_deleted() -> None:
         "n", "10.0.0.1", 7, ready=False, terminating=True
     )
     assert PluginPod.from_wire({"metadata": {}}) == PluginPod("", "", 0, ready=False)
+
+
+def test_the_secure_port_is_the_one_named_https() -> None:
+    spec = {"containers": [{"ports": [{"name": "https", "containerPort": 8}]}]}
+    assert PluginPod.from_wire({"metadata": {}, "spec": spec}).secure_port == 8
