@@ -188,7 +188,7 @@ class _Schema:
 
 @cache
 def _schema_of(cls: Any) -> _Schema:
-    # msgspec 0.19 shares its analysis of a class before it is complete, which crashes the process
+    # Older versions of msgspec share their analysis of a class before it is complete, and crash
     # if two threads meet a class at once.
     with _FIRST_USE:
         msgspec.json.Decoder(cls)
