@@ -20,6 +20,7 @@ class SharedFiles:
         self._ingest = ingest
         self._share_of = {entry.path: share for entry, share in zip(entries, shares, strict=True)}
         self._paths: dict[frozenset[int], frozenset[str]] = {}
+        self._burst_bytes = 0
 
     def missing(self) -> list[int]:
         """Return how many bytes this node lacks of each share (group of files), by share number."""
@@ -34,12 +35,13 @@ class SharedFiles:
             return None
         return Lease(share, self.missing()[share])
 
-    def withheld_by(self, lease: Lease) -> frozenset[str]:
+    def withheld_by(self, lease: Lease, read_ahead_bytes: int) -> frozenset[str]:
         """Return the paths that this node must not fetch from the hub while it helps a peer.
 
         These are the files that `lease` does not ask for, or all files if `may_fetch` says no.
         """
-        if may_fetch(lease, self.missing(), self._ingest.manifest.size_bytes):
+        self._burst_bytes = max(self._burst_bytes, read_ahead_bytes)
+        if may_fetch(lease, self.missing(), self._ingest.manifest.size_bytes, self._burst_bytes):
             return self.all_but(lease.share)
         return self.paths(range(SHARES))
 

@@ -55,13 +55,15 @@ class Lease:
     missing_bytes: int
 
 
-def may_fetch(lease: Lease, missing: Sequence[int], size_bytes: int) -> bool:
+def may_fetch(lease: Lease, missing: Sequence[int], size_bytes: int, burst_bytes: int = 0) -> bool:
     """Return whether this node may fetch more of the files that a peer has delegated to it.
 
     It may not while it is too far ahead of what that peer has read. `missing` is how many bytes of
-    each share (group of files) this node lacks.
+    each share (group of files) this node lacks. `burst_bytes` is the most that it has read ahead.
+    So much can become readable at once, and a pause for that would leave its streams idle.
     """
-    longest_lead = min(max(size_bytes * LEVEL_PART, SMALLEST_SHARE_BYTES), _LONGEST_LEAD_BYTES)
+    level_bytes = max(size_bytes * LEVEL_PART, SMALLEST_SHARE_BYTES)
+    longest_lead = min(level_bytes + burst_bytes, _LONGEST_LEAD_BYTES)
     if lease.share not in range(SHARES):
         return False
     return lease.missing_bytes - missing[lease.share] < longest_lead
