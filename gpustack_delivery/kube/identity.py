@@ -18,9 +18,8 @@ from kubernetes.config.incluster_config import InClusterConfigLoader
 from kubernetes.config.kube_config import KubeConfigLoader
 from kubernetes.utils.keepalive import tcp_keepalive_socket_options
 
-from gpustack_delivery.decisions.addresses import endpoint_problem
 from gpustack_delivery.errors import ConfigurationFault, Unreachable
-from gpustack_delivery.kube.kubeconfig import kubeconfig_problem, plugin_problem, select_context
+from gpustack_delivery.kube.kubeconfig import refuse_failed_plugin, select_context
 from gpustack_delivery.net.connections import use_tracked_connections
 from gpustack_delivery.redaction import Token
 
@@ -50,26 +49,22 @@ class Kubeconfig:
 
     def _load(self) -> None:
         settings = client.Configuration()
-        settings.host = ""  # the library's default would hide a missing server
         try:
             selected = select_context(self._path, self._context)
             with _captured_log() as messages:
                 KubeConfigLoader(  # type: ignore[no-untyped-call]  # the library is untyped
-                    selected.content, config_base_path=selected.folder
+                    selected.content, config_base_path=str(selected.folder)
                 ).load_and_set(settings)
             pool = _pool(settings)
-            usable = not endpoint_problem(settings.host)
+        except ConfigurationFault:
+            raise
         except Exception:  # noqa: BLE001 - the library lets its parsers' errors through
-            usable = False
-        if not usable:
             raise ConfigurationFault(
-                f"the kubeconfig {kubeconfig_problem(self._path, self._context)}"
-            )
+                f"the kubeconfig {self._path} cannot be used: compare the user and the cluster of "
+                "its current context with the documentation of kubeconfig files"
+            ) from None
         if not (settings.api_key or settings.cert_file):
-            why = "; ".join(messages) or "it ended without one"
-            problem = plugin_problem(self._path, why, self._context)
-            if problem:
-                raise ConfigurationFault(f"the kubeconfig {problem}")
+            refuse_failed_plugin(selected, "; ".join(messages) or "it ended without one")
         elif not _is_header_value(_header(settings)):
             raise ConfigurationFault(
                 f"the kubeconfig {self._path} has a token that is not a valid header value: "
