@@ -20,8 +20,8 @@ import yaml
 from emulator.chart import render
 from gpustack_delivery.cli.commands import COMMANDS, load
 from gpustack_delivery.decisions.artifacts.progress import KIND as PROGRESS_KIND
+from gpustack_delivery.decisions.settings import SETTINGS
 from gpustack_delivery.node.metrics import Metrics
-from gpustack_delivery.vocabulary.settings import SETTINGS
 from gpustack_delivery.worker.metrics import WorkerMetrics
 from gpustack_delivery.worker.public_api.documents import own_schemas
 from tools import figures
@@ -166,7 +166,7 @@ def _settings() -> str:
     fields = _without_crd("Setting")["properties"]
     return _page(
         "Settings",
-        "gpustack_delivery/vocabulary/settings.py",
+        "gpustack_delivery/decisions/settings.py",
         "Settings [change at run time](../configuration.md#changing-a-setting). "
         "`kubectl get settings -n gpustack-system` shows the values in force.",
         _table(("Setting", "default", "description"), rows),

@@ -23,10 +23,10 @@ from emulator.cluster import Cluster
 from emulator.disk import DEFAULT_SIZE_BYTES
 from emulator.mounts import enter_private_namespace
 from emulator.node import Node
+from gpustack_delivery.decisions import settings
 from gpustack_delivery.errors import ConfigurationFault, Fault
 from gpustack_delivery.net.http import Http
 from gpustack_delivery.redaction import Token
-from gpustack_delivery.vocabulary import settings
 from gpustack_delivery.vocabulary.node_store import CA_BUNDLE_KEY
 from gpustack_delivery.vocabulary.resources import Json
 from spec_tests.targets.loopback import free_port

@@ -15,6 +15,7 @@ from gpustack_delivery.decisions.addresses import is_repository, unserved_kind
 from gpustack_delivery.decisions.admission import validate_artifact
 from gpustack_delivery.decisions.artifacts.needed_files import describe_patterns
 from gpustack_delivery.decisions.pasted_addresses import read_pasted
+from gpustack_delivery.decisions.settings import HUGGING_FACE_ENDPOINT, MODEL_SCOPE_ENDPOINT
 from gpustack_delivery.errors import ConfigurationFault, HubFault, ResolutionReason
 from gpustack_delivery.net.slow_servers import SlowServers
 from gpustack_delivery.redaction import Token
@@ -25,7 +26,6 @@ from gpustack_delivery.vocabulary.manifest import Manifest
 from gpustack_delivery.vocabulary.node_store import HubAccess
 from gpustack_delivery.vocabulary.patterns import FileSelection, Patterns
 from gpustack_delivery.vocabulary.resources import Json
-from gpustack_delivery.vocabulary.settings import HUGGING_FACE_ENDPOINT, MODEL_SCOPE_ENDPOINT
 from gpustack_delivery.vocabulary.sources import HubKind
 from gpustack_delivery.worker.hubs import open_hub
 

@@ -30,7 +30,7 @@ from gpustack_delivery.cli.wait.observing import Observation
 from gpustack_delivery.decisions.artifacts.contents import name_some
 from gpustack_delivery.decisions.node.reporting import format_size
 from gpustack_delivery.decisions.readiness import Stage
-from gpustack_delivery.decisions.settings import check_bandwidth, parse_bandwidth
+from gpustack_delivery.decisions.setting_parsers import check_bandwidth, parse_bandwidth
 from gpustack_delivery.download.cancellation import Cancellation
 from gpustack_delivery.download.scheduler import Scheduler
 from gpustack_delivery.download.source import Source

@@ -26,6 +26,7 @@ from gpustack_delivery.decisions.artifacts.contents import describe_contents, de
 from gpustack_delivery.decisions.artifacts.duplicate_weights import describe_weights
 from gpustack_delivery.decisions.artifacts.needed_files import describe_patterns
 from gpustack_delivery.decisions.pasted_addresses import read_pasted
+from gpustack_delivery.decisions.settings import HUGGING_FACE_ENDPOINT, MODEL_SCOPE_ENDPOINT
 from gpustack_delivery.errors import ConfigurationFault, HubFault, ResolutionReason
 from gpustack_delivery.host.paths import exists
 from gpustack_delivery.redaction import Token, redacted_url
@@ -39,7 +40,6 @@ from gpustack_delivery.terminal import (
 from gpustack_delivery.vocabulary.manifest import Manifest, ManifestEntry
 from gpustack_delivery.vocabulary.node_store import HubAccess
 from gpustack_delivery.vocabulary.patterns import FileSelection, Patterns
-from gpustack_delivery.vocabulary.settings import HUGGING_FACE_ENDPOINT, MODEL_SCOPE_ENDPOINT
 from gpustack_delivery.vocabulary.sources import HubKind
 from gpustack_delivery.worker.hubs import open_hub
 

@@ -29,24 +29,14 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Final, Self
 
-from gpustack_delivery.decisions.settings import check, effective, implausible_values
-from gpustack_delivery.vocabulary import settings
+from gpustack_delivery.decisions import settings
+from gpustack_delivery.decisions.settings import Group, check, effective, implausible_values
 from gpustack_delivery.vocabulary.sources import HubKind
 
-PROTECTIONS: Final = {
-    setting.name: setting
-    for setting in (
-        settings.SIGNATURE_POLICY,
-        *(kind.record.setting for kind in HubKind),
-        settings.HTTPS_PROXY,
-        settings.CA_BUNDLE,
-    )
-}
+PROTECTIONS: Final = {one.name: one for one in settings.SETTINGS if one.group is Group.PROTECTION}
 STRICT_BY_DEFAULT: Final = {
-    setting.name: setting
-    for setting in (settings.TRUST_EXPECTED_DIGEST, settings.REFUSED_SOURCE, settings.REVOKE_ON)
+    one.name: one for one in settings.SETTINGS if one.group is Group.STRICT_BY_DEFAULT
 }
-"""Settings whose default is the safe value; they count as protections if a seed differs from it."""
 KEPT_WITHOUT_A_KEY: Final = frozenset({*PROTECTIONS, *STRICT_BY_DEFAULT, settings.NO_PROXY.name})
 """The Settings that may stay in force when only their key is removed."""
 LOSS_REMEDY: Final = "store the value again or, to end the Setting, store its seed or its default"
@@ -245,7 +235,7 @@ def _exposed_sources(
         if name in PROTECTIONS.keys() - protecting and wanted[name] != PROTECTIONS[name].default
     }
     shared = {_PROXY, settings.CA_BUNDLE.name}
-    return [kind for kind in HubKind if missing & {kind.record.setting.name, *shared}]
+    return [kind for kind in HubKind if missing & {settings.ENDPOINTS[kind].name, *shared}]
 
 
 def _lost(

@@ -1,261 +1,323 @@
-"""Parses and validates the Settings.
+"""Defines the Settings, which an administrator can change at run time, and validates their values.
 
-A Setting's value comes from the Settings' Secret, else from its seed in the worker's environment,
-else from the built-in default. An edit through the public API is validated before it is stored. A
-value that was written directly to the Secret is validated when the worker reads it. An invalid seed
-stops the worker from starting.
+They live in one Secret of the operator namespace, a data key each. A key that is missing has the
+value of its seed variable in the worker's environment, or else the built-in default.
 
-Each `parse_…` returns the value, or raises a ValueError that describes the check without quoting
-the value. A valid but implausible value, such as 100 bytes per second, is rejected in an edit. If
-such a value is already stored, it applies and is reported.
+An edit through the public API is validated before it is stored. A value that was written directly
+to the Secret is validated when the worker reads it. An invalid seed stops the worker from starting.
 """
 
 from __future__ import annotations
 
+import base64
+import binascii
 import re
 from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass
+from difflib import get_close_matches
+from enum import Enum, auto
 from functools import partial
-from typing import Final
-from urllib.parse import urlsplit
+from typing import Any, Final, Generic, TypeVar
 
-from gpustack_delivery.decisions.addresses import (
-    PUBLIC_HUBS,
-    endpoint_problem,
-    is_image,
-    object_name_problem,
-    plain_text_problem,
-    proxy_problem,
-)
-from gpustack_delivery.decisions.endpoints import read_endpoints
+from gpustack_delivery.decisions import setting_parsers as parsers
 from gpustack_delivery.errors import ConfigurationFault
 from gpustack_delivery.signatures.policy import parse_policy
-from gpustack_delivery.vocabulary import quantity, settings
-from gpustack_delivery.vocabulary.duration import parse_duration
-from gpustack_delivery.vocabulary.no_proxy import read_hosts
 from gpustack_delivery.vocabulary.sources import HubKind
 
+SECRET_NAME: Final = "gpustack-settings"  # noqa: S105 - an object's name
 NODE_DELIVERY: Final = "Node"
-ENGINE_DELIVERY: Final = "Engine"
 MAX_HIGH_PERCENT: Final = 95
 MAX_CONCURRENCY: Final = 64
-MIN_INTERVAL_SECONDS: Final = 60.0
-_MAX_BYTES: Final = 2**63 - 1
-MIN_PLAUSIBLE_BANDWIDTH: Final = 2**16  # at which a model of one GB takes four hours
-_PAGE_OF_HUB: Final = re.compile(
-    r"/api/(?:models|v1)\b|/[{%$]|/[^/]+/[^/]+/(?:tree|blob|resolve|summary)\b"
-)
-_LABEL: Final = r"\w(?:[\w-]*\w)?"
-_HOST: Final = re.compile(rf"{_LABEL}(?:\.{_LABEL})*\.?|[0-9a-f:.]+(?:%.+)?")
-_BOOLEANS: Final = {"true": True, "false": False}
+_SEED_PREFIX: Final = "GPUSTACK_"
+# The service link variables that Kubernetes injects into Pods.
+_SERVICE_LINK: Final = re.compile(r".*(_SERVICE_HOST|_SERVICE_PORT(_\w+)?|_PORT(_\d+_\w+)?)")
+_Value = TypeVar("_Value")
 
 
-def parse_mode(text: str) -> str:
-    """Parse the delivery mode, `Engine` or `Node`."""
-    if text not in {ENGINE_DELIVERY, NODE_DELIVERY}:
-        raise ValueError("must be Engine or Node")
-    return text
+class Group(Enum):
+    """What becomes of a Setting whose key vanishes from the Secret; see `kept_settings`."""
+
+    ORDINARY = auto()
+    """It returns to its seed or its default."""
+    PROTECTION = auto()
+    """Its last value stays in force, because the default is less safe."""
+    STRICT_BY_DEFAULT = auto()
+    """Its default is the safe value, so its last value stays in force only against another seed."""
 
 
-def parse_refused_source(text: str) -> bool:
-    """Parse `Revoke` or `Keep`; True means that nodes keep a public model that its hub denies."""
-    if text not in {"Revoke", "Keep"}:
-        raise ValueError("must be Revoke or Keep")
-    return text == "Keep"
+@dataclass(frozen=True, slots=True)
+class Setting(Generic[_Value]):
+    """A Setting's definition.
+
+    Attributes:
+        parse: returns the value of a text, or raises a ValueError that does not quote it.
+        implausible: returns why a valid text looks like a mistake, such as 100 bytes per second.
+            An edit to such a value is rejected, but a stored one applies and is reported.
+        node_field: the attribute of `NodeStoreSpec` that carries the value to the nodes, as a
+            dotted path. The value must then be a text, a whole number or a switch.
+        pool_field: the attribute of a ModelStore's spec that overrides the value.
+        hub: the kind of hub whose endpoints it names.
+    """
+
+    name: str
+    default: str
+    description: str
+    parse: Callable[[str], _Value]
+    implausible: Callable[[str], str | None] | None = None
+    group: Group = Group.ORDINARY
+    node_field: str | None = None
+    pool_field: str | None = None
+    hub: HubKind | None = None
+
+    @property
+    def seed_variable(self) -> str:
+        """Return the environment variable that is used if the Secret has no value."""
+        return _SEED_PREFIX + self.name.upper().replace("-", "_")
+
+    def value(self, values: Mapping[str, str]) -> _Value:
+        """Return this Setting's parsed value, given the texts of all Settings by name."""
+        return self.parse(values[self.name])
 
 
-def parse_revoke_on(text: str) -> bool:
-    """Parse `AnyRefusal` or `HubRefusal`; True means that only a hub's own refusal revokes."""
-    if text not in {"AnyRefusal", "HubRefusal"}:
-        raise ValueError("must be AnyRefusal or HubRefusal")
-    return text == "HubRefusal"
-
-
-def parse_endpoint(text: str) -> str:
-    """Validate a hub's base URL, and return it unchanged."""
-    return _checked(text, endpoint_problem)
-
-
-def hub_parser(kind: HubKind) -> Callable[[str], str]:
-    """Return the parser of the Setting that says where a kind of hub is reached."""
-    options = kind.record.endpoint_options
-    if options is None:
-        return parse_endpoint
-    return lambda text: ", ".join(map(str, read_endpoints(text, options).values()))
-
-
-def parse_proxy(text: str) -> str:
-    """Return the proxy's URL, or ""."""
-    if not text:
-        return ""
-    return _checked(text, proxy_problem)
-
-
-def parse_no_proxy(text: str) -> str:
-    """Return the normalized, comma-separated hosts that bypass the proxy."""
-    line = _checked(" ".join(text.split()), plain_text_problem)
-    return ",".join(host for host in read_hosts(line) if host)
-
-
-def parse_config_map(text: str) -> str:
-    """Return a ConfigMap's name, or ""."""
-    if not text:
-        return ""
-    return _checked(text, object_name_problem)
-
-
-def parse_interval(text: str) -> float:
-    """Parse a duration of at least one minute, such as `24h`, into seconds."""
-    try:
-        seconds = parse_duration(text)
-    except ValueError:
-        raise ValueError("must be a duration such as 24h or 90m") from None
-    if seconds < MIN_INTERVAL_SECONDS:
-        raise ValueError("must be at least 1m")
-    return seconds
-
-
-def parse_high_percent(text: str) -> int:
-    """Return the high watermark."""
-    return _parse_integer(text, 2, MAX_HIGH_PERCENT)
-
-
-def parse_low_percent(text: str) -> int:
-    """Return the low watermark."""
-    return _parse_integer(text, 1, MAX_HIGH_PERCENT - 1)
-
-
-def parse_concurrency(text: str) -> int:
-    """Return the number of concurrent requests."""
-    return _parse_integer(text, 1, MAX_CONCURRENCY)
-
-
-def parse_bandwidth(text: str) -> int:
-    """Return a limit in bytes per second; 0 is unlimited."""
-    try:
-        amount = quantity.parse(text)
-    except ValueError:
-        raise ValueError("must be a quantity of bytes per second such as 200Mi, or 0") from None
-    whole = amount.denominator == 1 or amount > MIN_PLAUSIBLE_BANDWIDTH  # allows 0.1Gi
-    if amount < 0 or not whole or amount > _MAX_BYTES:
-        message = "must be a whole number of bytes per second, not negative"
-        if text.endswith("m"):
-            message += "; m is a thousandth, M a million"
-        raise ValueError(message)
-    return int(amount)
-
-
-def parse_switch(text: str) -> bool:
-    """Parse `true` or `false`."""
-    if text not in _BOOLEANS:
-        raise ValueError("must be true or false")
-    return _BOOLEANS[text]
-
-
-def parse_image(text: str) -> str:
-    """Return an image reference."""
-    if not text or " " in text:
-        raise ValueError("must be an image reference")
-    return _checked(text, plain_text_problem)
-
-
-_PARSERS: Final[Mapping[settings.Setting, Callable[[str], object]]] = {
-    settings.DELIVERY_MODE: parse_mode,
-    **{kind.record.setting: hub_parser(kind) for kind in HubKind},
-    settings.HTTPS_PROXY: parse_proxy,
-    settings.NO_PROXY: parse_no_proxy,
-    settings.CA_BUNDLE: parse_config_map,
-    settings.REVALIDATE_INTERVAL: parse_interval,
-    settings.REFUSED_SOURCE: parse_refused_source,
-    settings.REVOKE_ON: parse_revoke_on,
-    settings.SIGNATURE_POLICY: parse_policy,
-    settings.HIGH_WATERMARK: parse_high_percent,
-    settings.LOW_WATERMARK: parse_low_percent,
-    settings.DOWNLOAD_CONCURRENCY: parse_concurrency,
-    settings.DOWNLOAD_BANDWIDTH: parse_bandwidth,
-    settings.PEER_SYNC: parse_switch,
-    settings.TRUST_EXPECTED_DIGEST: parse_switch,
-    settings.WARMUP_IMAGE: parse_image,
-}
-
-
-def check_bandwidth(text: str) -> str:
-    """Return why a valid bandwidth limit is too low to be intended, or ""."""
-    speed = parse_bandwidth(text)
-    if not 0 < speed < MIN_PLAUSIBLE_BANDWIDTH:
-        return ""
-    return f"would be {speed} bytes per second: write 100Mi for 100 MiB per second, 0 for no limit"
-
-
-def _check_url(text: str) -> str:
-    parts = urlsplit(text)
-    # Two addresses in a row, or a scheme that was written twice.
-    if parts.path.startswith("//") or not _HOST.fullmatch(parts.hostname or ""):
-        return "must be one URL with one host, such as https://mirror.example"
-    return ""
-
-
-def _check_proxy(text: str) -> str:
-    if not text:
-        return ""
-    fault = _check_url(text)
-    if not fault and (urlsplit(text).path.strip("/") or re.search("[?#]", text)):
-        return "must be the proxy alone, as in http://proxy.example:3128, not a page or PAC file"
-    return fault
-
-
-def _check_endpoint(text: str, hub: str) -> str:
-    fault = _check_url(text)
-    if fault:
-        return fault
-    parts = urlsplit(text)
-    public = PUBLIC_HUBS.get(parts.hostname or "", "")
-    if public and hub not in public:
-        return f"must be {hub} or a mirror of it, not another hub"
-    base_url = _PAGE_OF_HUB.split(text)[0]
-    # HTTP exposes the token, and the redirect from www drops it.
-    unsafe = parts.scheme == "http" or parts.hostname == "www.huggingface.co"
-    if public and (unsafe or parts.path.strip("/")):
-        base_url = public
-    if base_url == text:
-        return ""
-    return f"must be the hub's base URL, as in {base_url}"
-
-
-def _check_no_proxy(text: str) -> str:
-    hosts = read_hosts(text)
-    if "" not in hosts:
-        return ""
-    return (
-        f"has an entry that no host can match, number {hosts.index('') + 1}: each must be a name, "
-        ".name, an address or a network such as 10.0.0.0/8"
+def _endpoint_setting(
+    hub: HubKind,
+    name: str,
+    default: str,
+    description: str,
+    implausible: Callable[[str], str | None] | None = None,
+) -> Setting[str]:
+    """Define the Setting that says where a kind of hub is reached."""
+    return Setting(
+        name,
+        default,
+        description,
+        parse=parsers.hub_parser(hub),
+        implausible=implausible,
+        group=Group.PROTECTION,
+        node_field=f"hub.{hub.record.access_field}",
+        hub=hub,
     )
 
 
-def _check_image(text: str) -> str:
-    if is_image(text):
-        return ""
-    return "must be an image such as registry.example/python:3.12-alpine"
+DELIVERY_MODE: Final = Setting(
+    "model-artifact-delivery-mode",
+    "Engine",
+    "How ModelDeployments get weights. `Node` mounts them from the node's cache, and needs the "
+    "CSIDriver; `Engine` leaves the download to the inference engine. The chart seeds `Node`.",
+    parse=parsers.one_of("Engine", NODE_DELIVERY),
+)
+HUGGING_FACE_ENDPOINT: Final = _endpoint_setting(
+    HubKind.HUGGING_FACE,
+    "model-artifact-huggingface-endpoint",
+    "https://huggingface.co",
+    "The http or https URL of Hugging Face or a mirror, without credentials, query or fragment.",
+    implausible=partial(parsers.check_endpoint, hub="huggingface"),
+)
+MODEL_SCOPE_ENDPOINT: Final = _endpoint_setting(
+    HubKind.MODEL_SCOPE,
+    "model-artifact-modelscope-endpoint",
+    "https://www.modelscope.cn",
+    "The http or https URL of ModelScope or a mirror, without credentials, query or fragment.",
+    implausible=partial(parsers.check_endpoint, hub="modelscope"),
+)
+S3_ENDPOINTS: Final = _endpoint_setting(
+    HubKind.S3,
+    "model-artifact-s3-endpoints",
+    "",
+    "The S3 endpoints that artifacts may use, separated by commas: `NAME=URL [region=R] "
+    "[addressing=path|virtual] [sts=URL] [audience=A]`. See docs/own-weights.md.",
+)
+OCI_REGISTRIES: Final = _endpoint_setting(
+    HubKind.OCI,
+    "model-artifact-oci-registries",
+    "",
+    "The registries that artifacts may use, separated by commas: `[NAME=]URL "
+    "[host=ITS-OTHER-HOSTS ...]`. See docs/own-weights.md.",
+)
+AZURE_ACCOUNTS: Final = _endpoint_setting(
+    HubKind.AZURE_BLOB,
+    "model-artifact-azure-accounts",
+    "",
+    "The Azure storage accounts that artifacts may use, separated by commas: `[NAME=]URL "
+    "[addressing=path] [sts=URL] [audience=A]`. See docs/own-weights.md.",
+)
+HTTPS_PROXY: Final = Setting(
+    "model-artifact-https-proxy",
+    "",
+    "The URL of the proxy for https hubs, without credentials; blank keeps the process "
+    "environment's.",
+    parse=parsers.parse_proxy,
+    implausible=parsers.check_proxy,
+    group=Group.PROTECTION,
+    node_field="hub.https_proxy",
+)
+NO_PROXY: Final = Setting(
+    "model-artifact-no-proxy",
+    "",
+    "Hosts reached without a proxy, also if the environment names it, separated by commas: a "
+    "domain with its subdomains, `.name` for those only, an IP address or a CIDR, each with an "
+    "optional port.",
+    parse=parsers.parse_no_proxy,
+    implausible=parsers.check_no_proxy,
+    node_field="hub.no_proxy",
+)
+CA_BUNDLE: Final = Setting(
+    "model-artifact-ca-bundle",
+    "",
+    "A ConfigMap of the release's namespace whose `ca.crt` (PEM, DER or PKCS#7) is trusted beside "
+    "the system's CAs. While that is missing, nothing is resolved, downloaded or collected.",
+    parse=parsers.parse_config_map,
+    group=Group.PROTECTION,
+    node_field="hub.ca_bundle_config_map",
+)
+REVALIDATE_INTERVAL: Final = Setting(
+    "model-artifact-revalidate-interval",
+    "24h",
+    "How often access to a resolved artifact is checked again; at least 1m.",
+    parse=parsers.parse_interval,
+)
+REFUSED_SOURCE: Final = Setting(
+    "model-artifact-refused-source",
+    "Revoke",
+    "What becomes of an artifact without a Secret when its repository is deleted, gated or "
+    "hidden. `Revoke` refuses new mounts; `Keep` allows them, and marks it Degraded.",
+    parse=parsers.one_of("Revoke", "Keep"),
+    group=Group.STRICT_BY_DEFAULT,
+)
+REVOKE_ON: Final = Setting(
+    "model-artifact-revoke-on",
+    "AnyRefusal",
+    "Which 401, 403 or 404 revokes an artifact of Hugging Face or ModelScope: `AnyRefusal`, or "
+    "only a `HubRefusal`, which has the hub's own marks. See docs/security.md.",
+    parse=parsers.one_of("AnyRefusal", "HubRefusal"),
+    group=Group.STRICT_BY_DEFAULT,
+)
+SIGNATURE_POLICY: Final = Setting(
+    "model-artifact-signature-policy",
+    "",
+    "YAML with the `namespaces` that take only signed models, and the `signers` that count. While "
+    "it is invalid, nothing resolves. See docs/signed-models.md.",
+    parse=parse_policy,
+    group=Group.PROTECTION,
+)
+HIGH_WATERMARK: Final = Setting(
+    "model-store-high-watermark",
+    "80",
+    "The usage of the cache filesystem, in percent, above which collection starts; 2 to 95.",
+    parse=parsers.whole_number(2, MAX_HIGH_PERCENT),
+    node_field="watermarks.high_percent",
+    pool_field="watermarks",
+)
+LOW_WATERMARK: Final = Setting(
+    "model-store-low-watermark",
+    "70",
+    "The usage, in percent, at which collection stops; 1 to 94, and below the high watermark.",
+    parse=parsers.whole_number(1, MAX_HIGH_PERCENT - 1),
+    node_field="watermarks.low_percent",
+    pool_field="watermarks",
+)
+DOWNLOAD_CONCURRENCY: Final = Setting(
+    "model-store-download-concurrency",
+    "8",
+    "How many download requests run at once on a node; 1 to 64.",
+    parse=parsers.whole_number(1, MAX_CONCURRENCY),
+    node_field="download.concurrency",
+    pool_field="concurrency",
+)
+DOWNLOAD_BANDWIDTH: Final = Setting(
+    "model-store-download-bandwidth",
+    "0",
+    "A node's download limit in bytes per second, such as 200Mi; 0 is unlimited.",
+    parse=parsers.parse_bandwidth,
+    implausible=parsers.check_bandwidth,
+    node_field="download.bytes_per_second",
+    pool_field="bytes_per_second",
+)
+PEER_SYNC: Final = Setting(
+    "model-store-peer-sync",
+    "true",
+    "Whether nodes download from each other: `true` or `false`.",
+    parse=parsers.parse_switch,
+    node_field="peer_sync_enabled",
+)
+TRUST_EXPECTED_DIGEST: Final = Setting(
+    "model-store-trust-expected-digest",
+    "false",
+    "Whether an expectedDigest alone gives a namespace a model that came with another's Secret.",
+    parse=parsers.parse_switch,
+    group=Group.STRICT_BY_DEFAULT,
+    node_field="trust_expected_digest",
+)
+WARMUP_IMAGE: Final = Setting(
+    "model-prefetch-warmup-image",
+    "gpustack/mirrored-python:3.12-alpine",
+    "The image of warm-up Pods; it needs a shell, find and sha256sum.",
+    parse=parsers.parse_image,
+    implausible=parsers.check_image,
+)
+
+SETTINGS: Final = tuple(one for one in globals().values() if isinstance(one, Setting))
+"""Every Setting that is defined above, in that order."""
+NODE_FIELDS: Final = {one: one.node_field for one in SETTINGS if one.node_field}
+"""The Settings that reach the nodes, each with its attribute of `NodeStoreSpec`."""
+ENDPOINTS: Final = {one.hub: one for one in SETTINGS if one.hub}
+"""For each kind of hub, the Setting that says where it is reached."""
 
 
-_PLAUSIBILITY_CHECKS: Final[Mapping[settings.Setting, Callable[[str], str]]] = {
-    settings.HUGGING_FACE_ENDPOINT: partial(_check_endpoint, hub="huggingface"),
-    settings.MODEL_SCOPE_ENDPOINT: partial(_check_endpoint, hub="modelscope"),
-    settings.HTTPS_PROXY: _check_proxy,
-    settings.DOWNLOAD_BANDWIDTH: check_bandwidth,
-    settings.NO_PROXY: _check_no_proxy,
-    settings.WARMUP_IMAGE: _check_image,
-}
+def read_secret(secret: Mapping[str, Any] | None) -> dict[str, str]:
+    """Return the stored values of known Settings, by name; an absent Secret stores none.
+
+    A value that is not UTF-8 reads with replacement characters, which no check accepts: it is
+    reported like any other bad value and never stops the reader.
+    """
+    data = (secret or {}).get("data") or {}
+    return {
+        setting.name: _decode(data[setting.name]) for setting in SETTINGS if setting.name in data
+    }
+
+
+def read_misspelled(secret: Mapping[str, Any] | None) -> dict[str, str]:
+    """Map the Secret's misspelled keys to the nearest Setting's name.
+
+    Other unknown keys are ignored, since they may belong to other programs.
+    """
+    names = [setting.name for setting in SETTINGS]
+    others = ((secret or {}).get("data") or {}).keys() - names
+    near = {
+        key: get_close_matches(key.lower().replace("_", "-").replace(".", "-"), names, 1, 0.9)
+        for key in sorted(others)
+    }
+    return {key: found[0] for key, found in near.items() if found}
+
+
+def read_unknown_seeds(variables: Iterable[str]) -> dict[str, Setting[Any] | None]:
+    """Map each environment variable that seems misspelled to the most similar Setting, or None."""
+    named = {setting.name: setting for setting in SETTINGS}
+    seeds = {setting.seed_variable for setting in SETTINGS}
+    found: dict[str, Setting[Any] | None] = {}
+    for variable in sorted(set(variables) - seeds):
+        prefixed = variable.startswith(_SEED_PREFIX)
+        if prefixed and _SERVICE_LINK.fullmatch(variable):
+            continue
+        name = variable.removeprefix(_SEED_PREFIX).lower().replace("_", "-")
+        cutoff = 0.55 if prefixed else 0.95
+        near = get_close_matches(name, named, 1, cutoff)
+        if near:
+            found[variable] = named[near[0]]
+        elif prefixed:
+            found[variable] = None
+    return found
 
 
 def effective(stored: Mapping[str, str], environment: Mapping[str, str]) -> dict[str, str]:
     """Return each Setting as text: its stored value, else its environment variable, or default.
 
-    A variable that is set but empty counts as unset. `vocabulary.settings` has the defaults.
+    A variable that is set but empty counts as unset.
 
     Rules: OP-SET-01, OP-SET-02.
     """
     values = {}
-    for setting in settings.SETTINGS:
+    for setting in SETTINGS:
         seed = environment.get(setting.seed_variable, "").strip()
         values[setting.name] = stored.get(setting.name, seed or setting.default)
     return values
@@ -267,13 +329,13 @@ def check(values: Mapping[str, str]) -> dict[str, str]:
     Rule: OP-SET-01.
     """
     faults = {}
-    for setting, parse in _PARSERS.items():
+    for setting in SETTINGS:
         try:
-            parse(values[setting.name])
+            setting.value(values)
         except ValueError as fault:
             faults[setting.name] = str(fault)
-    high = settings.HIGH_WATERMARK.name
-    low = settings.LOW_WATERMARK.name
+    high = HIGH_WATERMARK.name
+    low = LOW_WATERMARK.name
     if not {high, low} & faults.keys() and int(values[low]) >= int(values[high]):
         faults[high] = f"must be above {low}"
     return faults
@@ -283,9 +345,9 @@ def implausible_values(values: Mapping[str, str]) -> dict[str, str]:
     """Return a message for each Setting whose value is valid but looks like a mistake, by name."""
     faults = check(values)
     found = {
-        setting.name: check_one(values[setting.name])
-        for setting, check_one in _PLAUSIBILITY_CHECKS.items()
-        if setting.name not in faults
+        setting.name: setting.implausible(values[setting.name])
+        for setting in SETTINGS
+        if setting.implausible and setting.name not in faults
     }
     return {name: text for name, text in found.items() if text}
 
@@ -300,8 +362,8 @@ def edited(stored: Mapping[str, str], name: str, value: str | None) -> dict[str,
 
 def edit_problem(
     stored: Mapping[str, str], environment: Mapping[str, str], name: str, value: str | None
-) -> str:
-    """Return why an edit of one Setting is invalid, or "".
+) -> str | None:
+    """Return why an edit of one Setting is invalid, or None.
 
     An error that the edit causes in another Setting counts. An error that the other Setting already
     had does not.
@@ -318,7 +380,7 @@ def edit_problem(
     for key, text in after.items():
         if before.get(key) != text:
             return f"{key} {text}"
-    return ""
+    return None
 
 
 def check_seeds(environment: Mapping[str, str]) -> None:
@@ -332,7 +394,7 @@ def check_seeds(environment: Mapping[str, str]) -> None:
         ConfigurationFault: a seed is invalid; the message names the variable and the check.
     """
     faults = check(effective({}, environment))
-    for setting in settings.SETTINGS:
+    for setting in SETTINGS:
         if setting.name in faults:
             raise ConfigurationFault(
                 f"{setting.seed_variable} (the seed of the Setting {setting.name}) "
@@ -343,7 +405,7 @@ def check_seeds(environment: Mapping[str, str]) -> None:
 def unknown_seeds(variables: Iterable[str]) -> list[str]:
     """Return a warning for each environment variable that looks like a Setting's but is not."""
     warnings = []
-    for variable, nearest in settings.read_unknown_seeds(variables).items():
+    for variable, nearest in read_unknown_seeds(variables).items():
         warning = f"the variable {variable} seeds no Setting and is ignored"
         if nearest:
             warning += f"; the most similar valid name is {nearest.seed_variable}"
@@ -353,27 +415,17 @@ def unknown_seeds(variables: Iterable[str]) -> list[str]:
 
 def keeps_refused(values: Mapping[str, str]) -> bool:
     """Return whether nodes keep a public model that its hub now denies."""
-    return values[settings.REFUSED_SOURCE.name] == "Keep"
+    return REFUSED_SOURCE.value(values) == "Keep"
 
 
 def needs_own_refusal(values: Mapping[str, str]) -> bool:
     """Return whether a denial that a proxy may have sent for a model hub counts as an outage."""
-    return parse_revoke_on(values[settings.REVOKE_ON.name])
+    return REVOKE_ON.value(values) == "HubRefusal"
 
 
-def revalidate_seconds(values: Mapping[str, str]) -> float:
-    """Return the revalidation interval."""
-    return parse_interval(values[settings.REVALIDATE_INTERVAL.name])
-
-
-def _checked(text: str, fault_of: Callable[[str], str]) -> str:
-    fault = fault_of(text)
-    if fault:
-        raise ValueError(fault)
-    return text
-
-
-def _parse_integer(text: str, low: int, high: int) -> int:
-    if not (text.isascii() and text.isdigit() and len(text) <= 3 and low <= int(text) <= high):
-        raise ValueError(f"must be a whole number from {low} to {high}")
-    return int(text)
+def _decode(encoded: str) -> str:
+    try:
+        raw = base64.b64decode(encoded or "", validate=True)
+    except binascii.Error:
+        return "\N{REPLACEMENT CHARACTER}"
+    return raw.decode(errors="replace").strip()

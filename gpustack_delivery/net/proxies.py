@@ -16,9 +16,9 @@ from dataclasses import dataclass
 from typing import Final, Self, TypeAlias
 from urllib.parse import urlsplit
 
+from gpustack_delivery.decisions.settings import HTTPS_PROXY
 from gpustack_delivery.errors import ConfigurationFault
 from gpustack_delivery.vocabulary.no_proxy import EVERY_HOST, read_hosts, split_port
-from gpustack_delivery.vocabulary.settings import HTTPS_PROXY
 
 _Address: TypeAlias = ipaddress.IPv4Address | ipaddress.IPv6Address
 _Network: TypeAlias = ipaddress.IPv4Network | ipaddress.IPv6Network

@@ -20,12 +20,12 @@ from urllib.parse import urlencode, urlsplit
 from gpustack_delivery.causes import Cause, cause_of_status, is_web_page
 from gpustack_delivery.decisions.endpoints import NamedEndpoint
 from gpustack_delivery.decisions.refusals import ServerKind, is_too_long, judge, registry_message
+from gpustack_delivery.decisions.settings import OCI_REGISTRIES
 from gpustack_delivery.errors import ResolutionReason
 from gpustack_delivery.net.http import CredentialFault, Http, RateLimited, TransportFault
 from gpustack_delivery.net.signing import TOO_LONG, header_value
 from gpustack_delivery.ports import Signer
 from gpustack_delivery.redaction import Token
-from gpustack_delivery.vocabulary.settings import OCI_REGISTRIES
 
 # A parameter, or else the scheme that begins the next challenge.
 _ITEM: Final = re.compile(r'([\w-]+)(?:\s*(=)\s*(?:"((?:\\.|[^"\\])*)"|([^\s,]*)))?')

@@ -9,28 +9,20 @@ import logging
 import os
 import re
 from collections.abc import Container, Iterator, Mapping
-from typing import Final
+from typing import Any, Final
 
+from gpustack_delivery.decisions import settings
 from gpustack_delivery.decisions.messages import abbreviate
-from gpustack_delivery.decisions.settings import NODE_DELIVERY, parse_switch
 from gpustack_delivery.errors import ApiFault
 from gpustack_delivery.kube.objects import get_or_none, list_all
 from gpustack_delivery.ports import Kube
-from gpustack_delivery.vocabulary import settings
 from gpustack_delivery.vocabulary.no_proxy import EVERY_HOST, read_hosts
 from gpustack_delivery.vocabulary.plugin_pods import COMPONENT_SELECTOR, PluginPod
 from gpustack_delivery.vocabulary.resources import CSI_DRIVERS, DRIVER_NAME, MODEL_STORES, PODS
-from gpustack_delivery.vocabulary.sources import HubKind
 from gpustack_delivery.vocabulary.stores import ModelStore
 
 _PROXY_VARIABLES: Final = ("HTTPS_PROXY", "https_proxy", "HTTP_PROXY", "http_proxy")
 _PLAIN_URL: Final = re.compile(r"\bhttp://", re.IGNORECASE)
-_POOL_FIELDS: Final = {
-    settings.HIGH_WATERMARK: "watermarks",
-    settings.LOW_WATERMARK: "watermarks",
-    settings.DOWNLOAD_CONCURRENCY: "concurrency",
-    settings.DOWNLOAD_BANDWIDTH: "bytes_per_second",
-}
 _log = logging.getLogger(__name__)
 
 
@@ -51,7 +43,7 @@ def idle_settings(
     return {setting.name: f"{setting.name} {why}" for setting, why in found.items()}
 
 
-def _of_the_proxy(values: Mapping[str, str]) -> Iterator[tuple[settings.Setting, str]]:
+def _of_the_proxy(values: Mapping[str, str]) -> Iterator[tuple[settings.Setting[Any], str]]:
     proxy = settings.HTTPS_PROXY
     exceptions = settings.NO_PROXY
     if not values[proxy.name]:
@@ -59,7 +51,7 @@ def _of_the_proxy(values: Mapping[str, str]) -> Iterator[tuple[settings.Setting,
             why = f"neither {proxy.name} nor the worker's environment names a proxy"
             yield exceptions, f"has no effect, unless a plugin's environment names a proxy: {why}"
         return
-    endpoints = [kind.record.setting.name for kind in HubKind]
+    endpoints = [setting.name for setting in settings.ENDPOINTS.values()]
     plain = [name for name in endpoints if _PLAIN_URL.search(values[name])]
     if EVERY_HOST in read_hosts(values[exceptions.name]):
         yield proxy, f"has no effect, because {exceptions.name} excepts every host"
@@ -69,15 +61,17 @@ def _of_the_proxy(values: Mapping[str, str]) -> Iterator[tuple[settings.Setting,
 
 def _of_the_nodes(
     kube: Kube, namespace: str, values: Mapping[str, str], stored: Container[str]
-) -> Iterator[tuple[settings.Setting, str]]:
+) -> Iterator[tuple[settings.Setting[Any], str]]:
     mode = settings.DELIVERY_MODE
-    by_node = mode.name in stored and values[mode.name] == NODE_DELIVERY
+    by_node = mode.name in stored and values[mode.name] == settings.NODE_DELIVERY
     if by_node and get_or_none(kube, CSI_DRIVERS, DRIVER_NAME) is None:
         yield mode, f"has no effect but Pods that cannot start, without the CSIDriver {DRIVER_NAME}"
     peers = settings.PEER_SYNC
-    if peers.name in stored and parse_switch(values[peers.name]) and _lack_ports(kube, namespace):
+    if peers.name in stored and peers.value(values) and _lack_ports(kube, namespace):
         yield peers, "has no effect, because no plugin has a peer port; see modelManager.port"
-    pooled = {one: field for one, field in _POOL_FIELDS.items() if one.name in stored}
+    pooled = {
+        one: one.pool_field for one in settings.SETTINGS if one.pool_field and one.name in stored
+    }
     if not pooled:
         return
     pools = list(map(ModelStore.from_wire, list_all(kube, MODEL_STORES)))

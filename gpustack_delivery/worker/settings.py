@@ -23,6 +23,7 @@ from gpustack_delivery.decisions.kept_settings import (
 )
 from gpustack_delivery.decisions.messages import abbreviate
 from gpustack_delivery.decisions.node.configuration import settings_of
+from gpustack_delivery.decisions.settings import SECRET_NAME, SIGNATURE_POLICY, read_misspelled
 from gpustack_delivery.errors import ApiFault, ConfigurationFault, Invalid
 from gpustack_delivery.kube.events import NORMAL, WARNING, EventRecorder
 from gpustack_delivery.kube.informer import Informer, Key
@@ -38,7 +39,6 @@ from gpustack_delivery.vocabulary.resources import (
     VALIDATING_WEBHOOKS,
     Json,
 )
-from gpustack_delivery.vocabulary.settings import SECRET_NAME, SIGNATURE_POLICY, read_misspelled
 from gpustack_delivery.vocabulary.sources import HubKind
 from gpustack_delivery.waiting import BackgroundThread, wait_until
 from gpustack_delivery.worker.idle_settings import idle_settings

@@ -21,6 +21,7 @@ from gpustack_delivery.decisions.refusals import (
     read_xml,
     s3_error_code,
 )
+from gpustack_delivery.decisions.settings import ENDPOINTS
 from gpustack_delivery.errors import HubFault, ResolutionReason
 from gpustack_delivery.net.http import Http, HttpResponse
 from gpustack_delivery.redaction import Token, quote_server
@@ -69,7 +70,7 @@ class TokenService(ABC):
         self._http = http
         self._url = url
         self._role = request.role
-        self._setting = request.hub.record.setting.name
+        self._setting = ENDPOINTS[request.hub].name
         self.audience = audience
         self._prepare()
         self.audience = self.audience or url
@@ -295,7 +296,7 @@ def token_service(http: Http, endpoint: NamedEndpoint, request: RoleRequest) -> 
     if not urls:
         raise unavailable(
             f"the endpoint {endpoint.name} has no token service; an administrator adds sts=URL "
-            f"to it in the Setting {request.hub.record.setting.name}"
+            f"to it in the Setting {ENDPOINTS[request.hub].name}"
         )
     url = urls[-1]
     audience = "".join(endpoint.values("audience")[-1:])

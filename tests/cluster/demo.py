@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from conformance.demo.screen import Screen
-from gpustack_delivery.vocabulary.settings import HIGH_WATERMARK, LOW_WATERMARK
+from gpustack_delivery.decisions.settings import HIGH_WATERMARK, LOW_WATERMARK
 from tests.cluster import nodes
 from tests.cluster.cluster import NAMESPACE, Cluster, install, resolved
 from tests.cluster.gpu_nodes import label_gpu_nodes

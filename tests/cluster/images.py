@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import yaml
 
-from gpustack_delivery.vocabulary.settings import WARMUP_IMAGE
+from gpustack_delivery.decisions.settings import WARMUP_IMAGE
 from tests.cluster.config import Config
 
 PAUSE: Final = "localhost/pause:1"

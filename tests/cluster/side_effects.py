@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from gpustack_delivery.vocabulary.settings import WARMUP_IMAGE
+from gpustack_delivery.decisions.settings import WARMUP_IMAGE
 from tests.cluster.cluster import Cluster
 from tests.cluster.config import ProgramFailed
 from tests.cluster.waiting import eventually

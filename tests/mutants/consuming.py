@@ -7,7 +7,7 @@ from typing import Any
 from gpustack_delivery.decisions import health
 from gpustack_delivery.decisions.pods import consuming, preference
 from gpustack_delivery.decisions.pods import rendering as pods
-from gpustack_delivery.vocabulary.settings import DELIVERY_MODE
+from gpustack_delivery.decisions.settings import DELIVERY_MODE
 from gpustack_delivery.worker.controllers.consumers import Consumers
 from tests.mutants.seams import Patch, breaks, wrapping
 

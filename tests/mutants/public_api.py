@@ -97,7 +97,7 @@ def ignores_live_progress(patch: Patch) -> None:
 
 @breaks("OP-SET-01")
 def accepts_every_setting(patch: Patch) -> None:
-    patch.setattr(settings_store, "edit_problem", lambda *_: "")
+    patch.setattr(settings_store, "edit_problem", lambda *_: None)
 
 
 @breaks("OP-SET-01")

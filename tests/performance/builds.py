@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import yaml
 
-from gpustack_delivery.vocabulary.settings import DOWNLOAD_CONCURRENCY
+from gpustack_delivery.decisions.settings import DOWNLOAD_CONCURRENCY
 from tests.cluster.releases import released
 
 ROOT: Final = Path(__file__).parents[2]

@@ -12,7 +12,7 @@ from typing import Any, Final
 import pytest
 import yaml
 
-from gpustack_delivery.vocabulary.settings import WARMUP_IMAGE
+from gpustack_delivery.decisions.settings import WARMUP_IMAGE
 from tests.clients import helm
 from tests.repository.charts import (
     CHART,

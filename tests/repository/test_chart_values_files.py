@@ -15,8 +15,8 @@ import yaml
 from emulator.chart.values import merge_values
 from gpustack_delivery.cli.processes.model_manager import add_arguments
 from gpustack_delivery.decisions.kept_settings import KeptSettings, StoredSettings, in_force
+from gpustack_delivery.decisions.settings import DOWNLOAD_CONCURRENCY
 from gpustack_delivery.terminal import Parser
-from gpustack_delivery.vocabulary.settings import DOWNLOAD_CONCURRENCY
 from tests.repository.charts import CHART, DEFAULTS, LARGE_NODES, LEAST_PRIVILEGE, MODE, RELEASE
 from tests.repository.test_chart_in_production import ENGINES, container, pod
 from tests.repository.tree import ROOT

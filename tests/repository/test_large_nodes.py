@@ -8,13 +8,13 @@ import pytest
 
 from gpustack_delivery.cli.processes.model_manager import add_arguments
 from gpustack_delivery.decisions.node.streams import MODEST_BYTES_PER_SECOND, memory_bytes
+from gpustack_delivery.decisions.settings import DOWNLOAD_CONCURRENCY
 from gpustack_delivery.download.limits import AHEAD_PIECES
 from gpustack_delivery.httpd.writing import FILE_BUFFER_BYTES
 from gpustack_delivery.node.process import options_of
 from gpustack_delivery.store.incoming.buffers import READER_PIECES
 from gpustack_delivery.store.workers import PIECE_BYTES
 from gpustack_delivery.terminal import Parser
-from gpustack_delivery.vocabulary.settings import DOWNLOAD_CONCURRENCY
 from tests.repository.charts import LARGE_NODES
 from tests.repository.test_chart_in_production import container, pod
 

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from gpustack_delivery.cli.doctor.installation import Installation
-from gpustack_delivery.vocabulary.settings import SECRET_NAME, SIGNATURE_POLICY, read_secret
+from gpustack_delivery.decisions.settings import SECRET_NAME, SIGNATURE_POLICY, read_secret
 from tests.repository.tree import ROOT
 from tests.signing import Key, policy
 from tests.unit.emulated_kube import EmulatedKube

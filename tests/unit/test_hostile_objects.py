@@ -17,10 +17,10 @@ import pytest
 from conformance.embedded import Embedded, host_fault
 from emulator.cluster import Cluster
 from emulator.errors import ApiError
+from gpustack_delivery.decisions.settings import DOWNLOAD_CONCURRENCY, SETTINGS
 from gpustack_delivery.errors import Invalid
 from gpustack_delivery.kube.client import KubeClient, connect
 from gpustack_delivery.vocabulary.resources import Json, Resource
-from gpustack_delivery.vocabulary.settings import DOWNLOAD_CONCURRENCY, SETTINGS
 from spec_tests.waiting import WAIT_SECONDS, eventually
 from tests.unit.wrong_specs import GOOD, ODD, SCHEMAS, FieldPath, names, walk, wrong_specs
 

@@ -7,7 +7,9 @@ import json
 from collections.abc import Iterator
 from typing import Any, Final, TypeAlias
 
+from gpustack_delivery.decisions.settings import NODE_FIELDS
 from gpustack_delivery.vocabulary.resources import Json
+from gpustack_delivery.vocabulary.wire import camel_case
 from tests.unit.emulated_kube import definitions
 
 Step: TypeAlias = str | int
@@ -158,12 +160,24 @@ GOOD: Final[dict[str, tuple[Json, ...]]] = {
                 "imageGCHighThresholdPercent": 85,
             },
             "store": "store",
-            "peerSyncEnabled": True,
             "trustExpectedDigest": True,
             "pinned": [DIGEST],
         },
     ),
 }
+
+
+def _add_other_settings(spec: Json) -> None:
+    """Give a node's spec the default of each Setting that it lacks; a new one needs no sample."""
+    for setting, field in NODE_FIELDS.items():
+        *parents, name = camel_case(field).split(".")
+        part = spec
+        for parent in parents:
+            part = part.setdefault(parent, {})
+        part.setdefault(name, setting.parse(setting.default))
+
+
+_add_other_settings(*GOOD["NodeModelStore"])
 
 
 def schemas() -> dict[str, Json]:

@@ -15,7 +15,7 @@ from conformance.embedded import Embedded, host_fault
 from emulator.clock import ManualClock
 from emulator.cluster import Cluster
 from emulator.faults import Refuse
-from gpustack_delivery.vocabulary.settings import (
+from gpustack_delivery.decisions.settings import (
     DOWNLOAD_CONCURRENCY,
     HUGGING_FACE_ENDPOINT,
     SECRET_NAME,

@@ -16,13 +16,13 @@ from gpustack_delivery.cli.doctor.finding import Notice, Problem, named
 from gpustack_delivery.cli.doctor.helm import DEPLOYED, HelmRecord, read_record
 from gpustack_delivery.cli.doctor.objects import release_finalizers, resource_of
 from gpustack_delivery.cli.shell import IF_VALUES, Command, command
+from gpustack_delivery.decisions.settings import SECRET_NAME
 from gpustack_delivery.errors import NotFound
 from gpustack_delivery.kube.objects import get_or_none, list_all
 from gpustack_delivery.ports import Kube
 from gpustack_delivery.version import build_version
 from gpustack_delivery.vocabulary.conditions import TRUE, read_conditions
 from gpustack_delivery.vocabulary.resources import LEASES, SECRETS, Json, Resource
-from gpustack_delivery.vocabulary.settings import SECRET_NAME
 
 LABEL: Final = ("app.kubernetes.io/name", "gpustack-delivery")
 KINDS: Final = {

@@ -28,25 +28,25 @@ from gpustack_delivery.decisions.kept_settings import (
     loss_message,
 )
 from gpustack_delivery.decisions.messages import abbreviate
-from gpustack_delivery.errors import ConfigurationFault, ResolutionReason
-from gpustack_delivery.kube.objects import get_or_none, list_all
-from gpustack_delivery.ports import Kube
-from gpustack_delivery.vocabulary.node_store import ca_bundle_problem
-from gpustack_delivery.vocabulary.resources import CONFIG_MAPS, SECRETS, VALIDATING_WEBHOOKS, Json
-from gpustack_delivery.vocabulary.settings import (
+from gpustack_delivery.decisions.settings import (
     CA_BUNDLE,
     HTTPS_PROXY,
     SECRET_NAME,
     SETTINGS,
     SIGNATURE_POLICY,
 )
+from gpustack_delivery.errors import ConfigurationFault, ResolutionReason
+from gpustack_delivery.kube.objects import get_or_none, list_all
+from gpustack_delivery.ports import Kube
+from gpustack_delivery.vocabulary.node_store import ca_bundle_problem
+from gpustack_delivery.vocabulary.resources import CONFIG_MAPS, SECRETS, VALIDATING_WEBHOOKS, Json
 from gpustack_delivery.vocabulary.sources import HubKind, HubSource
 from gpustack_delivery.worker.settings import missing_namespaces
 
 _CORRECT_SEEDS: Final = "correct the chart's value worker.env"
 _CREATE_SECRET: Final = "kubectl create secret generic {} -n {}"  # noqa: S105 - no password
 _REACHING: Final = {
-    **{kind.record.setting.name: frozenset({kind}) for kind in HubKind},
+    **{settings.ENDPOINTS[kind].name: frozenset({kind}) for kind in HubKind},
     **dict.fromkeys((HTTPS_PROXY.name, CA_BUNDLE.name), frozenset(HubKind)),
 }
 """The Settings that say how sources are reached, and the kinds of source that each one affects."""

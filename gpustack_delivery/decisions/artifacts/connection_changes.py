@@ -15,6 +15,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
+from gpustack_delivery.decisions import settings
 from gpustack_delivery.decisions.artifacts import fallback, resolution
 from gpustack_delivery.decisions.artifacts.artifact_conditions import with_degraded
 from gpustack_delivery.decisions.artifacts.outcomes import StepFailure
@@ -23,7 +24,6 @@ from gpustack_delivery.decisions.artifacts.retry_delays import (
     refusal_delay,
     retry_delay,
 )
-from gpustack_delivery.vocabulary import settings
 from gpustack_delivery.vocabulary.artifact import DEGRADED, ArtifactStatus, ModelArtifact
 from gpustack_delivery.vocabulary.conditions import FALSE, TRUE, find, holds
 from gpustack_delivery.vocabulary.sources import HubKind
@@ -68,7 +68,7 @@ def fingerprint(
 def describe(old: str, new: str, kind: HubKind) -> str:
     """Name what differs between two fingerprints; "" if nothing does, or one is unknown."""
     names = {
-        "endpoint": f"the Setting {kind.record.setting.name}",
+        "endpoint": f"the Setting {settings.ENDPOINTS[kind].name}",
         "proxy": f"the Setting {settings.HTTPS_PROXY.name}",
         "noProxy": f"the Setting {settings.NO_PROXY.name}",
         "caBundle": f"the Setting {settings.CA_BUNDLE.name} or its ConfigMap",

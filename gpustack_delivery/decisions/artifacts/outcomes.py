@@ -6,8 +6,8 @@ from dataclasses import dataclass, replace
 from typing import TypeAlias
 
 from gpustack_delivery.causes import Cause
+from gpustack_delivery.decisions.settings import REVOKE_ON
 from gpustack_delivery.errors import ResolutionReason
-from gpustack_delivery.vocabulary.settings import REVOKE_ON
 
 
 @dataclass(frozen=True, slots=True)

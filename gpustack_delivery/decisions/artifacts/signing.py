@@ -22,6 +22,7 @@ from gpustack_delivery.decisions.artifacts.resolution import (
     Step,
 )
 from gpustack_delivery.decisions.artifacts.retry_delays import REFUSED_SECONDS, retry_delay
+from gpustack_delivery.decisions.settings import SIGNATURE_POLICY
 from gpustack_delivery.errors import ResolutionReason
 from gpustack_delivery.signatures.policy import SignatureRequirement, TrustedSigner
 from gpustack_delivery.vocabulary.artifact import (
@@ -31,7 +32,6 @@ from gpustack_delivery.vocabulary.artifact import (
     signed_condition,
 )
 from gpustack_delivery.vocabulary.conditions import assign, holds
-from gpustack_delivery.vocabulary.settings import SIGNATURE_POLICY
 from gpustack_delivery.vocabulary.sources import HubSource
 
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from gpustack_delivery.decisions.messages import INVALID_SELECTOR, abbreviate
 from gpustack_delivery.decisions.node.configuration import winner
-from gpustack_delivery.decisions.settings import MIN_PLAUSIBLE_BANDWIDTH
+from gpustack_delivery.decisions.setting_parsers import MIN_PLAUSIBLE_BANDWIDTH
 from gpustack_delivery.vocabulary.conditions import FALSE, TRUE, Condition, assign
 from gpustack_delivery.vocabulary.node_store import NodeModelStore, NodeStoreSpec
 from gpustack_delivery.vocabulary.stores import (

@@ -27,6 +27,7 @@ from gpustack_delivery.decisions.refusals import (
     read_xml,
     s3_error_code,
 )
+from gpustack_delivery.decisions.settings import S3_ENDPOINTS
 from gpustack_delivery.errors import HubFault
 from gpustack_delivery.net.http import CredentialFault, Http, HttpResponse
 from gpustack_delivery.net.redirects import is_login_page
@@ -39,7 +40,6 @@ from gpustack_delivery.sources.hub_api import (
     unavailable,
     with_reason,
 )
-from gpustack_delivery.vocabulary.settings import S3_ENDPOINTS
 from gpustack_delivery.vocabulary.sources import HubKind
 from gpustack_delivery.vocabulary.sources.buckets import HOST_LABELS, REGION, Folder
 

@@ -19,9 +19,9 @@ from gpustack_delivery.decisions.artifacts.outcomes import StepFailure, without_
 from gpustack_delivery.decisions.artifacts.resolution import hub_step
 from gpustack_delivery.decisions.artifacts.retry_delays import UNAVAILABLE_SECONDS
 from gpustack_delivery.decisions.settings import (
+    REVALIDATE_INTERVAL,
     keeps_refused,
     needs_own_refusal,
-    revalidate_seconds,
 )
 from gpustack_delivery.errors import ResolutionReason
 from gpustack_delivery.net.rate_limits import leaving_a_reserve
@@ -127,7 +127,7 @@ class Trials:
             artifact,
             changes.after(change, answer.failure),
             self._clock.now(),
-            revalidate_seconds(values),
+            REVALIDATE_INTERVAL.value(values),
             keeps=keeps_refused(values),
         )
         return TrialResult(status, max(answer.valid_until - self._clock.monotonic(), 0.0))
@@ -148,7 +148,7 @@ class Trials:
                 hub_step(artifact.spec, artifact.status).action,
                 renewed=False,
                 check=None,
-                interval_seconds=revalidate_seconds(self._context.settings.values()),
+                interval_seconds=REVALIDATE_INTERVAL.value(self._context.settings.values()),
                 after_change=True,
             )
         if outcome is None:

@@ -21,7 +21,7 @@ from gpustack_delivery.decisions.pods.consuming import (
     template_problem,
 )
 from gpustack_delivery.decisions.pods.preference import HOSTNAME, holders, usable_copies
-from gpustack_delivery.decisions.settings import NODE_DELIVERY
+from gpustack_delivery.decisions.settings import DELIVERY_MODE, NODE_DELIVERY
 from gpustack_delivery.errors import AlreadyExists, Conflict, Forbidden, Invalid, NotFound
 from gpustack_delivery.kube.controller import Controller
 from gpustack_delivery.kube.events import WARNING, EventRecorder
@@ -35,7 +35,6 @@ from gpustack_delivery.vocabulary.consumers import (
 )
 from gpustack_delivery.vocabulary.metadata import Metadata
 from gpustack_delivery.vocabulary.resources import PODS, Json
-from gpustack_delivery.vocabulary.settings import DELIVERY_MODE
 from gpustack_delivery.vocabulary.sources import HubSource
 from gpustack_delivery.worker.controllers import ControllerContext
 from gpustack_delivery.worker.informers import ConsumerPod

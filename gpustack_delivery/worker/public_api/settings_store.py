@@ -23,10 +23,16 @@ from gpustack_delivery.decisions.kept_settings import (
     reset_notes,
 )
 from gpustack_delivery.decisions.settings import (
+    CA_BUNDLE,
+    DELIVERY_MODE,
     NODE_DELIVERY,
+    SECRET_NAME,
+    SETTINGS,
+    SIGNATURE_POLICY,
     edit_problem,
     edited,
     effective,
+    read_unknown_seeds,
 )
 from gpustack_delivery.errors import AlreadyExists, ApiFault, Conflict, NotFound
 from gpustack_delivery.kube.objects import get_or_none, list_pages
@@ -38,14 +44,6 @@ from gpustack_delivery.vocabulary.resources import (
     DRIVER_NAME,
     SECRETS,
     Json,
-)
-from gpustack_delivery.vocabulary.settings import (
-    CA_BUNDLE,
-    DELIVERY_MODE,
-    SECRET_NAME,
-    SETTINGS,
-    SIGNATURE_POLICY,
-    read_unknown_seeds,
 )
 from gpustack_delivery.worker.idle_settings import idle_settings
 from gpustack_delivery.worker.public_api import targets

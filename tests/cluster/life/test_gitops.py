@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 import yaml
 
-from gpustack_delivery.vocabulary.settings import WARMUP_IMAGE
+from gpustack_delivery.decisions.settings import WARMUP_IMAGE
 from tests.cluster import nodes
 from tests.cluster.cluster import Cluster, resolved, restart_node
 from tests.cluster.config import ProgramFailed

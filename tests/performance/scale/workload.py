@@ -17,7 +17,7 @@ from emulator.chart import render
 from emulator.cluster import Cluster
 from emulator.hubs import HuggingFaceHub
 from emulator.informer import Informer
-from gpustack_delivery.vocabulary.settings import SECRET_NAME
+from gpustack_delivery.decisions.settings import SECRET_NAME
 from tests.performance.scale.process import NAMESPACE, RELEASE
 
 Json = dict[str, Any]

@@ -2,20 +2,20 @@
 
 from __future__ import annotations
 
+import base64
+
 import pytest
 
+from gpustack_delivery.decisions import settings
+from gpustack_delivery.decisions.setting_parsers import parse_bandwidth, parse_no_proxy
 from gpustack_delivery.decisions.settings import (
     check,
     check_seeds,
     edit_problem,
     effective,
     implausible_values,
-    parse_bandwidth,
-    parse_no_proxy,
-    revalidate_seconds,
 )
 from gpustack_delivery.errors import ConfigurationFault
-from gpustack_delivery.vocabulary import settings
 
 
 def test_defaults_pass_their_checks() -> None:
@@ -133,8 +133,8 @@ def test_implausible_values_are_rejected_in_an_edit_but_apply_if_stored(
         assert check(values) == {}, value
         assert expected in implausible_values(values)[setting.name]
         assert expected in edit_problem({}, {}, setting.name, value)
-        assert edit_problem({setting.name: value}, {}, setting.name, None) == ""
-        assert edit_problem({setting.name: value}, {}, settings.PEER_SYNC.name, "false") == ""
+        assert edit_problem({setting.name: value}, {}, setting.name, None) is None
+        assert edit_problem({setting.name: value}, {}, settings.PEER_SYNC.name, "false") is None
     assert implausible_values(effective({}, {})) == {}
 
 
@@ -167,4 +167,49 @@ def test_an_invalid_seed_is_reported_with_its_variable_and_setting() -> None:
 
 def test_the_revalidation_interval_is_parsed_to_seconds() -> None:
     name = settings.REVALIDATE_INTERVAL.name
-    assert revalidate_seconds({name: "90m"}) == 5400
+    assert settings.REVALIDATE_INTERVAL.value({name: "90m"}) == 5400
+
+
+def test_names_are_distinct() -> None:
+    assert len({setting.name for setting in settings.SETTINGS}) == len(settings.SETTINGS)
+
+
+def test_known_keys_of_the_secret_are_decoded_and_trimmed() -> None:
+    data = {
+        settings.HIGH_WATERMARK.name: base64.b64encode(b" 85\n").decode(),
+        "something-else": "eA==",
+    }
+    assert settings.read_secret({"data": data}) == {settings.HIGH_WATERMARK.name: "85"}
+    assert settings.read_secret({"data": None}) == {}
+    assert settings.read_secret(None) == {}
+
+
+def test_garbage_reads_as_a_value_no_check_accepts() -> None:
+    """Invalid UTF-8 and invalid base64 become replacement characters."""
+    data = {
+        settings.NO_PROXY.name: base64.b64encode(b"a\xff").decode(),
+        settings.DOWNLOAD_CONCURRENCY.name: "!",
+    }
+    assert settings.read_secret({"data": data}) == {
+        settings.NO_PROXY.name: "a\ufffd",
+        settings.DOWNLOAD_CONCURRENCY.name: "\ufffd",
+    }
+
+
+def test_a_misspelled_seed_maps_to_the_nearest_setting() -> None:
+    near = {
+        "GPUSTACK_HIGH_WATERMARK",
+        "GPUSTACK_MODEL_STORE_HIGH_WATERMARKS",
+        "MODEL_STORE_HIGH_WATERMARK",
+        "model-store-high-watermark",
+    }
+    others = {
+        "GPUSTACK_DELIVERY_WORKER_PORT",
+        "GPUSTACK_DELIVERY_WORKER_PORT_443_TCP_ADDR",
+        "GPUSTACK_DELIVERY_WORKER_SERVICE_HOST",
+        "GPUSTACK_DELIVERY_WORKER_SERVICE_PORT_WEBHOOK",
+        "HTTPS_PROXY",
+        settings.HIGH_WATERMARK.seed_variable,
+    }
+    found = settings.read_unknown_seeds(near | others | {"GPUSTACK_DEBUG"})
+    assert found == dict.fromkeys(near, settings.HIGH_WATERMARK) | {"GPUSTACK_DEBUG": None}

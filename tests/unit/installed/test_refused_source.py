@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from gpustack_delivery.vocabulary.settings import REFUSED_SOURCE
+from gpustack_delivery.decisions.settings import REFUSED_SOURCE
 from spec_tests.targets.loopback import free_port
 from tests.unit.installed.installation import API, FILES, installed
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from gpustack_delivery.vocabulary.settings import REVALIDATE_INTERVAL
+from gpustack_delivery.decisions.settings import REVALIDATE_INTERVAL
 from tests.unit.installed.installation import API, FILES, installed
 
 

@@ -10,8 +10,8 @@ import pytest
 from emulator.client import Client
 from emulator.contracts import Caller
 from emulator.errors import ApiError
+from gpustack_delivery.decisions.settings import S3_ENDPOINTS
 from gpustack_delivery.redaction import Token
-from gpustack_delivery.vocabulary.settings import S3_ENDPOINTS
 from gpustack_delivery.vocabulary.sources import roles
 from gpustack_delivery.vocabulary.sources.credentials import secret_data as read_data
 from gpustack_delivery.vocabulary.sources.expiry import claims_of

@@ -8,16 +8,16 @@ from contextlib import contextmanager
 
 import pytest
 
-from gpustack_delivery.redaction import Token
-from gpustack_delivery.signatures.policy import parse_policy
-from gpustack_delivery.vocabulary.manifest import Manifest, ManifestEntry
-from gpustack_delivery.vocabulary.resources import MODEL_ARTIFACTS, SECRETS
-from gpustack_delivery.vocabulary.settings import (
+from gpustack_delivery.decisions.settings import (
     MODEL_SCOPE_ENDPOINT,
     REFUSED_SOURCE,
     SECRET_NAME,
     SIGNATURE_POLICY,
 )
+from gpustack_delivery.redaction import Token
+from gpustack_delivery.signatures.policy import parse_policy
+from gpustack_delivery.vocabulary.manifest import Manifest, ManifestEntry
+from gpustack_delivery.vocabulary.resources import MODEL_ARTIFACTS, SECRETS
 from gpustack_delivery.worker.public_api.tables import LAYOUTS
 from tests.signing import Key, policy
 from tests.unit.fakes import secret_data

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 import pytest
 
 from gpustack_delivery.decisions.admission import default_revision, validate_artifact
-from gpustack_delivery.decisions.settings import hub_parser
+from gpustack_delivery.decisions.setting_parsers import hub_parser
 from gpustack_delivery.errors import Refused
 from gpustack_delivery.redaction import Token, redact
 from gpustack_delivery.vocabulary.sources import HubKind, HubSource

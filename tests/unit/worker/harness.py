@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import Any, Self
 
 from emulator.idle import wait_until_idle
+from gpustack_delivery.decisions.settings import SECRET_NAME, Setting
 from gpustack_delivery.kube.events import EventRecorder
 from gpustack_delivery.vocabulary.resources import (
     CSI_DRIVERS,
@@ -15,7 +16,6 @@ from gpustack_delivery.vocabulary.resources import (
     NODES,
     SECRETS,
 )
-from gpustack_delivery.vocabulary.settings import SECRET_NAME, Setting
 from gpustack_delivery.worker.controllers import ControllerContext
 from gpustack_delivery.worker.informers import Informers
 from gpustack_delivery.worker.leader_term import LeaderComponent

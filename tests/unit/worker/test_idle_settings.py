@@ -6,7 +6,7 @@ import os
 
 import pytest
 
-from gpustack_delivery.vocabulary import settings
+from gpustack_delivery.decisions import settings
 from gpustack_delivery.vocabulary.plugin_pods import COMPONENT_SELECTOR, PEER_PORT_NAME
 from gpustack_delivery.vocabulary.resources import EVENTS, MODEL_STORES, PODS, Json
 from gpustack_delivery.worker.public_api.settings_store import SettingsStore

@@ -11,8 +11,8 @@ import pytest
 from gpustack_delivery.cli.doctor.installation import LABEL, Installation
 from gpustack_delivery.cli.doctor.objects import ClusterObjects
 from gpustack_delivery.cli.doctor.settings import check_settings
+from gpustack_delivery.decisions import settings
 from gpustack_delivery.decisions.node.configuration import check, settings_of
-from gpustack_delivery.vocabulary import settings
 from gpustack_delivery.vocabulary.node_store import NodeStoreSpec
 from gpustack_delivery.vocabulary.resources import EVENTS, SECRETS, VALIDATING_WEBHOOKS, Json
 from gpustack_delivery.worker.controllers.node_stores import NodeStores

@@ -17,10 +17,10 @@ from gpustack_delivery.cli import doctor
 from gpustack_delivery.cli.doctor import disk
 from gpustack_delivery.cli.doctor.finding import Problem, check
 from gpustack_delivery.cli.doctor.node import _watermarks
+from gpustack_delivery.decisions.settings import OCI_REGISTRIES, S3_ENDPOINTS
 from gpustack_delivery.host.linux import KernelDisk, KernelMounts
 from gpustack_delivery.ports import FilesystemUsage
 from gpustack_delivery.vocabulary.node_store import NodeModelStore
-from gpustack_delivery.vocabulary.settings import OCI_REGISTRIES, S3_ENDPOINTS
 from tests.unit.cli.doctor.test_cluster import arguments, run_doctor
 from tests.unit.fakes import refusing_address
 from tests.unit.installed.installation import API, NAMESPACE, Installation, installed

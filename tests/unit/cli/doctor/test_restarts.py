@@ -8,13 +8,13 @@ import pytest
 
 from emulator.hubs import Status
 from gpustack_delivery.cli import doctor
+from gpustack_delivery.decisions.settings import DELIVERY_MODE, PEER_SYNC
 from gpustack_delivery.errors import ApiFault
 from gpustack_delivery.kube.client import KubeClient
 from gpustack_delivery.ports import ListSelection
 from gpustack_delivery.vocabulary.artifact import DEGRADED, ModelArtifact
 from gpustack_delivery.vocabulary.conditions import holds
 from gpustack_delivery.vocabulary.resources import Json
-from gpustack_delivery.vocabulary.settings import DELIVERY_MODE, PEER_SYNC
 from tests.unit.cli.doctor.test_cluster import arguments, run_doctor
 from tests.unit.cli.doctor.test_outages import Capture, env, until_counted
 from tests.unit.cli.team import add_pod

@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import pytest
 
+from gpustack_delivery.decisions import settings
 from gpustack_delivery.decisions.node.configuration import (
     check,
     merge,
@@ -13,7 +14,6 @@ from gpustack_delivery.decisions.node.configuration import (
     settings_of,
 )
 from gpustack_delivery.decisions.settings import effective
-from gpustack_delivery.vocabulary import settings
 from gpustack_delivery.vocabulary.node_store import (
     DownloadLimits,
     HubAccess,

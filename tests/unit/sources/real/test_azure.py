@@ -11,12 +11,12 @@ from pathlib import Path
 import pytest
 
 from gpustack_delivery.__main__ import main
+from gpustack_delivery.decisions.settings import AZURE_ACCOUNTS, SIGNATURE_POLICY
 from gpustack_delivery.errors import HubFault
 from gpustack_delivery.net.http import Http
 from gpustack_delivery.sources.buckets import azure
 from gpustack_delivery.sources.buckets.hub import Buckets
 from gpustack_delivery.vocabulary.manifest import Manifest
-from gpustack_delivery.vocabulary.settings import AZURE_ACCOUNTS, SIGNATURE_POLICY
 from gpustack_delivery.vocabulary.sources import HubKind
 from gpustack_delivery.vocabulary.sources.containers import CREDENTIAL, SAS_KEY
 from tests.azurite import Azurite, access_token

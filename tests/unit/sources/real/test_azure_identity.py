@@ -8,8 +8,8 @@ from urllib.parse import parse_qs
 
 import pytest
 
+from gpustack_delivery.decisions.settings import AZURE_ACCOUNTS, CA_BUNDLE
 from gpustack_delivery.redaction import Token
-from gpustack_delivery.vocabulary.settings import AZURE_ACCOUNTS, CA_BUNDLE
 from gpustack_delivery.vocabulary.sources import roles
 from gpustack_delivery.vocabulary.sources.expiry import claims_of
 from tests.azurite import access_token, azurite

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 import pytest
 
 from emulator.contracts import Json
-from gpustack_delivery.vocabulary.settings import OCI_REGISTRIES, S3_ENDPOINTS
+from gpustack_delivery.decisions.settings import OCI_REGISTRIES, S3_ENDPOINTS
 from spec_tests.targets.loopback import free_port
 from tests.servers import KEYS, S3Server, sums
 from tests.unit.installed.installation import API

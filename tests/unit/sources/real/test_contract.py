@@ -11,6 +11,7 @@ import pytest
 
 from emulator.contracts import Json
 from emulator.hubs import HuggingFaceHub, ModelScopeHub
+from gpustack_delivery.decisions.settings import ENDPOINTS
 from gpustack_delivery.vocabulary.sources import HubKind
 from tests.azurite import ACCOUNT
 from tests.servers import KEYS, PASSWORD
@@ -110,7 +111,7 @@ def test_a_private_model_reaches_its_namespace_alone(
     first = {server.kind.value: server.publish("v1", FILES | {"notes.md": b"left out"})}
     changed = FILES | {"config.json": b"{ }\n"}
     second = {server.kind.value: server.publish("v2", changed)}
-    with tenants_with({server.kind.record.setting.name: server.setting}) as tenants:
+    with tenants_with({ENDPOINTS[server.kind].name: server.setting}) as tenants:
         installation = tenants.installation
         create = partial(tenants.create, send_to=server.send_to)
         create("v1", "team-a", first, server.secret, ignorePatterns=["*.md", ".git*"])

@@ -13,7 +13,7 @@ from conformance.demo.cluster import new_object
 from emulator.contracts import Json
 from emulator.hubs import Status
 from gpustack_delivery.__main__ import main
-from gpustack_delivery.vocabulary.settings import (
+from gpustack_delivery.decisions.settings import (
     MODEL_SCOPE_ENDPOINT,
     OCI_REGISTRIES,
     S3_ENDPOINTS,

@@ -18,13 +18,13 @@ import pytest
 
 from gpustack_delivery.__main__ import main
 from gpustack_delivery.decisions.authorization import HUB_CACHE
+from gpustack_delivery.decisions.settings import S3_ENDPOINTS
 from gpustack_delivery.download.retries import RetryPauses
 from gpustack_delivery.errors import HubFault
 from gpustack_delivery.net.http import Http
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.sources.buckets.hub import Buckets
 from gpustack_delivery.vocabulary.manifest import Manifest
-from gpustack_delivery.vocabulary.settings import S3_ENDPOINTS
 from gpustack_delivery.vocabulary.sources.buckets import ACCESS_KEY
 from spec_tests.waiting import eventually
 from tests import servers

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from gpustack_delivery.decisions.settings import S3_ENDPOINTS, SIGNATURE_POLICY
 from gpustack_delivery.errors import HubFault
 from gpustack_delivery.net.http import Http
 from gpustack_delivery.ports import Hub
@@ -15,7 +16,6 @@ from gpustack_delivery.redaction import Token
 from gpustack_delivery.signatures.policy import parse_policy
 from gpustack_delivery.sources.oci import Registries
 from gpustack_delivery.vocabulary.patterns import Patterns
-from gpustack_delivery.vocabulary.settings import S3_ENDPOINTS, SIGNATURE_POLICY
 from gpustack_delivery.vocabulary.sources.registries import LOGIN
 from gpustack_delivery.worker.signatures import ListedRevision, SignatureCheck
 from tests.servers import KEYS, Registry, S3Server

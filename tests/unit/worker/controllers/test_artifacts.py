@@ -8,8 +8,8 @@ from unittest.mock import Mock
 
 import pytest
 
+from gpustack_delivery.decisions import settings
 from gpustack_delivery.errors import Conflict, Forbidden
-from gpustack_delivery.vocabulary import settings
 from gpustack_delivery.vocabulary.artifact import FINALIZER
 from gpustack_delivery.vocabulary.consumers import MODEL_DEPLOYMENTS
 from gpustack_delivery.vocabulary.manifest import Manifest

@@ -9,6 +9,7 @@ from urllib.parse import parse_qs, urlsplit
 
 import pytest
 
+from gpustack_delivery.decisions.settings import S3_ENDPOINTS, SIGNATURE_POLICY
 from gpustack_delivery.errors import Forbidden, NotFound
 from gpustack_delivery.net.http import HttpResponse
 from gpustack_delivery.net.rate_limits import RateLimits
@@ -21,7 +22,6 @@ from gpustack_delivery.vocabulary.resources import (
     SECRETS,
     SERVICE_ACCOUNTS,
 )
-from gpustack_delivery.vocabulary.settings import S3_ENDPOINTS, SIGNATURE_POLICY
 from gpustack_delivery.vocabulary.sources import roles
 from gpustack_delivery.vocabulary.sources.credentials import secret_data as read_data
 from gpustack_delivery.vocabulary.sources.purposes import SEND_TO

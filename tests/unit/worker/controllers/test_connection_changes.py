@@ -8,10 +8,10 @@ import pytest
 
 from emulator.certificates import Authority
 from gpustack_delivery.causes import Cause
+from gpustack_delivery.decisions import settings
 from gpustack_delivery.errors import HubFault, ResolutionReason
 from gpustack_delivery.kube.objects import list_all
 from gpustack_delivery.net.rate_limits import RateLimits, leaving_a_reserve
-from gpustack_delivery.vocabulary import settings
 from gpustack_delivery.vocabulary.artifact import ArtifactStatus
 from gpustack_delivery.vocabulary.resources import CONFIG_MAPS, MODEL_ARTIFACTS, SECRETS
 from tests.unit.emulated_kube import EmulatedKube

@@ -8,11 +8,11 @@ from contextlib import contextmanager
 
 import pytest
 
+from gpustack_delivery.decisions import settings
 from gpustack_delivery.httpd import Request, Response, Server
 from gpustack_delivery.ports import Hub
 from gpustack_delivery.sources.hub_api import for_each
 from gpustack_delivery.sources.hub_timeouts import HUB_CALL_SECONDS, HubTimeouts
-from gpustack_delivery.vocabulary import settings
 from gpustack_delivery.vocabulary.manifest import ManifestEntry
 from gpustack_delivery.vocabulary.node_store import HubAccess
 from gpustack_delivery.vocabulary.resources import MODEL_ARTIFACTS

@@ -5,7 +5,7 @@ from __future__ import annotations
 from copy import deepcopy
 from dataclasses import replace
 
-from gpustack_delivery.vocabulary import settings
+from gpustack_delivery.decisions import settings
 from gpustack_delivery.vocabulary.node_store import ZONE_LABEL
 from gpustack_delivery.vocabulary.resources import EVENTS, NODE_MODEL_STORES, NODES
 from spec_tests.waiting import eventually

@@ -15,9 +15,9 @@ from urllib.parse import parse_qs, urlsplit
 
 import pytest
 
+from gpustack_delivery.decisions.settings import ENDPOINTS, OCI_REGISTRIES, S3_ENDPOINTS
 from gpustack_delivery.errors import Forbidden
 from gpustack_delivery.vocabulary.resources import MODEL_ARTIFACTS, SECRETS, SERVICE_ACCOUNTS
-from gpustack_delivery.vocabulary.settings import OCI_REGISTRIES, S3_ENDPOINTS
 from gpustack_delivery.vocabulary.sources import HubKind, roles
 from gpustack_delivery.vocabulary.sources.expiry import EXPIRY_KEY
 from gpustack_delivery.vocabulary.wire import format_time
@@ -104,7 +104,7 @@ class History:
         if kind == "registry":
             set_setting(self.kube, OCI_REGISTRIES, "r=https://source.example")
         elif kind == "hub":
-            set_setting(self.kube, HubKind.HUGGING_FACE.record.setting, "https://hub.example")
+            set_setting(self.kube, ENDPOINTS[HubKind.HUGGING_FACE], "https://hub.example")
         else:
             set_setting(
                 self.kube, S3_ENDPOINTS, "lake=https://source.example sts=https://sts.example"

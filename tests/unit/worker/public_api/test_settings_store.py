@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from gpustack_delivery.vocabulary import settings
+from gpustack_delivery.decisions import settings
 from gpustack_delivery.vocabulary.resources import SECRETS, Json
 from gpustack_delivery.worker.public_api.settings_store import Edit, SettingsStore
 from tests.unit.emulated_kube import EmulatedKube

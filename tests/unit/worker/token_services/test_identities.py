@@ -11,6 +11,7 @@ from urllib.parse import parse_qs
 
 import pytest
 
+from gpustack_delivery.decisions.settings import ENDPOINTS
 from gpustack_delivery.vocabulary.resources import ROLES, SECRETS, SERVICE_ACCOUNTS
 from gpustack_delivery.vocabulary.sources import HubKind, roles
 from gpustack_delivery.vocabulary.sources.credentials import secret_data
@@ -62,7 +63,7 @@ class Tenant(ArtifactHarness):
         web.assert_all_requests_are_fired = False
         web.add_callback("POST", re.compile("https://sts.example/.*"), self._issue)
         entry = f"lake=https://own.example {cloud.options if options is None else options}"
-        set_setting(self.kube, cloud.kind.record.setting, entry)
+        set_setting(self.kube, ENDPOINTS[cloud.kind], entry)
         self.kube.put(SERVICE_ACCOUNTS, {"metadata": {"name": "models", "namespace": "team"}})
         grant(self.kube)
 
@@ -234,7 +235,7 @@ def test_a_service_that_echoes_the_accounts_token_does_not_reveal_it(web, cloud)
 def test_the_token_goes_only_to_the_server_that_it_was_issued_for(web, cloud):
     with Tenant(web, cloud) as run:
         entries = f"lake=https://own.example, other=https://other.example {cloud.options}"
-        set_setting(run.kube, cloud.kind.record.setting, entries)
+        set_setting(run.kube, ENDPOINTS[cloud.kind], entries)
         run.ask({key: "other" for key, value in cloud.notes.items() if value == "lake"})
         assert run.data["token"]
         assert SEND_TO in said(run)

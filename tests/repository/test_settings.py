@@ -1,0 +1,66 @@
+"""Names the step that was forgotten when a Setting or a kind of source was added."""
+
+from __future__ import annotations
+
+from functools import reduce
+from operator import attrgetter
+from typing import Any
+
+import pytest
+
+from gpustack_delivery.decisions import settings
+from gpustack_delivery.decisions.settings import NODE_FIELDS, Setting
+from gpustack_delivery.vocabulary.node_store import NodeStoreSpec
+from gpustack_delivery.vocabulary.sources import HubKind
+from gpustack_delivery.vocabulary.wire import camel_case
+from tests.unit.wrong_specs import SCHEMAS, names
+
+SPEC = SCHEMAS["NodeModelStore"]
+NOT_SETTINGS = {"kubelet", "store", "pinned"}
+"""The fields of a NodeModelStore's spec that have another origin than a Setting."""
+TYPES = {str: ("string", "text"), int: ("integer", 7), bool: ("boolean", True)}
+"""For each type of value, its name in a CRD and an example."""
+each_node_setting = pytest.mark.parametrize("setting", NODE_FIELDS, ids=attrgetter("name"))
+
+
+def place_and_type(setting: Setting[Any]) -> tuple[str, type]:
+    """Return a Setting's path in the object's spec, and the type of its value."""
+    return camel_case(NODE_FIELDS[setting]), type(setting.parse(setting.default))
+
+
+@each_node_setting
+def test_the_crd_has_the_settings_field(setting: Setting[Any]) -> None:
+    """The API server refuses a node's whole spec for one field that the CRD lacks."""
+    path, kind = place_and_type(setting)
+    schema = SPEC
+    for key in path.split("."):
+        schema = schema.get("properties", {}).get(key, {})
+    wanted, _ = TYPES[kind]
+    assert schema.get("type") == wanted, (
+        f"add spec.{path} of type {wanted} to chart/crds/nodemodelstores.yaml"
+    )
+
+
+@each_node_setting
+def test_the_node_reads_the_settings_field(setting: Setting[Any]) -> None:
+    path, kind = place_and_type(setting)
+    _, example = TYPES[kind]
+    wire: Any = reduce(lambda inner, key: {key: inner}, reversed(path.split(".")), example)
+    found: object = NodeStoreSpec.from_wire(wire)
+    for name in NODE_FIELDS[setting].split("."):
+        found = getattr(found, name, None)
+    assert found == example, (
+        f"add the field {NODE_FIELDS[setting]} to NodeStoreSpec in vocabulary/node_store.py"
+    )
+
+
+def test_a_setting_fills_every_field_of_the_crd() -> None:
+    fields = {".".join(path) for path in names(SPEC) if path and path[0] not in NOT_SETTINGS}
+    leaves = fields - {field.rpartition(".")[0] for field in fields}
+    unfilled = leaves - set(map(camel_case, NODE_FIELDS.values()))
+    assert not unfilled, f"no Setting in decisions/settings.py has a node_field for {unfilled}"
+
+
+def test_every_kind_of_hub_has_a_setting() -> None:
+    missing = set(HubKind) - settings.ENDPOINTS.keys()
+    assert not missing, f"add an _endpoint_setting for {missing} to decisions/settings.py"
