@@ -157,10 +157,10 @@ def denial(
     return f"{why}, {status_text}", cause
 
 
-def remedy(cause: Cause | None, reader: Reader) -> str:
-    """Return the advice for a cause, in the reader's terms; "" if the cause is None."""
+def remedy(cause: Cause | None, reader: Reader) -> str | None:
+    """Return the advice for a cause, in the reader's terms; None if the cause is None."""
     if cause is None:
-        return ""
+        return None
     return _REMEDIES[cause].format_map(asdict(reader))
 
 

@@ -149,8 +149,8 @@ class ForwardedReply(Protocol):
 
     status: int
 
-    def header(self, name: str) -> str:
-        """Return a header's value, empty when there is none."""
+    def header(self, name: str) -> str | None:
+        """Return a header's value, or None."""
 
     def read(self) -> bytes:
         """Return the whole body and release the connection."""
@@ -201,9 +201,9 @@ class Signer(Protocol):
     def headers(self, method: str, url: str) -> Mapping[str, str]:
         """Return the headers that authorize one request."""
 
-    def query(self) -> str:
-        """Return the credential if it belongs in the query of a request's URL, or else ""."""
-        return ""
+    def query(self) -> str | None:
+        """Return the credential if it belongs in the query of a request's URL, or else None."""
+        return None
 
     def renew(self, challenge: str) -> bool:
         """Answer the `WWW-Authenticate` of a 401; return whether to send the request once more."""

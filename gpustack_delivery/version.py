@@ -32,7 +32,7 @@ def commit_suffix(package: Path, release: str) -> str:
     common = git / _read(git / "commondir")
     commit = _read(git / "HEAD")
     if commit.startswith("ref: "):
-        commit = _resolve(common, commit.removeprefix("ref: "))
+        commit = _resolve(common, commit.removeprefix("ref: ")) or commit
     if not re.fullmatch("[0-9a-f]{40,}", commit):
         return "+unknown"
     if commit == _resolve(common, f"refs/tags/v{release}"):
@@ -40,8 +40,8 @@ def commit_suffix(package: Path, release: str) -> str:
     return f"+g{commit[:7]}"
 
 
-def _resolve(git: Path, reference: str) -> str:
-    """Return the object ID of a loose or packed git ref, or "" if there is no such ref.
+def _resolve(git: Path, reference: str) -> str | None:
+    """Return the object ID of a loose or packed git ref, or None if there is no such ref.
 
     For an annotated tag in `packed-refs`, return its commit, from the following line `^COMMIT`.
     """
@@ -51,12 +51,12 @@ def _resolve(git: Path, reference: str) -> str:
     pattern = rf"(?m)^(\w+) {re.escape(reference)}$(?:\n\^(\w+))?"
     packed = re.search(pattern, _read(git / "packed-refs"))
     if packed is None:
-        return ""
+        return None
     return packed[2] or packed[1]
 
 
-def _tagged_commit(git: Path, object_id: str) -> str:
-    """Return the commit of an annotated tag, or "" if no loose tag object has this ID.
+def _tagged_commit(git: Path, object_id: str) -> str | None:
+    """Return the commit of an annotated tag, or None if no loose tag object has this ID.
 
     Pack files are not read, and an image's build has no objects. `git pack-refs` helps with both.
     """
@@ -64,10 +64,10 @@ def _tagged_commit(git: Path, object_id: str) -> str:
     try:
         content = zlib.decompress(file.read_bytes())
     except (OSError, ValueError, zlib.error):
-        return ""
+        return None
     tag = re.match(rb"tag \d+\0object (\w+)", content)
     if tag is None:
-        return ""
+        return None
     return tag[1].decode()
 
 

@@ -129,7 +129,7 @@ def open_repository(selection: Selection, hub: RemoteHub) -> Model:
     except HubFault as fault:
         raise _explained(fault, selection, hub) from None
     manifest = Manifest.of(listed)
-    note = describe_patterns(selection.patterns, taken.paths)
+    note = describe_patterns(selection.patterns, taken.paths) or ""
     if not manifest.entries:
         raise ConfigurationFault(f"{selection} holds no file that the patterns keep. {note}")
     return Model(selection, manifest, hub, note)
@@ -160,7 +160,7 @@ def open_folder(path: Path, patterns: Patterns) -> Model:
     paths = list_folder(path, _KIND, patterns)
     if not paths:
         raise ConfigurationFault(f"--model-dir: {str(path)!r} holds no file")
-    note = describe_patterns(patterns, paths)
+    note = describe_patterns(patterns, paths) or ""
     if not manifest.entries:
         raise ConfigurationFault(f"the patterns keep no file. {note}")
     return Model(selection, manifest, path, note)

@@ -49,12 +49,12 @@ def open_cluster(args: argparse.Namespace) -> tuple[KubeClient, str]:
     return kube, args.namespace or kube.namespace
 
 
-def kubeconfig_of(args: argparse.Namespace) -> str:
-    """Return the kubeconfig's path; "" means the Pod's service account."""
+def kubeconfig_of(args: argparse.Namespace) -> str | None:
+    """Return the kubeconfig's path; None means the Pod's service account."""
     named = args.kubeconfig or os.environ.get("KUBECONFIG", "")
     if named:
         return named
     home = Path.home() / ".kube" / "config"
     if exists(SERVICE_ACCOUNT, if_unknown=False) or not exists(home, if_unknown=True):
-        return ""
+        return None
     return str(home)

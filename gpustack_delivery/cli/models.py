@@ -369,15 +369,15 @@ def _state(row: ListedCopy) -> str:
     return row.state
 
 
-def _commit(model: ListedModel) -> str:
+def _commit(model: ListedModel) -> str | None:
     if model.artifact is None or model.artifact.status.resolved is None:
-        return ""
+        return None
     return model.artifact.status.resolved.revision
 
 
 def _identity_data(model: ListedModel) -> Json:
     source, revision = describe_source(model.artifact)
-    found = {"model": source, "revision": revision, "commit": _commit(model)}
+    found = {"model": source, "revision": revision, "commit": _commit(model) or ""}
     return found | {"digest": model.digest, "sizeBytes": model.size_bytes}
 
 

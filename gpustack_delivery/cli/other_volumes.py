@@ -67,10 +67,9 @@ class OtherVolumes:
                     yield unmountable
 
     def _of_claim(self, pod: Json, volume: Json) -> UnmountableVolume | None:
+        name = claim_name(volume)
         if "ephemeral" in volume:
             name = f"{pod['name']}-{volume['name']}"
-        else:
-            name = claim_name(volume)
         meant = claimed(volume)
         if not (name and (meant or self._volumes or self._classes)):
             return None

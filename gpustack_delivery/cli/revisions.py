@@ -175,8 +175,8 @@ def list_revision(args: argparse.Namespace, *, folders: bool) -> Revision:
     return replace(listed, sent=found.sent)
 
 
-def warn(text: str) -> None:
-    """Print a warning on standard error, unless the text is empty."""
+def warn(text: str | None) -> None:
+    """Print a warning on standard error, if there is one."""
     if text:
         sys.stderr.write(f"warning: {one_line(text)}\n")
 
@@ -343,8 +343,8 @@ def _access(kind: HubKind, endpoint: str) -> HubAccess:
         problem = endpoint_problem(endpoint)
         if problem:
             raise ConfigurationFault(f"--endpoint {problem}")
-    endpoint = endpoint or read_endpoint(kind, os.environ)
-    named = {kind: endpoint} if endpoint else {}
+    url = endpoint or read_endpoint(kind, os.environ)
+    named = {kind: url} if url else {}
     return HubAccess(
         hugging_face_endpoint=named.get(HubKind.HUGGING_FACE, HUGGING_FACE_ENDPOINT.default),
         model_scope_endpoint=named.get(HubKind.MODEL_SCOPE, MODEL_SCOPE_ENDPOINT.default),

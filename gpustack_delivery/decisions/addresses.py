@@ -98,22 +98,22 @@ _IMAGE: Final = re.compile(
 _OBJECT_NAME: Final = re.compile(r"[a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?")
 
 
-def endpoint_problem(url: str) -> str:
-    """Return why a URL cannot be a hub's endpoint, or ""."""
+def endpoint_problem(url: str) -> str | None:
+    """Return why a URL cannot be a hub's endpoint, or None."""
     problem = _url_problem(url, "https://mirror.example")
     if problem:
         return problem
     if "?" in url or "#" in url:
         return "must not have a query or a fragment"
-    return ""
+    return None
 
 
-def proxy_problem(url: str) -> str:
-    """Return why a URL cannot be a proxy's, or ""."""
+def proxy_problem(url: str) -> str | None:
+    """Return why a URL cannot be a proxy's, or None."""
     return _url_problem(url, "http://proxy.example:3128")
 
 
-def _url_problem(url: str, example: str) -> str:
+def _url_problem(url: str, example: str) -> str | None:
     if len(url) > _MAX_LENGTH or not url.isprintable() or " " in url or "\\" in url:
         return "must be a URL without spaces, backslashes or control characters"
     try:
@@ -128,23 +128,23 @@ def _url_problem(url: str, example: str) -> str:
         return f"must be an absolute http or https URL with a host, such as {example}"
     if "@" in parts.netloc:
         return "must not hold credentials"
-    return ""
+    return None
 
 
-def object_name_problem(name: str) -> str:
-    """Return why a text is not a valid name for a Kubernetes object, or ""."""
+def object_name_problem(name: str) -> str | None:
+    """Return why a text is not a valid name for a Kubernetes object, or None."""
     if _OBJECT_NAME.fullmatch(name) and ".." not in name:
-        return ""
+        return None
     return "must be an object's name: lowercase letters, digits, '-' and '.'"
 
 
-def listening_problem(host: str) -> str:
-    """Return why a text is not an IP address to listen on, or ""."""
+def listening_problem(host: str) -> str | None:
+    """Return why a text is not an IP address to listen on, or None."""
     try:
         ipaddress.ip_address(host)
     except ValueError:
         return "must be an IPv4 or IPv6 address such as 0.0.0.0 or ::"
-    return ""
+    return None
 
 
 def is_repository(name: str) -> bool:
@@ -161,11 +161,11 @@ def is_repository(name: str) -> bool:
     )
 
 
-def unserved_problem(text: str, source: str = "") -> str:
+def unserved_problem(text: str, source: str = "") -> str | None:
     """Return an error if a text names something other than a model at a model hub.
 
-    Examples are a dataset, a bucket and a Git host. The result is "" if the text is not recognized,
-    or if it is a URL for the member of `spec.source` that `source` names.
+    Examples are a dataset, a bucket and a Git host. The result is None if the text is not
+    recognized, or if it is a URL for the member of `spec.source` that `source` names.
     """
     at_azure = containers.read_url(text[:_MAX_LENGTH])
     if at_azure:
@@ -175,7 +175,7 @@ def unserved_problem(text: str, source: str = "") -> str:
         if not re.match(place, plain):
             continue
         if place == _OWN_URLS.get(source):
-            return ""
+            return None
         return problem
     found = _OTHER_KIND.match(plain)
     if found:
@@ -184,7 +184,7 @@ def unserved_problem(text: str, source: str = "") -> str:
     found = _OTHER_SCHEME.match(plain)
     if found:
         return f"names storage by {found[0]}, {_COPY}"
-    return ""
+    return None
 
 
 def _azure_correction(folder: Folder, *, has_sas: bool) -> str:
@@ -197,9 +197,10 @@ def _azure_correction(folder: Folder, *, has_sas: bool) -> str:
     return problem
 
 
-def unserved_kind(text: str) -> str:
+def unserved_kind(text: str) -> str | None:
     """Return the first part of `unserved_problem`, such as "names an S3 bucket", without advice."""
-    return unserved_problem(text).partition(": ")[0]
+    problem = unserved_problem(text)
+    return problem.partition(": ")[0] if problem else None
 
 
 def is_image(reference: str, *, pinned: bool = False) -> bool:
@@ -212,8 +213,8 @@ def is_image(reference: str, *, pinned: bool = False) -> bool:
     return found["digest"] is not None or not pinned
 
 
-def plain_text_problem(text: str) -> str:
-    """Return why a text is not one printable line, or ""."""
+def plain_text_problem(text: str) -> str | None:
+    """Return why a text is not one printable line, or None."""
     if len(text) > _MAX_LENGTH or not text.isprintable() or "\N{REPLACEMENT CHARACTER}" in text:
         return "must be one line of plain text"
-    return ""
+    return None

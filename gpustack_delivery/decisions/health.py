@@ -69,15 +69,15 @@ class NodeHealth:
 
     state: NodeState
     why: str = ""
-    outage: str = ""
+    outage: str | None = None
     counts: bool = True
     counts_until: float = field(default=inf, compare=False)
     since: float | None = field(default=None, compare=False)
     list_full: bool = field(default=False, compare=False)
 
     @property
-    def trouble(self) -> str:
-        """Return why the node gets no new model, in words for tenants, or "".
+    def trouble(self) -> str | None:
+        """Return why the node gets no new model, in words for tenants, or None.
 
         A node with an invalid configuration downloads nothing, but counts: its copies still mount.
         """
@@ -85,7 +85,7 @@ class NodeHealth:
             return self.outage
         if self.state is NodeState.NOT_READY and not self.outage:
             return _STORE_UNREADY
-        return ""
+        return None
 
     @property
     def record(self) -> OutageRecord:
@@ -234,8 +234,8 @@ def judge_nodes(
     return judged
 
 
-def _outage(evidence: NodeEvidence) -> str:
-    """Return why a node mounts nothing or cannot correct its report, or ""."""
+def _outage(evidence: NodeEvidence) -> str | None:
+    """Return why a node mounts nothing or cannot correct its report, or None."""
     if evidence.node_ready is False:
         return NODE_DOWN
     if evidence.registered is False:
@@ -244,12 +244,12 @@ def _outage(evidence: NodeEvidence) -> str:
         return PLUGIN_UNREADY
     sees_all = None not in (evidence.node_ready, evidence.registered, evidence.plugins)
     if not evidence.store:
-        return ""
+        return None
     return _stored_outage(evidence.store, sees_all=sees_all)
 
 
-def _stored_outage(store: NodeModelStore, *, sees_all: bool) -> str:
-    """Return the outage that a NodeModelStore shows, or "".
+def _stored_outage(store: NodeModelStore, *, sees_all: bool) -> str | None:
+    """Return the outage that a NodeModelStore shows, or None.
 
     That is a failed cache, or else the outage that the leading worker has recorded there. The
     record is ignored if the caller reads Nodes, CSINodes and Pods itself (`sees_all`).
@@ -257,7 +257,7 @@ def _stored_outage(store: NodeModelStore, *, sees_all: bool) -> str:
     if reports_cache_failure(store.status):
         return CACHE_FAILED
     if sees_all or store.outage.counts_until is None:
-        return ""
+        return None
     return store.outage.out_of_service or _RESTARTING
 
 

@@ -53,8 +53,8 @@ class Readiness:
     text: str
 
 
-def refusal(volume: VolumeAttributes, artifact: ModelArtifact | None) -> str:
-    """Return the message with which a plugin would refuse a volume now, or "" if it would not.
+def refusal(volume: VolumeAttributes, artifact: ModelArtifact | None) -> str | None:
+    """Return the message with which a plugin would refuse a volume now, or None if it would not.
 
     This is only for display. The plugin itself calls `authorize`, which raises.
     """
@@ -76,7 +76,7 @@ def refusal(volume: VolumeAttributes, artifact: ModelArtifact | None) -> str:
         authorize(request, _ANY_KUBELET, artifact)
     except Refused as refused:
         return str(refused)
-    return ""
+    return None
 
 
 def never_mounts(volume: VolumeAttributes, artifact: ModelArtifact | None) -> bool:

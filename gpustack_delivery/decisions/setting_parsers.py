@@ -125,7 +125,7 @@ def parse_image(text: str) -> str:
     return _checked(text, plain_text_problem)
 
 
-def _checked(text: str, fault_of: Callable[[str], str]) -> str:
+def _checked(text: str, fault_of: Callable[[str], str | None]) -> str:
     fault = fault_of(text)
     if fault:
         raise ValueError(fault)
@@ -180,11 +180,11 @@ def check_endpoint(text: str, hub: str) -> str | None:
 def check_no_proxy(text: str) -> str | None:
     """Return which entry of a no-proxy list can match no host, or None."""
     hosts = read_hosts(text)
-    if "" not in hosts:
+    if None not in hosts:
         return None
     return (
-        f"has an entry that no host can match, number {hosts.index('') + 1}: each must be a name, "
-        ".name, an address or a network such as 10.0.0.0/8"
+        f"has an entry that no host can match, number {hosts.index(None) + 1}: each must be a "
+        "name, .name, an address or a network such as 10.0.0.0/8"
     )
 
 

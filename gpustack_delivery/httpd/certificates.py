@@ -219,8 +219,8 @@ def hosts_of(certificate_pem: str) -> frozenset[str]:
     return frozenset([*names, *map(str, addresses)])
 
 
-def issuer_of(certificate_pem: str) -> str:
-    """Return the common name of a certificate's issuer, or "".
+def issuer_of(certificate_pem: str) -> str | None:
+    """Return the common name of a certificate's issuer, or None.
 
     Raises:
         ValueError: it is not a PEM certificate.
@@ -228,7 +228,7 @@ def issuer_of(certificate_pem: str) -> str:
     issuer = x509.load_pem_x509_certificate(certificate_pem.encode()).issuer
     named = issuer.get_attributes_for_oid(NameOID.COMMON_NAME)
     if not named:
-        return ""
+        return None
     return str(named[0].value)
 
 

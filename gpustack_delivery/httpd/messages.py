@@ -108,7 +108,7 @@ class Response:
 
 
 Handler: TypeAlias = Callable[[Request], Response]
-Tls: TypeAlias = ssl.SSLContext | Callable[[str], ssl.SSLContext]
+Tls: TypeAlias = ssl.SSLContext | Callable[[str | None], ssl.SSLContext]
 
 
 @dataclass(frozen=True, slots=True)

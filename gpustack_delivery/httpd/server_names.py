@@ -16,28 +16,28 @@ _HANDSHAKE_RECORD: Final = b"\x16"
 _RECORD_HEADER_BYTES: Final = 5
 
 
-def peek_server_name(sock: socket.socket) -> str:
-    """Return the SNI name in the client's first TLS record, or "", without consuming a byte.
+def peek_server_name(sock: socket.socket) -> str | None:
+    """Return the SNI name in the client's first TLS record, or None, without consuming a byte.
 
     Raises:
         OSError: the connection failed, or the socket's timeout passed.
     """
     if _peek(sock, 1) != _HANDSHAKE_RECORD:
-        return ""
+        return None
     length = int.from_bytes(_peek(sock, _RECORD_HEADER_BYTES)[3:])
     incoming = ssl.MemoryBIO()
     incoming.write(_peek(sock, _RECORD_HEADER_BYTES + length))
-    names: list[str] = []
+    names: list[str | None] = []
 
     def note(_socket: object, name: str | None, _context: object) -> int:
-        names.append(name or "")
+        names.append(name)
         return ssl.ALERT_DESCRIPTION_USER_CANCELLED
 
     scratch = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     scratch.sni_callback = note
     with suppress(ssl.SSLError):
         scratch.wrap_bio(incoming, ssl.MemoryBIO(), server_side=True).do_handshake()
-    return names[0] if names else ""
+    return names[0] if names else None
 
 
 def _peek(sock: socket.socket, count: int) -> bytes:

@@ -47,7 +47,7 @@ _RETRY_ONCE: Final = urllib3.util.Retry(1, redirect=False, respect_retry_after_h
 
 
 def connect(
-    kubeconfig: str = "",
+    kubeconfig: str | None = None,
     *,
     context: str = "",
     account: Path = SERVICE_ACCOUNT,

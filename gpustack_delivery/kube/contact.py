@@ -118,16 +118,16 @@ class Contact(BackgroundThread):
         self._own = Outage(clock)
         self._outages = (self._own, *others)
 
-    def problem(self) -> str:
-        """Return why the process is cut off, or "". This sends no request."""
+    def problem(self) -> str | None:
+        """Return why the process is cut off, or None. This sends no request."""
         for outage in self._outages:
             if outage.seconds >= CUT_OFF_SECONDS:
                 return f"cut off from the API server: {outage.reason}"
-        return ""
+        return None
 
     def _run(self) -> None:
         pause = self._interval_seconds
-        before = ""
+        before = None
         while self._pause(pause):
             answered = self._beat()
             pause = self._interval_seconds if answered else _RETRY_SECONDS

@@ -108,11 +108,11 @@ class ServiceAccount:
         self.pool = _pool(self.settings)
 
     @property
-    def namespace(self) -> str:
-        """Return the Pod's own namespace."""
+    def namespace(self) -> str | None:
+        """Return the Pod's own namespace, or None if its file cannot be read."""
         with suppress(OSError, UnicodeDecodeError):
             return self._namespace.read_text(encoding="ascii").strip()
-        return ""
+        return None
 
     def reload(self) -> bool:
         """Do nothing: the token is read for every request anyway."""

@@ -62,9 +62,9 @@ def last_event(events: Iterable[Json]) -> Json:
     return max(events, key=lambda one: (event_time(one), one["metadata"]["name"]), default={})
 
 
-def last_message(events: Iterable[Json]) -> str:
-    """Return the message of the Event that occurred last, "" without any."""
-    return str(last_event(events).get("message", ""))
+def last_message(events: Iterable[Json]) -> str | None:
+    """Return the message of the Event that occurred last, None without any."""
+    return last_event(events).get("message") or None
 
 
 def apply_status(

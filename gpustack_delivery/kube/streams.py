@@ -45,9 +45,10 @@ class ForwardedResponse:
         self._closed = False
         self.status = int(response.status)
 
-    def header(self, name: str) -> str:
-        """Return a header's value, empty when there is none."""
-        return str(self._response.headers.get(name, ""))
+    def header(self, name: str) -> str | None:
+        """Return a header's value, or None."""
+        value: str | None = self._response.headers.get(name)
+        return value
 
     def read(self) -> bytes:
         """Return the whole body and release the connection."""
@@ -98,8 +99,8 @@ def unreachable(error: Exception, address: str = "") -> Unreachable:
     return Unreachable(message, detail=f"{type(error).__name__}: {error}")
 
 
-def _reason(error: BaseException) -> str:
-    """Return the root cause of a transport error as text, or ""."""
+def _reason(error: BaseException) -> str | None:
+    """Return the root cause of a transport error as text, or None."""
     seen: list[BaseException] = []
     found: BaseException | None = error
     while found is not None and found not in seen:
@@ -112,7 +113,7 @@ def _reason(error: BaseException) -> str:
     # Checked last: urllib3's error for a refused connection is a subclass of its timeout.
     if any(isinstance(one, TransportTimeout) for one in seen):
         return "no answer in time"
-    return ""
+    return None
 
 
 def _wrapped_error(error: BaseException) -> BaseException | None:

@@ -54,8 +54,8 @@ class _SessionAdapter(HTTPAdapter):
         conn.cert_reqs = self._context.verify_mode
 
 
-def new_pool_manager(proxy: str, context: ssl.SSLContext) -> urllib3.PoolManager:
-    """Return the connection pools for file content. An empty `proxy` means direct connections."""
+def new_pool_manager(proxy: str | None, context: ssl.SSLContext) -> urllib3.PoolManager:
+    """Return the connection pools for file content. Without a `proxy`, they connect directly."""
     options: Any = {"num_pools": _POOLS, "maxsize": _CONNECTIONS, "ssl_context": context}
     if not proxy:
         return use_tracked_connections(urllib3.PoolManager(**options))

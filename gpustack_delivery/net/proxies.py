@@ -33,7 +33,7 @@ class _NoProxyEntry:
     address: _Address | None = None
     suffix: str = ""  # begins with a dot
     itself: bool = False  # the name without the dot matches too
-    port: str = ""
+    port: str | None = None
 
     def matches(self, host: str, port: str, address: _Address | None) -> bool:
         if self.network is not None:
@@ -108,22 +108,22 @@ class ProxyRule:
         variable = f"the environment's {urlsplit(url).scheme.upper()}_PROXY"
         return f"through the proxy in {self._setting or variable}"
 
-    def proxy_for(self, url: str) -> str:
-        """Return the URL of the proxy for a request, or "" for a direct connection.
+    def proxy_for(self, url: str) -> str | None:
+        """Return the URL of the proxy for a request, or None for a direct connection.
 
         Rule: NS-DL-11.
         """
         parts = urlsplit(url)
         proxy = self._proxies.get(parts.scheme, "")
         if not proxy or self._bypass_all:
-            return ""
+            return None
         host = _ascii((parts.hostname or "").lower().rstrip("."))
         port = str(parts.port or _PORTS[parts.scheme])
         address = _address(host)
         if host == "localhost" or (address is not None and address.is_loopback):
-            return ""
+            return None
         if any(entry.matches(host, port, address) for entry in self._no_proxy):
-            return ""
+            return None
         return proxy
 
 

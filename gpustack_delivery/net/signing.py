@@ -36,8 +36,8 @@ class Bearer(Signer):
         return True
 
     def out_of_bounds(self, url: str) -> str:
-        """Return "" as the reason to refuse a redirect to `url`, because all are allowed."""
-        return ""
+        """Return a message for the protocol's sake, since every redirect is allowed."""
+        return "a redirect that may not be followed"
 
 
 @dataclass(frozen=True, slots=True)

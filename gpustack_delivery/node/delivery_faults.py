@@ -36,18 +36,18 @@ class Withheld(AttemptFault):
 class BackingOff(NotReady):
     """A source has failed recently, and is not tried again yet.
 
-    `for_owner` holds the details that only the Pods which use this source may be told, or "".
+    `for_owner` holds the details that only the Pods which use this source may be told, if any.
     """
 
-    def __init__(self, message: str, for_owner: str) -> None:
+    def __init__(self, message: str, for_owner: str | None) -> None:
         super().__init__(message)
         self.for_owner = for_owner
 
 
-def details_for_owner(fault: AttemptFault) -> str:
-    """Return the details that a failure's public message omits, such as the file; "" if none."""
+def details_for_owner(fault: AttemptFault) -> str | None:
+    """Return the details that a failure's public message omits, such as the file, or None."""
     if not fault.path:
-        return fault.for_owner
+        return fault.for_owner or None
     words = f"the file {fault.path!a:.200} failed: {fault}"
     if fault.reason is FailureReason.INTEGRITY_MISMATCH:
         words += (

@@ -39,7 +39,7 @@ class Endpoints:
         self,
         address: tuple[str, int],
         metrics: Metrics,
-        unready: Callable[[], str],
+        unready: Callable[[], str | None],
         running: Callable[[], tuple[AttemptProgress, ...]],
     ) -> None:
         """Set up the HTTPS server and its paths; `start` opens the port.

@@ -98,7 +98,7 @@ class Resumer:
         if retried:
             records.end_backoffs(retried, self.clock.now())
         if previous is None:  # `spec.hub` may have changed while the plugin was down
-            same_or_unknown = (self.configuration.hub_fingerprint, "")
+            same_or_unknown = (self.configuration.hub_fingerprint or "", "")
             records.end_backoffs(HUB_FAILURES, self.clock.now(), except_hubs=same_or_unknown)
             self._start_downloads(self.cache.waiting.requests())
             return

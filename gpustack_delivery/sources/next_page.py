@@ -21,8 +21,8 @@ _LINK: Final = re.compile(r"<([^<>]*)>([^<]*)")
 _NEXT: Final = re.compile(r';\s*rel\s*=\s*"?([^";]*)"?', re.IGNORECASE)
 
 
-def next_page(endpoint: str, response: HttpResponse) -> str:
-    """Return the URL of the next page, or "" after the last one.
+def next_page(endpoint: str, response: HttpResponse) -> str | None:
+    """Return the URL of the next page, or None after the last one.
 
     Rule: AR-HF-03.
 
@@ -31,7 +31,7 @@ def next_page(endpoint: str, response: HttpResponse) -> str:
     """
     target = _next_link(response.headers.get("Link", ""))
     if not target:
-        return ""
+        return None
     try:
         url = urljoin(response.url, target)
         own = same_origin(endpoint, url) and urlsplit(endpoint).scheme == urlsplit(url).scheme
@@ -46,11 +46,11 @@ def next_page(endpoint: str, response: HttpResponse) -> str:
     return url
 
 
-def _next_link(header: str) -> str:
+def _next_link(header: str) -> str | None:
     links = _LINK.findall(header)
     if header and not links:
         raise unavailable("the hub's link to the next page cannot be read")
     for target, parameters in links:
         if any("next" in rel.lower().split() for rel in _NEXT.findall(parameters)):
             return str(target)
-    return ""
+    return None

@@ -44,7 +44,7 @@ class RegistryLogin(Signer):
         self._login = login
         self._authorization: tuple[str, Token] | None = None
         # The token service's last reason, which says more than the registry's 401.
-        self.refusal = ""
+        self.refusal: str | None = None
 
     def __hash__(self) -> int:
         return hash(self._login)  # registries count requests by account

@@ -25,28 +25,31 @@ _NAME: Final = re.compile(r"(?:\*?\.)?[\w-]+(?:\.[\w-]+)*")
 _WILD_ADDRESS: Final = re.compile(r"((?:\d{1,3}\.){1,3})\*(?:\.\*)*")
 
 
-def read_hosts(text: str) -> tuple[str, ...]:
-    """Split a no-proxy list into normalized entries; an invalid entry becomes ""."""
+def read_hosts(text: str) -> tuple[str | None, ...]:
+    """Split a no-proxy list into normalized entries; an invalid entry becomes None."""
     parts = _SEPARATORS.split(_QUOTES.sub("", normalize("NFKC", text)).lower())
     return tuple(_read(part) for part in parts if part.strip("[]"))
 
 
-def split_port(entry: str) -> tuple[str, str]:
-    """Split a no-proxy entry into host and port; the port is "" if the entry names none."""
+def split_port(entry: str) -> tuple[str, str | None]:
+    """Split a no-proxy entry into host and port; the port is None if the entry names none."""
     if entry.startswith("["):
         host, _, rest = entry[1:].partition("]")
-        return host, rest.removeprefix(":")
+        return host, rest.removeprefix(":") or None
     if entry.count(":") == 1:
         host, _, port = entry.partition(":")
-        return host, port
-    return entry, ""  # a name, or an IPv6 address without brackets
+        return host, port or None
+    return entry, None  # a name, or an IPv6 address without brackets
 
 
-def _read(entry: str) -> str:
+def _read(entry: str) -> str | None:
     if entry.count("[") != entry.count("]"):  # brackets around the whole list
         entry = entry.strip("[]")
     if "://" in entry:
-        entry = _host_of(entry)
+        try:
+            entry = urlsplit(entry).netloc.rpartition("@")[2]
+        except ValueError:
+            return None
     entry = entry.rstrip("/")
     wild = _WILD_ADDRESS.fullmatch(entry)
     if wild:
@@ -60,29 +63,22 @@ def _read(entry: str) -> str:
     return _host(entry)
 
 
-def _host(entry: str) -> str:
+def _host(entry: str) -> str | None:
     host, port = split_port(entry)
     if port and not (port.isdecimal() and 0 < int(port[:6]) < 65536):
-        return ""
+        return None
     with suppress(ValueError):
         ipaddress.ip_address(host)
         return entry
     host = host.rstrip(".")
     # A last label that starts with a digit is an incomplete IP address.
     if not _NAME.fullmatch(host) or re.search(r"\.\d[^.]*$|^\d+$", host):
-        return ""
+        return None
     return f"{host}:{port}" if port else host
 
 
-def _host_of(url: str) -> str:
-    try:
-        return urlsplit(url).netloc.rpartition("@")[2]
-    except ValueError:
-        return ""
-
-
-def _network(text: str) -> str:
+def _network(text: str) -> str | None:
     try:
         return str(ipaddress.ip_network(text, strict=False))
     except ValueError:
-        return ""
+        return None

@@ -34,15 +34,15 @@ class PluginPod:
     secure_port: int = SECURE_PORT
 
     @property
-    def peer_address(self) -> str:
-        """Return the `host:port` at which the plugin serves peers, or "" if it has none."""
+    def peer_address(self) -> str | None:
+        """Return the `host:port` at which the plugin serves peers, or None if it has none."""
         if ":" in self.address:
             host = f"[{self.address}]"
         else:
             host = self.address
         if host and self.peer_port:
             return f"{host}:{self.peer_port}"
-        return ""
+        return None
 
     @classmethod
     def from_wire(cls, body: Mapping[str, Any]) -> Self:

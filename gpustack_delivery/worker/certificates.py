@@ -327,7 +327,7 @@ class ServingCertificate:
             raise ConfigurationFault(f"OpenSSL refuses {_CERTIFICATE} or {_KEY}: {error}") from None
         trust(self._identity.ca_pem)
 
-    def context(self, _server_name: str = "") -> ssl.SSLContext:
+    def context(self, _server_name: str | None = None) -> ssl.SSLContext:
         """Return the TLS context for a new connection, which is the same for every name."""
         return self._context
 

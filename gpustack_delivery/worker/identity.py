@@ -68,8 +68,8 @@ def _review(kind: str) -> dict[str, Any]:
     return {"apiVersion": "authentication.k8s.io/v1", "kind": kind}
 
 
-def _username(status: Mapping[str, Any] | None) -> str:
-    """Return the username in a SelfSubjectReview's or TokenReview's status, or ""."""
+def _username(status: Mapping[str, Any] | None) -> str | None:
+    """Return the username in a SelfSubjectReview's or TokenReview's status, or None."""
     status = status or {}
     user = status.get("userInfo") or status.get("user") or {}
-    return str(user.get("username", ""))
+    return user.get("username") or None

@@ -78,8 +78,8 @@ class NodeFacts:
     labels: Mapping[str, str]
     terminating: bool
     taints: tuple[Taint, ...] = ()
-    kubelet: str = ""
-    """The kubelet's URL, "" if it does not support `nodes/configz`."""
+    kubelet: str | None = None
+    """The kubelet's URL, None if it does not support `nodes/configz`."""
     ready: bool = True
     created_at: float | None = None
 
@@ -105,11 +105,11 @@ def is_node_ready(node: Mapping[str, Any]) -> bool:
     return all(one["status"] == "True" for one in conditions if one["type"] == "Ready")
 
 
-def _kubelet(status: Mapping[str, Any]) -> str:
-    """Return the URL of a kubelet that supports `nodes/configz`, "" for an older one."""
+def _kubelet(status: Mapping[str, Any]) -> str | None:
+    """Return the URL of a kubelet that supports `nodes/configz`, None for an older one."""
     version = re.match(r"v1\.(\d+)\.", (status.get("nodeInfo") or {}).get("kubeletVersion", ""))
     if not version or int(version[1]) < _CONFIGZ_MINOR:
-        return ""
+        return None
     endpoint = (status.get("daemonEndpoints") or {}).get("kubeletEndpoint") or {}
     for address in status.get("addresses") or ():
         if address["type"] == "InternalIP":
@@ -117,7 +117,7 @@ def _kubelet(status: Mapping[str, Any]) -> str:
             if ":" in host:
                 host = f"[{host}]"
             return f"https://{host}:{endpoint.get('Port') or 10250}"
-    return ""
+    return None
 
 
 @dataclass(frozen=True, slots=True)

@@ -130,5 +130,5 @@ class NodeJudge(Reconciler):
         return judge_node(evidence, now)
 
 
-def _announced(health: NodeHealth) -> tuple[bool, str, bool]:
+def _announced(health: NodeHealth) -> tuple[bool, str | None, bool]:
     return health.counts, health.trouble, health.list_full

@@ -294,7 +294,7 @@ class Worker:
             message = f"cannot listen on {options.host} port {options.webhook_port}"
             raise ConfigurationFault(f"{message}: {error.strerror}") from None
 
-    def _tls(self, certificate: ServingCertificate, server_name: str) -> ssl.SSLContext:
+    def _tls(self, certificate: ServingCertificate, server_name: str | None) -> ssl.SSLContext:
         """Choose the TLS context, and request a client certificate only from the front proxy.
 
         The aggregator sends the public API's Service as the server name, and its health check sends
@@ -302,7 +302,8 @@ class Worker:
         from another CA, which would fail the handshake.
         """
         public_api = self._public_api
-        if public_api and server_name.partition(".")[0] in {"", self._options.public_api_service}:
+        service = server_name and server_name.partition(".")[0]
+        if public_api and (not service or service == self._options.public_api_service):
             return public_api.tls() or certificate.context()
         return certificate.context()
 

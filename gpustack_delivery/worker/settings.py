@@ -70,24 +70,24 @@ def read_kept(kube: Kube, webhook_configuration: str) -> KeptSettings:
     return KeptSettings.from_wire(get_or_none(kube, VALIDATING_WEBHOOKS, webhook_configuration))
 
 
-def missing_namespaces(kube: Kube, policy: str) -> str:
-    """Return a warning if a signature policy names namespaces that do not exist, else "".
+def missing_namespaces(kube: Kube, policy: str) -> str | None:
+    """Return a warning if a signature policy names namespaces that do not exist, else None.
 
     It is no error, since a namespace may be created later. An invalid policy has its own message.
     """
     try:
         named = parse_policy(policy).named_namespaces
         if not named:
-            return ""
+            return None
         existing = {one["metadata"]["name"] for one in list_all(kube, NAMESPACES)}
     except ValueError:
-        return ""
+        return None
     except ApiFault as fault:
         _log.warning("the policy's namespaces are not checked: %s %s", fault, fault.detail)
-        return ""
+        return None
     missing = sorted(named.difference(existing))
     if not missing:
-        return ""
+        return None
     return (
         f"names namespaces that do not exist: {abbreviate(missing, limit=10)}; check the spelling, "
         "because the policy does not apply to a namespace that it misspells"

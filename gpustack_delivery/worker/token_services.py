@@ -107,8 +107,8 @@ class TokenService(ABC):
         """Return the credential in a successful response and its expiry, or None."""
 
     @abstractmethod
-    def _error(self, response: HttpResponse) -> tuple[str, str]:
-        """Return the code and the message of an error response; each may be ""."""
+    def _error(self, response: HttpResponse) -> tuple[str | None, str]:
+        """Return the code of an error response, if it has one, and its message."""
 
     @abstractmethod
     def _advice(self, said: str, *, denied: bool) -> tuple[str, str]:
@@ -116,7 +116,7 @@ class TokenService(ABC):
 
     def _fault(self, response: HttpResponse) -> HubFault:
         code, said = self._error(response)
-        why = f"HTTP {response.status} {code}".rstrip() + quote_server(said)
+        why = f"HTTP {response.status} {code or ''}".rstrip() + quote_server(said)
         if not code or response.status >= 500:
             return unavailable(f"the token service fails, {why}", answered=False)
         reason = judge(self._server, response)
@@ -155,7 +155,7 @@ class AwsSts(TokenService):
         keys = Token.of_parts(*parts)
         return (keys, expires_at) if keys and all(parts) else None
 
-    def _error(self, response: HttpResponse) -> tuple[str, str]:
+    def _error(self, response: HttpResponse) -> tuple[str | None, str]:
         return s3_error_code(response), read_xml(response).findtext(".//{*}Message") or ""
 
     def _advice(self, said: str, *, denied: bool) -> tuple[str, str]:
@@ -191,7 +191,7 @@ class _OAuthService(TokenService):
             return Token(token), now + int(seconds)
         return None
 
-    def _error(self, response: HttpResponse) -> tuple[str, str]:
+    def _error(self, response: HttpResponse) -> tuple[str | None, str]:
         return oauth_error(response)
 
 

@@ -46,7 +46,7 @@ def mounts_no_claim_under_engine_delivery(original: Any, self: Any, plan: Any) -
 
 @breaks("NS-MNT-02")
 def omits_the_secret_ref(patch: Patch) -> None:
-    patch.setattr(pods, "_secret_name", lambda _: "")
+    patch.setattr(pods, "_secret_name", lambda _: None)
 
 
 @breaks("NS-MNT-01")

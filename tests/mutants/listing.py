@@ -51,7 +51,7 @@ def ignores_hub_error_codes(patch: Patch) -> None:
 
 @breaks("AR-HF-01")
 def stops_at_the_first_page(patch: Patch) -> None:
-    patch.setattr(huggingface, "next_page", lambda *_: "")
+    patch.setattr(huggingface, "next_page", lambda *_: None)
 
 
 @breaks("AR-HF-01")

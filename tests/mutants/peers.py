@@ -146,7 +146,7 @@ def never_asks_a_peer(patch: Patch) -> None:
 def fetches_files_past_the_proxy(patch: Patch) -> None:
     """Deliberate bug: connect directly although a proxy is set."""
     manager = Http._manager
-    patch.setattr(Http, "_manager", lambda self, _proxy: manager(self, ""))
+    patch.setattr(Http, "_manager", lambda self, _proxy: manager(self, None))
 
 
 @breaks("PS-SRV-02")

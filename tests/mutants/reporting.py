@@ -153,7 +153,7 @@ def hides_the_capped_watermark(patch: Patch) -> None:
 @breaks("NS-RES-22")
 def ignores_a_missing_ca_bundle(patch: Patch) -> None:
     bundle = configuration._bundle
-    patch.setattr(configuration, "_bundle", lambda *given: (bundle(*given)[0], ""))
+    patch.setattr(configuration, "_bundle", lambda *given: (bundle(*given)[0], None))
 
 
 @breaks("NS-RES-23")

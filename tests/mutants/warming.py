@@ -76,7 +76,7 @@ def replaces_running_warm_up_pods(patch: Patch) -> None:
 @breaks("MP-POD-02")
 def forgets_the_secret(patch: Patch) -> None:
     """Deliberate bug: leave a private artifact's Secret out of the warm-up Pod's volume."""
-    patch.setattr(pods, "_secret_name", lambda _: "")
+    patch.setattr(pods, "_secret_name", lambda _: None)
 
 
 @breaks("MP-POD-03")

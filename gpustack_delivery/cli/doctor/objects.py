@@ -130,13 +130,13 @@ class ClusterObjects:
             self._health[now] = judged
         return self._health[now]
 
-    def plugin_outage(self, node: str, now: float) -> str:
-        """Return why no plugin can be relied on to mount and unmount on a node now, or ""."""
+    def plugin_outage(self, node: str, now: float) -> str | None:
+        """Return why no plugin can be relied on to mount and unmount on a node now, or None."""
         health = self.health(now).get(node)
         if health is None:
             return NO_PLUGIN
         if health.outage == CACHE_FAILED:  # that plugin still responds, and reports its own errors
-            return ""
+            return None
         return health.outage
 
     @cached_property

@@ -57,12 +57,12 @@ def operator_and_ours(kube: Kube) -> tuple[bool, bool]:
         return False, True
 
 
-def _operator(kube: Kube) -> str:
-    """Name the objects that show that gpustack-operator is installed; "" if there are none."""
+def _operator(kube: Kube) -> str | None:
+    """Name the objects that show that gpustack-operator is installed; None if there are none."""
     found = _deployments(kube, _OPERATOR_LABELS)
     if get_or_none(kube, VALIDATING_WEBHOOKS, _OPERATOR_WEBHOOKS):
         found.append(f"{VALIDATING_WEBHOOKS.kind} {_OPERATOR_WEBHOOKS}")
-    return ", ".join(found)
+    return ", ".join(found) or None
 
 
 def _deployments(kube: Kube, labels: str) -> list[str]:

@@ -145,10 +145,10 @@ def _unusable_ca_bundle(kube: Kube, namespace: str, values: Mapping[str, str]) -
         )
 
 
-def _ca_problem(kube: Kube, namespace: str, values: Mapping[str, str]) -> str:
+def _ca_problem(kube: Kube, namespace: str, values: Mapping[str, str]) -> str | None:
     name = values[CA_BUNDLE.name]
     if not name:
-        return ""
+        return None
     return ca_bundle_problem(name, get_or_none(kube, CONFIG_MAPS, name, namespace))
 
 

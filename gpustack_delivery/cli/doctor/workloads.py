@@ -67,7 +67,7 @@ def check_workload(installation: Installation, objects: ClusterObjects, kind: Re
         about = f"involvedObject.uid={pod['metadata']['uid']},type=Warning"
         warning = last_message(list_all(kube, EVENTS, namespace, field_selector=about))
         why = _not_ready(pod)
-        if warning and warning not in why:
+        if why and warning and warning not in why:
             why += f"; its last warning: {warning}"
         raise Problem(
             f"{message}: {why}",
@@ -161,8 +161,9 @@ def _check_counts(kube: Kube, workloads: list[Json], kind: Resource, pods: list[
     raise Problem("it selects no node", "correct the chart's value modelManager.nodeSelector")
 
 
-def _pool(pod: Json) -> str:
-    return str(pod["metadata"]["labels"].get("model.csi.gpustack.ai/pool", ""))
+def _pool(pod: Json) -> str | None:
+    labels: Mapping[str, str] = pod["metadata"]["labels"]
+    return labels.get("model.csi.gpustack.ai/pool")
 
 
 def _is_active(pod: Json) -> bool:
@@ -198,12 +199,12 @@ def _missing(kube: Kube, workload: Json, count: int) -> Problem:
     return Problem(f"{count} Pods are missing: {message}", remedy, *commands)
 
 
-def _not_ready(pod: Json) -> str:
-    """Return why a Pod is not ready, "" if it is."""
+def _not_ready(pod: Json) -> str | None:
+    """Return why a Pod is not ready, None if it is."""
     status = pod.get("status") or {}
     conditions = {one["type"]: one for one in status.get("conditions") or ()}
     if conditions.get("Ready", {}).get("status") == "True":
-        return ""
+        return None
     if conditions.get("PodScheduled", {}).get("status") == "False":
         return str(conditions["PodScheduled"].get("message", "it is not scheduled"))
     containers = status.get("containerStatuses") or ()
@@ -211,25 +212,25 @@ def _not_ready(pod: Json) -> str:
     return "; ".join([why, *filter(None, map(_last_exit, containers))])
 
 
-def _last_exit(container: Mapping[str, Any]) -> str:
+def _last_exit(container: Mapping[str, Any]) -> str | None:
     """Describe the last exit of a container that is not ready, with its termination message."""
     state = container.get("state") or {}
     last_state = container.get("lastState") or {}
     ended = state.get("terminated") or last_state.get("terminated")
     if not ended or container.get("ready"):
-        return ""
+        return None
     if ended.get("reason") == "OOMKilled":
         return f"{container['name']} was killed at its memory limit (OOMKilled), so raise that"
     words = (ended.get("message") or "").strip().splitlines()[-1:]
     return ": ".join([f"{container['name']} exited with status {ended.get('exitCode')}", *words])
 
 
-def _waiting(containers: Iterable[Mapping[str, Any]]) -> str:
+def _waiting(containers: Iterable[Mapping[str, Any]]) -> str | None:
     for container in containers:
         waiting = (container.get("state") or {}).get("waiting")
         if waiting:
             return ": ".join(filter(None, (waiting.get("reason"), waiting.get("message"))))
-    return ""
+    return None
 
 
 def serves_public_api(worker: Json) -> bool:

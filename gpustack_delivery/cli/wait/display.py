@@ -54,7 +54,7 @@ class _Figures:
         self._clock = clock
         self._samples: dict[str, deque[tuple[float, int]]] = {}
 
-    def of(self, one: Observation) -> str:
+    def of(self, one: Observation) -> str | None:
         samples = self._samples.setdefault(one.name, deque())
         now = self._clock.monotonic()
         # The byte count is a mean over nodes, so it drops when another node starts. The speed is
@@ -62,7 +62,7 @@ class _Figures:
         if not one.total_bytes or (samples and one.done_bytes < samples[-1][1]):
             samples.clear()
         if not one.total_bytes:
-            return ""
+            return None
         samples.append((now, one.done_bytes))
         while samples[0][0] < now - _SPEED_SECONDS:
             samples.popleft()

@@ -167,8 +167,8 @@ class Poller:
         text = "; ".join(filter(None, (text, self._refused_creation())))
         return [Observation(self._selector, Stage.WAITING, text)]
 
-    def _refused_creation(self) -> str:
-        """Return why a workload that matches the selector could not create a Pod, or ""."""
+    def _refused_creation(self) -> str | None:
+        """Return why a workload that matches the selector could not create a Pod, or None."""
         listed = partial(list_all, self._kube, namespace=self._namespace)
         with suppress(Forbidden):
             events = list(listed(EVENTS, field_selector="reason=FailedCreate"))
@@ -178,7 +178,7 @@ class Poller:
             )
             uids = {owner["metadata"]["uid"] for owner in chain.from_iterable(owners)}
             return last_message(one for one in events if one["involvedObject"].get("uid") in uids)
-        return ""
+        return None
 
     def _pod(self, pod: Json, *, outdated: bool = False) -> Observation:
         """Observe a Pod; `outdated` means that the selector matches a newer one too."""

@@ -65,8 +65,8 @@ def fingerprint(
     )
 
 
-def describe(old: str, new: str, kind: HubKind) -> str:
-    """Name what differs between two fingerprints; "" if nothing does, or one is unknown."""
+def describe(old: str, new: str, kind: HubKind) -> str | None:
+    """Name what differs between two fingerprints; None if nothing does, or one is unknown."""
     names = {
         "endpoint": f"the Setting {settings.ENDPOINTS[kind].name}",
         "proxy": f"the Setting {settings.HTTPS_PROXY.name}",
@@ -75,24 +75,24 @@ def describe(old: str, new: str, kind: HubKind) -> str:
         "environment": "the proxy variables in the worker's environment",
     }
     if not (old and new):
-        return ""
+        return None
     changed = {part.partition("=")[0] for part in set(old.split()) ^ set(new.split())}
-    return " and ".join(words for part, words in names.items() if part in changed)
+    return " and ".join(words for part, words in names.items() if part in changed) or None
 
 
-def after(change: str, failure: StepFailure) -> StepFailure:
+def after(change: str | None, failure: StepFailure) -> StepFailure:
     """Return a failure whose message begins with the change that may have caused it, if any."""
     if not change:
         return failure
     return replace(failure, message=f"after a change to {change}: {failure.message}")
 
 
-def failed_trial(status: ArtifactStatus) -> str:
-    """Return the reason of the Degraded condition if a trial has set it, or else ""."""
+def failed_trial(status: ArtifactStatus) -> str | None:
+    """Return the reason of the Degraded condition if a trial has set it, or else None."""
     degraded = find(status.conditions, DEGRADED)
     if degraded and degraded.reason in {REFUSED_AFTER_CHANGE, FAILS_AFTER_CHANGE}:
         return degraded.reason
-    return ""
+    return None
 
 
 def without_trial(status: ArtifactStatus, now: float) -> ArtifactStatus:

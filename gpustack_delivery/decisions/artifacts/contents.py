@@ -36,20 +36,20 @@ _OMISSIONS: Final = {
 }
 
 
-def describe_contents(files: Sequence[ManifestEntry], unlisted: Iterable[str]) -> str:
+def describe_contents(files: Sequence[ManifestEntry], unlisted: Iterable[str]) -> str | None:
     """Return the warnings about the selected files; `unlisted` are the files without a checksum."""
-    return "; ".join(_warnings(files, list(unlisted)))
+    return "; ".join(_warnings(files, list(unlisted))) or None
 
 
-def describe_omitted(omitted: Mapping[str, Omission]) -> str:
-    """Return a warning that names what a source holds but a mount will lack, or ""."""
+def describe_omitted(omitted: Mapping[str, Omission]) -> str | None:
+    """Return a warning that names what a source holds but a mount will lack, or None."""
     warnings = []
     for omission, text in _OMISSIONS.items():
         names = [name for name, why in omitted.items() if why is omission]
         names = [name for name in names if not _LEFTOVER.match(name)]
         if names:
             warnings.append(f"the folder will lack {text.format(name_some(names))}")
-    return "; ".join(warnings)
+    return "; ".join(warnings) or None
 
 
 def name_some(paths: Iterable[str]) -> str:

@@ -124,8 +124,8 @@ def describe_weights(
     read: Callable[[ManifestEntry], bytes],
     *,
     as_flags: bool = False,
-) -> str:
-    """Warn of missing shards, or else of duplicate weights and how to omit them; or return "".
+) -> str | None:
+    """Warn of missing shards, or else of duplicate weights and how to omit them; or return None.
 
     Args:
         files: the selected files.
@@ -137,13 +137,13 @@ def describe_weights(
     if missing:
         return missing  # what looks like a copy may be the only complete weights
     if len(files) > _MAX_FILES:
-        return ""
+        return None
     sizes = {file.path: file.size_bytes for file in files}
     of_formats = _describe_formats(sizes, written, as_flags=as_flags)
     return of_formats or _describe_quantizations(sizes, as_flags=as_flags)
 
 
-def _describe_formats(sizes: _Sizes, written: Patterns, *, as_flags: bool) -> str:
+def _describe_formats(sizes: _Sizes, written: Patterns, *, as_flags: bool) -> str | None:
     # Flags are added to a command, but an artifact's list is replaced, so it is shown whole.
     patterns = [] if as_flags else list(written.ignore)
     copies = []
@@ -153,7 +153,7 @@ def _describe_formats(sizes: _Sizes, written: Patterns, *, as_flags: bool) -> st
             copies.append(copy)
     saved_bytes = sum(copy.size_bytes for copy in copies)
     if saved_bytes < _MIN_SAVED_BYTES:
-        return ""
+        return None
     loaders = ", ".join(sorted({copy.loader for copy in copies}))
     if as_flags:
         how = f"add {_flags('ignore', patterns)}"
@@ -228,11 +228,11 @@ def _have_similar_sizes(one: _Sizes, other: _Sizes) -> bool:
     return 0 < larger <= smaller * _MAX_SIZE_RATIO
 
 
-def _describe_quantizations(sizes: _Sizes, *, as_flags: bool) -> str:
+def _describe_quantizations(sizes: _Sizes, *, as_flags: bool) -> str | None:
     choices = _find_quantizations(sizes)
     usable = [name for name, paths in choices.items() if _is_whole_gguf(paths)]
     if not usable:
-        return ""
+        return None
     usable.sort(key=lambda name: sum(sizes[path] for path in choices[name]))
     if _USUAL_QUANTIZATION in usable:
         kept = choices.pop(_USUAL_QUANTIZATION)
@@ -244,7 +244,7 @@ def _describe_quantizations(sizes: _Sizes, *, as_flags: bool) -> str:
     # Every other file is named, so that the new list selects nothing that the old one did not.
     patterns = sorted({_pattern(path) for path in sizes if path not in copies})
     if saved_bytes < _MIN_SAVED_BYTES or not _fit(patterns):
-        return ""
+        return None
     if as_flags:
         how = f"use only {_flags('allow', patterns)}"
     else:

@@ -26,7 +26,7 @@ class Expiry:
 
 
 def with_warning(
-    status: ArtifactStatus, expiry: Expiry, why: str, now: float
+    status: ArtifactStatus, expiry: Expiry, why: str | None, now: float
 ) -> tuple[ArtifactStatus, float | None]:
     """Set or remove the CredentialExpiring condition; also return the seconds until it changes.
 
@@ -34,7 +34,7 @@ def with_warning(
     automatic renewal should have happened. The notice is between five minutes and seven days.
 
     Args:
-        why: why the worker failed to renew the credential; "" if the worker does not renew it.
+        why: why the worker failed to renew the credential; None if the worker does not renew it.
     """
     others = tuple(one for one in status.conditions if one.type != CREDENTIAL_EXPIRING)
     if expiry.at is None:

@@ -34,8 +34,8 @@ _REMEDY: Final = "check that its upload has finished"
 
 def describe_missing_shards(
     files: Sequence[ManifestEntry], patterns: Patterns, read: Callable[[ManifestEntry], bytes]
-) -> str:
-    """Warn of shards that a selected `*.index.json` names and the source lacks, or return "".
+) -> str | None:
+    """Warn of shards that a selected `*.index.json` names and the source lacks, or return None.
 
     Args:
         files: the selected files.
@@ -72,8 +72,8 @@ def describe_missing_shards(
     return _describe_guess([gap for gap in gaps if patterns.keeps(gap)])
 
 
-def guess_missing_shards(patterns: Patterns, paths: Sequence[str]) -> str:
-    """Warn of the first missing shard in each selected series without an index, or return ""."""
+def guess_missing_shards(patterns: Patterns, paths: Sequence[str]) -> str | None:
+    """Warn of the first missing shard in each selected series without an index, or return None."""
     indexes = filter(None, map(_INDEX.fullmatch, paths))
     indexed = {(_folder_of(index[0]), index["format"]) for index in indexes}
     unindexed = [path for path in paths if _kind_of(path) not in indexed]
@@ -92,17 +92,17 @@ def _find_gaps(patterns: Patterns, paths: Iterable[str]) -> list[str]:
     return list(filter(None, map(first_gap, selected)))
 
 
-def _describe_guess(gaps: Sequence[str]) -> str:
+def _describe_guess(gaps: Sequence[str]) -> str | None:
     if not gaps:
-        return ""
+        return None
     return f"going by the shards' numbers, the source may lack {_name_some(gaps)}: {_REMEDY}"
 
 
-def first_gap(paths: Iterable[str]) -> str:
-    """Return the path of the first shard that is missing from a numbered series, or ""."""
+def first_gap(paths: Iterable[str]) -> str | None:
+    """Return the path of the first shard that is missing from a numbered series, or None."""
     shards = {int(found["number"]): found for found in map(SHARD.fullmatch, paths) if found}
     if not shards:
-        return ""
+        return None
     first = shards[min(shards)]
     total = int(first["total"])
     # A series that counts from 0 may end at its total, as gpt-oss does, or just before it.
@@ -112,7 +112,7 @@ def first_gap(paths: Iterable[str]) -> str:
         expected = range(1, total + 1)
     number = next((number for number in expected if number not in shards), None)
     if number is None:
-        return ""
+        return None
     start, end = first.span("number")
     if first["number"].startswith("0"):
         width = end - start

@@ -47,14 +47,14 @@ _COMPONENT: Final = re.compile(
 PROJECTOR: Final = re.compile(r".*mmproj[^/]*\.gguf")
 
 
-def describe_patterns(patterns: Patterns, paths: Sequence[str]) -> str:
-    """Return all warnings about what patterns select from these paths, "" if there are none."""
+def describe_patterns(patterns: Patterns, paths: Sequence[str]) -> str | None:
+    """Return all warnings about what patterns select from these paths, None if there are none."""
     checks = describe_unused, describe_left_out, guess_missing_shards
-    return "; ".join(filter(None, (check(patterns, paths) for check in checks)))
+    return "; ".join(filter(None, (check(patterns, paths) for check in checks))) or None
 
 
-def describe_left_out(patterns: Patterns, paths: Sequence[str]) -> str:
-    """Warn if the patterns drop all weights, or files that kept weights need; or return ""."""
+def describe_left_out(patterns: Patterns, paths: Sequence[str]) -> str | None:
+    """Warn if the patterns drop all weights, or files that kept weights need; or return None."""
     kept = set(filter(patterns.keeps, paths))
     dropped = [path for path in paths if path not in kept]
     weights = set(filter(_is_weights, kept))
@@ -66,14 +66,14 @@ def describe_left_out(patterns: Patterns, paths: Sequence[str]) -> str:
         lost = list(filter(_is_weights, dropped))
         if wanted and lost:
             return f"the patterns leave out all weights: {_name(lost)}"
-        return ""
+        return None
     needed = {*_parts(weights, dropped), *_triton_versions(kept, dropped)}
     loaded = set(filter(_WEIGHTS.fullmatch, weights))
     if loaded:
         folders = {folder for path in loaded for folder in _folders_above(path)}
         needed.update(_beside(folders, kept, dropped), _sub_models(folders, kept, dropped))
     if not needed:
-        return ""
+        return None
     names = _name([path for path in dropped if path in needed])
     return f"the patterns keep weights but leave out {names}, which loading them may need"
 

@@ -24,15 +24,15 @@ _QUOTES: Final = "'\"`\u2018\u2019\u201c\u201d\ufeff\u200b"
 _ANY_FOLDERS: Final = "**/"
 
 
-def describe_unused(patterns: Patterns, paths: Sequence[str]) -> str:
-    """Describe the patterns that match none of the paths; "" if there are none.
+def describe_unused(patterns: Patterns, paths: Sequence[str]) -> str | None:
+    """Describe the patterns that match none of the paths; None if there are none.
 
     Ignore patterns are tested against all paths, whether allowed or not.
     """
     found = [*islice(_describe_each(patterns, paths), _MAX_REPORTED + 1)]
     if len(found) > _MAX_REPORTED:
         found[-1] = "and more"
-    return "; ".join(found)
+    return "; ".join(found) or None
 
 
 def _describe_each(patterns: Patterns, paths: Sequence[str]) -> Iterator[str]:
@@ -49,8 +49,8 @@ def _describe_each(patterns: Patterns, paths: Sequence[str]) -> Iterator[str]:
             yield f"{quoted(pattern)} in ignorePatterns {fault}"
 
 
-def _describe(pattern: str, paths: Sequence[str], listed: Sequence[str]) -> str:
-    """Return a warning if a pattern matches no path or misses a file at the root, or else ""."""
+def _describe(pattern: str, paths: Sequence[str], listed: Sequence[str]) -> str | None:
+    """Return a warning if a pattern matches no path or misses a file at the root, or else None."""
     if _matches_any(pattern, paths):
         return _describe_missed_root(pattern, paths, listed)
     some = paths[:_MAX_PATHS]
@@ -66,14 +66,14 @@ def _describe(pattern: str, paths: Sequence[str], listed: Sequence[str]) -> str:
     return "matches no file"
 
 
-def _describe_missed_root(pattern: str, paths: Sequence[str], listed: Sequence[str]) -> str:
+def _describe_missed_root(pattern: str, paths: Sequence[str], listed: Sequence[str]) -> str | None:
     """Warn if `**/` misses a file at the root, which it would match in git."""
     rest = pattern.removeprefix(_ANY_FOLDERS)
     if rest == pattern:
-        return ""
-    found = next((path for path in paths if "/" not in path and matches(rest, path)), "")
+        return None
+    found = next((path for path in paths if "/" not in path and matches(rest, path)), None)
     if not found or any(matches(other, found) for other in listed):
-        return ""
+        return None
     return f"misses {quoted(found)}, which is in no folder: add {quoted(rest)}"
 
 

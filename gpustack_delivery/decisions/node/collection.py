@@ -62,8 +62,8 @@ def why_kept(
     pinned: Set[str],
     downloading: Set[str],
     now: float,
-) -> str:
-    """Return why a tree must be kept, or "" if it is removable.
+) -> str | None:
+    """Return why a tree must be kept, or None if it is removable.
 
     Rules: NS-GC-03, NS-GC-06, NS-GC-07.
     """
@@ -75,7 +75,7 @@ def why_kept(
         return "it is being downloaded"
     if _age(tree.last_used, now) < GRACE_SECONDS:
         return f"a Pod used it in the last {GRACE_SECONDS / 60:.0f} minutes"
-    return ""
+    return None
 
 
 def choose_partials(

@@ -26,9 +26,10 @@ PREFIXES: Final = {"model-artifact.": "", "model-artifact-hf.": HUB_CACHE}
 """The volume layout that each prefix of a claim name selects. The chart's webhook matches them."""
 
 
-def claim_name(volume: Mapping[str, Any]) -> str:
-    """Return the name of a volume's claim, "" if it is of another type."""
-    return str((volume.get("persistentVolumeClaim") or {}).get("claimName") or "")
+def claim_name(volume: Mapping[str, Any]) -> str | None:
+    """Return the name of a volume's claim, None if it is of another type."""
+    name = (volume.get("persistentVolumeClaim") or {}).get("claimName")
+    return str(name) if name else None
 
 
 def claimed(volume: Mapping[str, Any]) -> VolumeAttributes | None:
@@ -38,12 +39,12 @@ def claimed(volume: Mapping[str, Any]) -> VolumeAttributes | None:
     """
     name = claim_name(volume)
     for prefix, layout in PREFIXES.items():
-        if name.startswith(prefix):
+        if name and name.startswith(prefix):
             artifact = name.removeprefix(prefix)
             problem = object_name_problem(artifact)
             if problem:
                 problem = f"the ModelArtifact's name after {prefix} {problem}"
-            return VolumeAttributes(artifact, layout=layout, by_name=True, fault=problem or "")
+            return VolumeAttributes(artifact, layout=layout, by_name=True, fault=problem)
     return None
 
 

@@ -43,7 +43,7 @@ class IncompleteVolume:
     artifact: str
     given: Mapping[str, str]
     has_secret: bool
-    fault: str = ""
+    fault: str | None = None
 
     @property
     def path(self) -> str:
@@ -70,7 +70,7 @@ def incomplete_volumes(pod: Mapping[str, Any]) -> tuple[IncompleteVolume, ...]:
             has_secret = source.get(_SECRET_REF) is not None
             name = attributes[ATTRIBUTE_ARTIFACT]
             read = read_attributes(attributes)
-            fault = read.fault if read.by_name else ""
+            fault = read.fault if read.by_name else None
             found.append(IncompleteVolume(index, name, given, has_secret, fault))
     return tuple(found)
 

@@ -62,8 +62,8 @@ class PodOwner:
     metadata: Metadata
 
 
-def template_problem(template: Json) -> str:
-    """Return which field of a template has the wrong type, "" if none.
+def template_problem(template: Json) -> str | None:
+    """Return which field of a template has the wrong type, or None.
 
     The CRD accepts any template, and the API server validates the Pod. This checks only what
     `render` relies on.
@@ -83,7 +83,7 @@ def template_problem(template: Json) -> str:
                 return f"{where} must be an object"
             if not isinstance(item.get("volumeMounts") or [], list):
                 return f"{where}.volumeMounts must be a list"
-    return ""
+    return None
 
 
 def mounted(artifact: ModelArtifact, name: str) -> Json:

@@ -88,12 +88,12 @@ def _missing_sub_paths(models: list[Json], error: str) -> list[str]:
     ]
 
 
-def _missing_mount_point(models: list[Json], mounts: list[Json], error: str) -> str:
-    """Return the path inside a model that the runtime could not create, or ""."""
+def _missing_mount_point(models: list[Json], mounts: list[Json], error: str) -> str | None:
+    """Return the path inside a model that the runtime could not create, or None."""
     if "read-only file system" not in error.lower():
-        return ""
+        return None
     roots = {PurePosixPath(model["mountPath"]) for model in models}
     paths = (PurePosixPath(mount["mountPath"]) for mount in mounts)
     inside = [str(path) for path in paths if not roots.isdisjoint(path.parents)]
     # One of these paths may be the beginning of another.
-    return max((path for path in inside if path.lstrip("/") in error), key=len, default="")
+    return max((path for path in inside if path.lstrip("/") in error), key=len, default=None)

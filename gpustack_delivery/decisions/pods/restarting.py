@@ -134,7 +134,7 @@ class Restarts:
         artifact = self.artifacts.get((namespace, name))
         refused = refusal(volume, artifact)
         if artifact is None:
-            return Obstacle.ARTIFACT_DELETED, refused
+            return Obstacle.ARTIFACT_DELETED, refused or ""
         status = artifact.status
         if refused:
             revoked = not (status.is_resolved or never_mounts(volume, artifact))

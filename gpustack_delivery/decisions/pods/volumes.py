@@ -58,7 +58,7 @@ class VolumeAttributes:
     digest: str = ""
     layout: str = ""
     by_name: bool = False
-    fault: str = ""
+    fault: str | None = None
     ignored: str = ""
     secret: str = ""
 
@@ -71,7 +71,7 @@ def read_attributes(attributes: Mapping[str, str]) -> VolumeAttributes:
         key in attributes for key in (ATTRIBUTE_ARTIFACT, ATTRIBUTE_UID, ATTRIBUTE_DIGEST)
     )
     artifact = attributes.get(ATTRIBUTE_ARTIFACT, "")
-    problem = ""
+    problem = None
     ignored = ""
     if by_name:
         artifact = attributes[ATTRIBUTE_NAME]
@@ -136,7 +136,7 @@ def _ours(volumes: Iterable[Mapping[str, Any]]) -> Iterator[VolumeAttributes]:
             yield replace(attributes, secret=reference.get("name", ""))
 
 
-def _by_name_problem(attributes: Mapping[str, str]) -> str:
+def _by_name_problem(attributes: Mapping[str, str]) -> str | None:
     for other in (ATTRIBUTE_ARTIFACT, ATTRIBUTE_UID):
         if other in attributes:
             return f"{ATTRIBUTE_NAME} replaces {other}, so leave that out"
@@ -145,7 +145,7 @@ def _by_name_problem(attributes: Mapping[str, str]) -> str:
         return f"{ATTRIBUTE_NAME} {problem}; the artifact must be in the Pod's own namespace"
     if ATTRIBUTE_DIGEST in attributes and not is_digest(attributes[ATTRIBUTE_DIGEST]):
         return f"{ATTRIBUTE_DIGEST} must be sha256: and 64 lowercase hex digits, or be left out"
-    return ""
+    return None
 
 
 def _describe_unknown(attributes: Mapping[str, str]) -> str:

@@ -59,8 +59,8 @@ def derive(deployments: Iterable[ModelDeployment], artifact_name: str) -> tuple[
     return tuple(sorted({name for found in using for name in found.instance_types}))
 
 
-def fault_of(placement: Placement) -> str:
-    """Return why a placement is invalid, "" if it is valid.
+def fault_of(placement: Placement) -> str | None:
+    """Return why a placement is invalid, None if it is valid.
 
     Rule: MP-PLC-04.
     """
@@ -70,7 +70,7 @@ def fault_of(placement: Placement) -> str:
         return f"{BOTH_KINDS}; keep one of them"
     if placement.node_selector is not None and not placement.node_selector.is_valid:
         return f"placement.{INVALID_SELECTOR}"
-    return ""
+    return None
 
 
 def matcher(

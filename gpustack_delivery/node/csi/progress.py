@@ -121,7 +121,7 @@ class ProgressEvents(BackgroundThread):
         self._events.record(request, NORMAL, "ModelDownloading", message, series=target)
 
 
-def _describe(progress: AttemptProgress, outlook: str, delay: str) -> str:
+def _describe(progress: AttemptProgress, outlook: str, delay: str | None) -> str:
     if progress.size_bytes is None:
         return delay or "listing the files"
     figures = f"{format_size(progress.downloaded_bytes)} of {format_size(progress.size_bytes)}"

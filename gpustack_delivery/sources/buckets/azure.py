@@ -59,9 +59,9 @@ class AzureSigner(BucketSigner):
             return _VERSION
         return {**_VERSION, **Bearer(self.key).headers(method, url)}
 
-    def query(self) -> str:
+    def query(self) -> str | None:
         """Return the SAS if that is the credential."""
-        return sas_query(self.key) if self.key else ""
+        return sas_query(self.key) if self.key else None
 
 
 class AzureFolder(BucketFolder):

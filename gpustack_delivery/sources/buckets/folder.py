@@ -189,11 +189,11 @@ class BucketFolder(ABC):
         files = {path: one for path, one in found.items() if one.size_bytes or path not in filled}
         return files, omitted
 
-    def object_hint(self) -> str:
-        """Return advice if the prefix names an object instead of a folder, or else ""."""
+    def object_hint(self) -> str | None:
+        """Return advice if the prefix names an object instead of a folder, or else None."""
         prefix = self.folder.prefix
         if not prefix:
-            return ""
+            return None
         with suppress(HubFault):  # a policy may allow listings only below the prefix
             for key, stored in islice(self._listed(prefix), 1):
                 if key == prefix and stored.size_bytes:
@@ -203,7 +203,7 @@ class BucketFolder(ABC):
                         f"{folder!a:.200}, and select {pattern_for(name)!r:.200} with "
                         "allowPatterns or --allow"
                     )
-        return ""
+        return None
 
     def lists(self, path: str) -> bool:
         """Return whether an object exists at a path below the prefix, according to a listing."""

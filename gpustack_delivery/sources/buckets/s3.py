@@ -143,7 +143,7 @@ class S3Folder(BucketFolder):
 
     def _meaning(self, response: HttpResponse, what: str, action: str) -> HubFault:
         code = s3_error_code(response)
-        status_text = f"HTTP {response.status} {code}".rstrip()
+        status_text = f"HTTP {response.status} {code or ''}".rstrip()
         if code == S3_WRONG_CLOCK:
             return unavailable(
                 f"this machine's clock and the server's differ too much; set them, {status_text}"

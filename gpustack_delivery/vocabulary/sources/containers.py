@@ -69,10 +69,10 @@ class _Containers(Layout):
 LAYOUT: Final = _Containers()
 
 
-def account_at(url: str) -> str:
-    """Return the account's name if a URL is that of a storage account at Microsoft, or else ""."""
+def account_at(url: str) -> str | None:
+    """Return the account's name if a URL is that of a storage account at Microsoft, or None."""
     found = re.fullmatch(f"https://{_HOST}", url)
-    return found["account"] if found else ""
+    return found["account"] if found else None
 
 
 def without_sas(address: str) -> str:
@@ -106,10 +106,10 @@ def read_url(text: str) -> tuple[str, Folder] | None:
     return None
 
 
-def sas_query(credential: Token) -> str:
-    """Return a SAS as the query of a URL, or "" if the credential is an Entra access token."""
+def sas_query(credential: Token) -> str | None:
+    """Return a SAS as the query of a URL, or None if the credential is an Entra access token."""
     query, *signature = credential.parts()
-    return query.reveal() if signature else ""
+    return query.reveal() if signature else None
 
 
 def _read_credential(secret: Mapping[str, str], repository: str) -> Token | None:
@@ -127,9 +127,9 @@ def _read_credential(secret: Mapping[str, str], repository: str) -> Token | None
     return bearer if bearer and len(bearer.parts()) == 1 else None
 
 
-def _end_of_sas(credential: Token) -> str:
-    """Return the expiry of a SAS, which may be a date alone, or "" if it states none."""
-    end = dict(parse_qsl(sas_query(credential))).get("se", "")
+def _end_of_sas(credential: Token) -> str | None:
+    """Return the expiry of a SAS, which may be a date alone, or None if it states none."""
+    end = dict(parse_qsl(sas_query(credential))).get("se")
     return f"{end}T00:00Z" if end and "T" not in end else end
 
 

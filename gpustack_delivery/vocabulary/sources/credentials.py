@@ -25,21 +25,21 @@ class SecretFormat:
         keys: the Secret's keys that may hold the credential.
         read: given a Secret's data and a repository, returns the credential or None.
         lacking: the error message for a Secret without a credential; `{name}` is the Secret's name.
-        diagnose: given the same as `read`, returns why that found nothing, or "" if it cannot tell.
+        diagnose: given the same as `read`, returns why that found nothing, if it can tell.
         is_meant_for: given the same, the credential and a function that returns the server's URL,
             returns whether the credential's own form shows that it is safe to send there.
         own_expiry: returns the time at which a credential other than a JWT says that it expires,
-            as RFC 3339, or "".
+            as RFC 3339, or None.
     """
 
     keys: frozenset[str]
     read: Callable[[Mapping[str, str], str], Token | None]
     lacking: str
-    diagnose: Callable[[Mapping[str, str], str], str] = lambda _secret, _repository: ""
+    diagnose: Callable[[Mapping[str, str], str], str | None] = lambda _secret, _repository: None
     is_meant_for: Callable[[Mapping[str, str], str, Token, Callable[[], str]], bool] = lambda *_: (
         False
     )
-    own_expiry: Callable[[Token], str] = lambda _token: ""
+    own_expiry: Callable[[Token], str | None] = lambda _token: None
 
 
 def secret_data(secret: Mapping[str, Any]) -> dict[str, str]:

@@ -102,8 +102,8 @@ def _read_login(secret: Mapping[str, str], repository: str) -> Token | None:
         return None
 
 
-def _diagnose(secret: Mapping[str, str], repository: str) -> str:
-    """Return what is malformed in a Docker config, without quoting any of it; "" if nothing is."""
+def _diagnose(secret: Mapping[str, str], repository: str) -> str | None:
+    """Return what is malformed in a Docker config, without quoting any of it, or None."""
     try:
         _parse_login(secret, repository)
     except json.JSONDecodeError as error:
@@ -117,7 +117,7 @@ def _diagnose(secret: Mapping[str, str], repository: str) -> str:
         return "the `auth` of this registry in the Docker config must be USER:PASSWORD in base64"
     except _WRONG_STRUCTURE:
         return 'the Docker config must have the form {"auths": {"REGISTRY": {"auth": "BASE64"}}}'
-    return ""
+    return None
 
 
 def _scope(key: str) -> str:

@@ -37,13 +37,13 @@ class Connections(Reconciler):
         self._salt = None if "@" in "".join(self._variables) else ""  # None until it is read
         self._settings.subscribe(lambda: self._controller.enqueue(_KEY))
 
-    def of(self, source: HubSource) -> str:
-        """Return the fingerprint of a source's connection; "" until all of it has been read."""
+    def of(self, source: HubSource) -> str | None:
+        """Return the fingerprint of a source's connection; None until all of it has been read."""
         values = self._settings.values()
         access = hub_access(values)
         name, ca_pem = self.ca_bundle
         if name != access.ca_bundle_config_map or self._salt is None:
-            return ""
+            return None
         return fingerprint(_endpoint(access, source), values, ca_pem, self._variables, self._salt)
 
     def _initial_keys(self) -> Iterable[Key]:

@@ -56,9 +56,10 @@ def replace_claims(review: Review, lookups: LookupGroup) -> list[Json]:
     volumes = review.new_spec.get("volumes") or ()
     pending = {}
     for index, volume in enumerate(volumes):
+        claim = claim_name(volume)
         wanted = claimed(volume)
-        if wanted:
-            lookup = _source_of(claim_name(volume), wanted, review.namespace)
+        if claim and wanted:
+            lookup = _source_of(claim, wanted, review.namespace)
             pending[index] = lookups.submit(lookup)
     patch: list[Json] = []
     denials = []

@@ -223,8 +223,8 @@ class Consumers:
         return hostnames
 
 
-def _first_problem(templates: Sequence[Json]) -> str:
-    """Return why one of these Pod templates is invalid, or "" if all are valid."""
+def _first_problem(templates: Sequence[Json]) -> str | None:
+    """Return why one of these Pod templates is invalid, or None if all are valid."""
     for template in templates:
         problem = template_problem(template)
         if problem:
@@ -232,7 +232,7 @@ def _first_problem(templates: Sequence[Json]) -> str:
     for template in templates:
         if template.get("spec") and not _has_containers(template):
             return "spec.containers of the template is missing or empty, so it makes no Pod"
-    return ""
+    return None
 
 
 def _resolution(artifact: ModelArtifact) -> tuple[bool, str]:

@@ -67,7 +67,7 @@ class Kubelets(Reconciler):
         *,
         on_change: Callable[[str], None],
         should_read: Callable[[str], bool],
-        address: Callable[[str], str],
+        address: Callable[[str], str | None],
     ) -> None:
         super().__init__(context, "kubelets", threads=_THREADS)
         self._on_change = on_change

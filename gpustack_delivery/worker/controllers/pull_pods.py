@@ -66,11 +66,11 @@ class PullPods(Reconciler):
         ready = {entry.digest for entry in mountable_models(store)} if store else set()
         return any(self._digest(pod, volume) not in ready for volume in pod.volumes)
 
-    def _digest(self, pod: StartingPod, volume: VolumeAttributes) -> str:
+    def _digest(self, pod: StartingPod, volume: VolumeAttributes) -> str | None:
         if volume.digest:
             return volume.digest
         artifact = self._informers.artifacts.get(volume.artifact, pod.metadata.namespace)
-        return artifact.status.digest if artifact else ""
+        return artifact.status.digest if artifact else None
 
     def _create(self, pod: StartingPod) -> None:
         try:

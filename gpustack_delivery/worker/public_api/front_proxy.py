@@ -88,7 +88,7 @@ class FrontProxy:
         return AuthenticatedUser(
             username,
             tuple(groups),
-            _first(request.headers, self.uid_headers),
+            _first(request.headers, self.uid_headers) or "",
             self._extra(request.headers),
         )
 
@@ -119,12 +119,12 @@ def _names(data: Json, key: str) -> tuple[str, ...]:
     return tuple(names)
 
 
-def _first(headers: Headers, names: Sequence[str]) -> str:
+def _first(headers: Headers, names: Sequence[str]) -> str | None:
     for name in names:
         value = headers.get(name)
         if value:
             return value
-    return ""
+    return None
 
 
 def _common_name(certificate: Mapping[str, Any]) -> str:

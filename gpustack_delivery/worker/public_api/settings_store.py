@@ -198,20 +198,20 @@ class SettingsStore:
             return self.objects(replace(current, stored=stored, secret_version=version))[edit.name]
         raise _conflict(edit.name)
 
-    def _ca_problem(self, name: str) -> str:
-        """Return what is wrong with the CA bundle's ConfigMap, or "".
+    def _ca_problem(self, name: str) -> str | None:
+        """Return what is wrong with the CA bundle's ConfigMap, or None.
 
         This is only a warning and never rejects an edit, because a GitOps tool may create the
         ConfigMap right after the Setting.
         """
         if not name:
-            return ""
+            return None
         try:
             return ca_bundle_problem(
                 name, get_or_none(self._kube, CONFIG_MAPS, name, self.namespace)
             )
         except ApiFault:
-            return ""
+            return None
 
     def _validate(self, edit: Edit, current: SettingsSecret) -> None:
         """Raise a StatusError for an edit of an unknown Setting, a stale edit or a bad value.

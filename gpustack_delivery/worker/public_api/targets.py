@@ -92,17 +92,17 @@ class RequestTarget:
         resource = self.served.resource
         name = self.name
         if not name and self.verb in {"list", "watch"}:
-            name = self._selected_name
+            name = self._selected_name or name
         return RequestedAccess(
             self.verb, resource.group, resource.plural, self.subresource, self.namespace, name
         )
 
     @property
-    def _selected_name(self) -> str:
+    def _selected_name(self) -> str | None:
         """Return the name in a `metadata.name` field selector, as RBAC sees it."""
         key, _, name = self.parameter("fieldSelector").partition("=")
         if key != "metadata.name" or object_name_problem(name):
-            return ""
+            return None
         return name
 
     @property
@@ -210,10 +210,10 @@ def _name(text: str) -> str:
     return text
 
 
-def _verb(method: str, query: Sequence[tuple[str, str]], *, named: bool) -> str:
+def _verb(method: str, query: Sequence[tuple[str, str]], *, named: bool) -> str | None:
     if named:
-        return _ON_OBJECTS.get(method, "")
-    verb = _ON_COLLECTIONS.get(method, "")
+        return _ON_OBJECTS.get(method)
+    verb = _ON_COLLECTIONS.get(method)
     watch = _first_value(query, "watch", default="false")
     # The API server treats every other value as true.
     if verb == "list" and watch.lower() not in {"false", "0"}:

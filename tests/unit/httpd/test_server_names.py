@@ -26,14 +26,14 @@ def client_hello(name: str | None) -> bytes:
     ("sent", "name"),
     [
         (client_hello("worker.team.svc"), "worker.team.svc"),
-        (client_hello(None), ""),
-        (client_hello("worker.team.svc")[:40], ""),
-        (b"GET / HTTP/1.1\r\n\r\n", ""),
-        (b"", ""),
+        (client_hello(None), None),
+        (client_hello("worker.team.svc")[:40], None),
+        (b"GET / HTTP/1.1\r\n\r\n", None),
+        (b"", None),
     ],
     ids=["named", "nameless", "cut short", "plain HTTP", "nothing"],
 )
-def test_the_name_is_found_in_bytes_that_trickle(sent: bytes, name: str) -> None:
+def test_the_name_is_found_in_bytes_that_trickle(sent: bytes, name: str | None) -> None:
     """`peek_server_name` finds the SNI name in a ClientHello sent byte by byte, and consumes none.
 
     A real ClientHello with a post-quantum key takes two TCP segments.

@@ -60,11 +60,11 @@ PROXY = "http://proxy.example:3128"
 )
 def test_no_proxy_entries_match_as_in_go(no_proxy: str, url: str, *, direct: bool) -> None:
     rule = ProxyRule.configured(PROXY, no_proxy)
-    assert rule.proxy_for(url) == ("" if direct else PROXY)
+    assert rule.proxy_for(url) == (None if direct else PROXY)
 
 
 def test_configured_proxy_is_only_for_https() -> None:
-    assert ProxyRule.configured(PROXY, "").proxy_for("http://hub.example/x") == ""
+    assert ProxyRule.configured(PROXY, "").proxy_for("http://hub.example/x") is None
 
 
 @pytest.mark.parametrize(
@@ -102,8 +102,8 @@ def test_environment_decides_without_a_configured_proxy() -> None:
     )
     assert rule.proxy_for("https://hub.example/") == "http://proxy.example:1"
     assert rule.proxy_for("http://hub.example/") == "https://plain.example"
-    assert rule.proxy_for("https://direct.example/") == ""
-    assert ProxyRule.of_environment({}).proxy_for("https://hub.example/") == ""
+    assert rule.proxy_for("https://direct.example/") is None
+    assert ProxyRule.of_environment({}).proxy_for("https://hub.example/") is None
 
 
 def test_the_configured_exceptions_add_to_those_of_an_injected_proxy() -> None:
@@ -125,7 +125,7 @@ def test_an_injected_environment_does_not_undo_the_configured_proxy() -> None:
 def test_http_proxy_is_ignored_under_cgi() -> None:
     """Under CGI, the client can set HTTP_PROXY through a header."""
     rule = ProxyRule.of_environment({"HTTP_PROXY": "http://evil", "REQUEST_METHOD": "GET"})
-    assert rule.proxy_for("http://hub.example/") == ""
+    assert rule.proxy_for("http://hub.example/") is None
 
 
 def test_an_invalid_proxy_variable_is_named_without_its_value() -> None:

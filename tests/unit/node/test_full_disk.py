@@ -74,7 +74,7 @@ def test_reserved_blocks_alone_get_no_advice(node: NodeHarness, other_gib: int, 
 @pytest.mark.parametrize("stored_gib", [90, 89.5, 91])
 def test_a_disk_full_of_models_gets_no_note_about_other_data(stored_gib: float) -> None:
     """The note is empty if disk usage is about the cache's size, or less due to compression."""
-    assert other_data_note(FilesystemUsage(100 * GIB, 90 * GIB), int(stored_gib * GIB)) == ""
+    assert other_data_note(FilesystemUsage(100 * GIB, 90 * GIB), int(stored_gib * GIB)) is None
 
 
 def test_a_growing_log_does_not_change_the_note_about_other_data() -> None:

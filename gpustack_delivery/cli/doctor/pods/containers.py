@@ -56,19 +56,19 @@ def running_containers(pod: Json) -> list[str]:
     return [one["name"] for one, status in found if "running" in _state(status)]
 
 
-def _start_error(pod: Json, status: Json, now: float) -> str:
-    """Return what Kubernetes says about a container whose program was never run, or ""."""
+def _start_error(pod: Json, status: Json, now: float) -> str | None:
+    """Return what Kubernetes says about a container whose program was never run, or None."""
     state = _state(status)
     ended = _last_exit(status)
     if has_ended(pod) and not _is_recent(ended, now):
-        return ""  # a Job keeps its failed Pods long after its template was corrected
+        return None  # a Job keeps its failed Pods long after its template was corrected
     waiting = state.get("waiting") or {}
     if waiting.get("reason", "") not in {*_STARTING, _BACKING_OFF}:
         return _words(waiting)
     has_failed = "terminated" in state or waiting.get("reason") == _BACKING_OFF
     if has_failed and ended.get("reason") in NEVER_RAN:
         return _words(ended)
-    return ""
+    return None
 
 
 def _keeps_exiting(status: Json, now: float) -> bool:

@@ -86,13 +86,13 @@ def _is_unlisted(
     return not all(_is_intact(objects, node, digest) for digest in digests)
 
 
-def _mounted_digest(objects: ClusterObjects, pod: Json, volume: VolumeAttributes) -> str:
-    """Return the digest that a volume referred to when it was mounted; "" if that is unknown."""
+def _mounted_digest(objects: ClusterObjects, pod: Json, volume: VolumeAttributes) -> str | None:
+    """Return the digest that a volume referred to when it was mounted; None if that is unknown."""
     if volume.digest:
         return volume.digest
     artifact = artifact_of(objects, pod, volume)
     if artifact is None or resolved_at(artifact) > mounted_at(pod):
-        return ""
+        return None
     return artifact.status.digest
 
 

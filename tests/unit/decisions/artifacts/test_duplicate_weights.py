@@ -133,7 +133,7 @@ def test_uncertain_duplicates_cause_no_warning(files):
 )
 def test_the_only_complete_weights_are_not_left_out(incomplete):
     """The PyTorch weights are not called a duplicate if the safetensors lack a shard or index."""
-    said = describe(listing(f"config.json:0 pytorch_model.bin {incomplete}"))
+    said = describe(listing(f"config.json:0 pytorch_model.bin {incomplete}")) or ""
     assert "pytorch_model" not in said
     assert ("may lack" in said) == (INDEX in incomplete)
 

@@ -25,7 +25,8 @@ def index_of(names):
 
 def warnings(paths, read, patterns=EVERYTHING):
     files = patterns.filter(ManifestEntry(path, 1 << 20, f"sha256:{0:064}") for path in paths)
-    return describe_patterns(patterns, paths) + describe_weights(files, patterns, read)
+    found = describe_patterns(patterns, paths), describe_weights(files, patterns, read)
+    return "".join(filter(None, found))
 
 
 @pytest.mark.parametrize(
@@ -157,7 +158,7 @@ def test_without_an_index_a_gap_is_a_guess(name, numbers, missing):
     The numbers may start at 0 or at 1.
     """
     paths = ["other.gguf", *map(name.format, numbers)]
-    guessed = re.findall(r'may lack "([^"]+)"', describe_patterns(EVERYTHING, paths))
+    guessed = re.findall(r'may lack "([^"]+)"', describe_patterns(EVERYTHING, paths) or "")
     expected = [name.format(missing)] if missing else []
     assert guessed == expected
     assert not describe_patterns(Patterns(allow=("other.gguf",)), paths)

@@ -37,7 +37,8 @@ def test_needed_files_are_named(allow, ignore, named):
     It names neither a second weight format nor a slow tokenizer beside a fast one. A GGUF file
     needs no other file here.
     """
-    assert re.findall(r'"([^"]+)"', describe_patterns(Patterns(allow, ignore), PATHS)) == named
+    said = describe_patterns(Patterns(allow, ignore), PATHS) or ""
+    assert re.findall(r'"([^"]+)"', said) == named
 
 
 @pytest.mark.parametrize(
@@ -79,7 +80,7 @@ def test_needed_files_are_named(allow, ignore, named):
 )
 def test_the_files_that_each_engine_needs_are_named(kept, needed, spare):
     paths = f"{kept} {needed} {spare}".split()
-    said = describe_patterns(Patterns(tuple(kept.split())), paths)
+    said = describe_patterns(Patterns(tuple(kept.split())), paths) or ""
     assert re.findall(r'"([^"]+)"', said) == needed.split()
 
 
@@ -93,7 +94,8 @@ def test_ignoring_the_only_weights_causes_a_warning():
 def test_an_allow_list_that_selects_no_weights_is_reported(allow, named):
     """`*.bin` asks for weights but matches only training_args.bin. `*.json` alone is fine."""
     paths = ["config.json", "training_args.bin", "model.safetensors"]
-    assert ("leave out all weights" in describe_patterns(Patterns(allow), paths)) is named
+    said = describe_patterns(Patterns(allow), paths) or ""
+    assert ("leave out all weights" in said) is named
 
 
 @pytest.mark.parametrize("patterns", [Patterns(ignore=("*.safetensors",)), Patterns(("*.pt*",))])

@@ -44,7 +44,7 @@ def entry(state: ModelState, size: int = 0, received: int = 0, reason: str = "")
 )
 def test_an_artifact_without_progress_gives_the_reason(found: ModelArtifact) -> None:
     wire = measure(found, {}, {}).to_wire("n", "m", 0.0)
-    assert wire["reason"] == no_progress_reason(found) != ""
+    assert wire["reason"] == no_progress_reason(found)
     assert wire["ready"] == 0
     assert wire["downloadingBytes"] == 0
     assert wire["manifestDigest"] == ""

@@ -84,14 +84,14 @@ def test_double_star_misses_files_at_the_root() -> None:
     """A warning says that `**/*.json` skips top-level files, unless another pattern has them."""
     expected = describe_unused(Patterns(allow=("**/*.json",)), FILES)
     assert expected.endswith('misses "config.json", which is in no folder: add "*.json"')
-    assert describe_unused(Patterns(allow=("**/*.json", "*.json")), FILES) == ""
+    assert describe_unused(Patterns(allow=("**/*.json", "*.json")), FILES) is None
 
 
 def test_matching_patterns_are_not_reported() -> None:
     """An ignore pattern counts as used even if the allow patterns already exclude its files."""
     patterns = Patterns(("*.json", "1_Pooling/", "vocab.txt"), ("*.md", "tokenizer*"))
-    assert describe_unused(patterns, FILES) == ""
-    assert describe_unused(Patterns(), FILES) == ""
+    assert describe_unused(patterns, FILES) is None
+    assert describe_unused(Patterns(), FILES) is None
 
 
 def test_an_allow_pattern_whose_files_are_all_ignored_is_reported() -> None:

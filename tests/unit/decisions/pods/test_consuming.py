@@ -122,4 +122,5 @@ def test_any_template_is_either_reported_as_invalid_or_rendered() -> None:
             pod = render(OWNER, "p", template, [HUB, CLAIM], {DIGEST: ["host"]})
             assert pod["spec"]["volumes"][-1]["name"] == "claimed"
     assert problems > 40
-    assert template_problem(full) == template_problem({}) == ""
+    assert template_problem(full) is None
+    assert template_problem({}) is None

@@ -1,0 +1,123 @@
+"""No function of the product returns an empty text to mean "no problem", "none" or "unknown"."""
+
+from __future__ import annotations
+
+import ast
+from collections.abc import Iterator
+from typing import Final
+
+import pytest
+
+from tests.repository.tree import sources
+
+PIECES_OF_TEXT: Final = {
+    "cli.doctor.certificate._read",
+    "cli.doctor.finding.collect",
+    "cli.doctor.hubs._ca_bundle",
+    "cli.doctor.hubs._files",
+    "cli.source_urls.sent",
+    "decisions.authorization._kubelet_hint",
+    "decisions.inventory.describe_source",
+    "decisions.pasted_addresses._describe_left_out",
+    "decisions.pasted_addresses._read_words",
+    "errors.asked",
+    "httpd.reading._origin_form",
+    "node.configuration._bundle",
+    "redaction.quote_server",
+    "sources.hub_environment.read_authorities",
+    "version._read",
+    "version.commit_suffix",
+    "worker.hubs._ca_bundle",
+    "worker.public_api.tables._signed_by",
+}
+"""These return a clause, a cell of a table or a file's content, which may have no characters."""
+
+FIELDS: Final = {
+    "cli.doctor.installation._release",
+    "cli.pull._choose_files",
+    "cli.wait.observing._created_at",
+    "decisions.artifacts.artifact_conditions.resolved_message",
+    "decisions.node.configuration._threshold",
+    "decisions.pods.consuming.digest",
+    "decisions.prefetches.planning.digest",
+    "decisions.setting_parsers.parse_config_map",
+    "decisions.setting_parsers.parse_proxy",
+    "download.origin._host",
+    "peers.neighbours.zone",
+    "sources.hub_environment.read",
+    "sources.oci._path",
+    "vocabulary.artifact.digest",
+    "vocabulary.consumers._artifact_name",
+    "vocabulary.node_store.ca_bundle_of",
+    "worker.controllers.artifacts._connection",
+    "worker.identity.own_uid",
+    "worker.public_api.front_proxy._common_name",
+    "worker.public_api.tables._object_name",
+    "worker.public_api.targets.parameter",
+}
+"""These return the value of a field that a wire format or a stored format leaves empty."""
+
+WAITING: Final = {
+    "node.csi.registrar.refusal",
+    "node.csi.socket_server._bind_again",
+    "store.checks.foreign.kind",
+    "store.markers.unknown_kind",
+    "store.upgrades.unrecorded_source",
+}
+"""These should return None instead."""
+
+
+def may_be_empty(result: ast.expr | None) -> bool:
+    """Return whether an expression has `""` as one of its values, or as a default."""
+    match result:
+        case ast.Constant(value=""):
+            return True
+        case ast.IfExp(body=one, orelse=other):
+            return may_be_empty(one) or may_be_empty(other)
+        case (
+            ast.BoolOp(values=[*_, last])
+            | ast.Call(func=ast.Name(id="str"), args=[last])
+            | ast.Call(func=ast.Name(id="next") | ast.Attribute(attr="get"), args=[_, last])
+        ):
+            return may_be_empty(last)
+        case ast.Call(keywords=keywords):
+            return any(one.arg == "default" and may_be_empty(one.value) for one in keywords)
+        case ast.Tuple(elts=parts):
+            return any(isinstance(part, ast.Constant) and may_be_empty(part) for part in parts)
+    return False
+
+
+def results(node: ast.AST) -> Iterator[ast.expr | None]:
+    """Yield what a function returns, leaving out the functions that it defines."""
+    for child in ast.iter_child_nodes(node):
+        if isinstance(child, ast.Return):
+            yield child.value
+        elif not isinstance(child, ast.FunctionDef | ast.expr):
+            yield from results(child)
+
+
+def test_only_the_listed_functions_return_an_empty_text() -> None:
+    """Return None or a typed result, or raise. A name that no longer belongs leaves its list."""
+    found = {
+        f"{source.module}.{node.name}".removeprefix("gpustack_delivery.")
+        for source in sources("gpustack_delivery")
+        for node in source.nodes
+        if isinstance(node, ast.FunctionDef) and any(map(may_be_empty, results(node)))
+    }
+    assert found == PIECES_OF_TEXT | FIELDS | WAITING
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        '""',
+        'why if failed else ""',
+        'why or ""',
+        'next(problems, "")',
+        'str(reasons.get(name, ""))',
+        'max(paths, default="")',
+        'percent, ""',
+    ],
+)
+def test_the_check_detects_each_form_of_an_empty_result(text: str) -> None:
+    assert may_be_empty(ast.parse(text, mode="eval").body)
