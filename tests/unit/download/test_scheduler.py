@@ -325,17 +325,21 @@ def test_withheld_files_are_left_to_peers(engine: EngineHarness) -> None:
     assert {wanted.entry.path for wanted in hub.asked} == {"new"}
 
 
-@pytest.mark.parametrize(("optional", "still_open"), [(False, 0), (True, 8)])
+@pytest.mark.parametrize(
+    ("optional", "ranges", "still_open"), [(False, True, 0), (True, True, 8), (False, False, 1)]
+)
 def test_a_file_that_is_given_to_a_peer_stops_at_the_origin(
-    engine: EngineHarness, still_open: int, *, optional: bool
+    engine: EngineHarness, still_open: int, *, optional: bool, ranges: bool
 ) -> None:
-    """A node that only adds the hub to its peers pauses often, and keeps its connections."""
+    """A request goes on at an optional hub, which pauses often, or if it could not be resumed."""
     hub = hub_of(engine, ONE, speed=PIECE)
+    hub.ranges = ranges
     peer = MemorySource(engine.clock, ONE)
     peer.prefixes["f"] = 0
     running = engine.start(*entries(ONE), steer=with_origin())
-    eventually(lambda: len(hub.open_now) == 8, "a request on every stream")
+    engine.clock.advance(0.5)
     asked = list(hub.open_now)
+    assert len(asked) == (8 if ranges else 1)
     running.transfer.use([peer], origin=True, withheld={"f"}, optional=optional)
     assert sum(not wanted.open_request.aborted for wanted in asked) == still_open
     peer.prefixes.clear()
