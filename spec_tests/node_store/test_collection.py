@@ -286,7 +286,8 @@ def test_a_failure_is_forgotten_after_a_day(small: World, *, addition: bool) -> 
     small.reconfigure(lambda spec: spec.update(pinned=[unfinished.digest]))
     small.hub.faults.add(AllButOneStall(unfinished, offset=1000))
     leave_unfinished(small, unfinished)
-    was_listed = bool(small.node.entry(unfinished.digest))
+    # Only a backoff has to outlast the restart, and a canceled attempt has none.
+    backs_off = small.node.entry(unfinished.digest).get("reason") == "SourceUnavailable"
     artifact = model(small, "unlucky", MEGABYTE)
     fail = fail_by_the_spec if addition else fail_at_the_hub
     fail(small, artifact)
@@ -299,7 +300,7 @@ def test_a_failure_is_forgotten_after_a_day(small: World, *, addition: bool) -> 
     assert state == "Failed", "the state 23 hours after the second failure"
     small.advance(2 * 3600)
     assert small.node.entry(artifact.digest) == {}, "the status entry 25 hours after the failure"
-    if was_listed and on_disk(small, unfinished):
+    if backs_off and on_disk(small, unfinished):
         assert small.node.entry(unfinished.digest), "the failure of a partial download is unlisted"
 
 

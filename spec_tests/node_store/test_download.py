@@ -295,7 +295,7 @@ def test_every_path_is_escaped_once(world: World) -> None:
     ask(world, artifact)
     ended(world, artifact)
     expect_endpoint_path(world)
-    for entry in world.hub_requests(host="hub"):
+    for entry in world.hub_requests("*/resolve/*", host="hub"):  # A listing may escape its folder.
         assert "%2f" not in entry.raw_path.lower(), "a path whose slashes have to stay as they are"
     base = f"/acme/odd-names/resolve/{repository.commit}/"
     asked = {entry.path.removeprefix(base) for entry in world.hub_requests(base + "*", host="hub")}

@@ -202,9 +202,11 @@ def test_an_unresolved_artifact_is_refused(world: World) -> None:
 
 
 @pytest.mark.rule("NS-AUT-08")
-def test_the_digest_must_match(world: World) -> None:
+@WITH_ADDITION
+def test_the_digest_must_match(world: World, *, addition: bool) -> None:
     """Mounts name another digest, one that is almost the right one, or none. Each is refused, and
-    so is the right digest once the status no longer has any.
+    so is the right digest once the status no longer has any. Beyond the contract, an empty digest
+    does not match that status either.
     """
     artifact = world.artifact()
     short = artifact.digest[:19]
@@ -215,7 +217,9 @@ def test_the_digest_must_match(world: World) -> None:
     del stored["status"]["resolved"]
     world.api.update_status(stored)
     world.advance(0)
-    expect_refusals(world, world.node.call(artifact), "manifestDigest", artifact.digest, "")
+    expect_refusals(world, world.node.call(artifact), "manifestDigest", artifact.digest)
+    if addition:
+        expect_refusals(world, world.node.call(artifact), "manifestDigest", "")
 
 
 @pytest.mark.rule("NS-AUT-08", "NS-AUT-10")
