@@ -23,7 +23,10 @@ NEAR_MISSES: Final = (
     f"my{HUB_NAME}",
     f"{HUB_NAME}.mirror.test",
 )
-"""Other hosts than the hub. Its own server answers for them, so that not even the port differs."""
+"""Other hosts than the hub, a subdomain first.
+
+The hub's own server answers for them, so that not even the port differs.
+"""
 
 NAMES: Final = (HUB_NAME, CONTENT_NAME, *NEAR_MISSES)
 

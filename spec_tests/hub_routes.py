@@ -56,7 +56,7 @@ def routed_hub(world: World, kind: str, route: str) -> Iterator[RoutedHub]:
     authority = Authority("a private authority")
     with (
         world.another_hub(authority=authority) as mirror,
-        _new_hub(world, kind, authority, mirror.content_address) as hub,
+        new_hub(world, kind, mirror.content_address, authority=authority) as hub,
     ):
         ports = [hub.port, mirror.port]
         named_hub, named_mirror = (f"https://{NAME}:{port}{hub.endpoint_path}" for port in ports)
@@ -95,14 +95,12 @@ def routed_hub(world: World, kind: str, route: str) -> Iterator[RoutedHub]:
             )
 
 
-def _new_hub(world: World, kind: str, authority: Authority, content_host: str) -> Any:
+def new_hub(world: World, kind: str, content_host: str, **options: Any) -> Any:
+    """Return a hub of either kind beside the world's; `options` are those of `Hub`."""
     if kind == "huggingFace":
-        return world.another_hub(authority=authority)
+        return world.another_hub(**options)
     hub = ModelScopeHub(
-        clock=world.backend.clock,
-        authority=authority,
-        host=world.address,
-        content_host=content_host,
+        clock=world.backend.clock, host=world.address, content_host=content_host, **options
     )
     hub.endpoint_path = world.hub.endpoint_path
     return hub

@@ -47,6 +47,7 @@ class Hub(ABC):
         authority: Authority | None = None,
         host: str = "127.0.0.1",
         content_host: str = CONTENT_ADDRESS,
+        port: int = 0,
     ) -> None:
         clock = clock or SystemClock()
         self.faults = Faults(clock)
@@ -63,7 +64,7 @@ class Hub(ABC):
         tls = None
         if authority:
             tls = server_context(authority.issue("hub", hosts))
-        self._hub = Server(self._serve_hub, name="hub", host=host, tls=tls)
+        self._hub = Server(self._serve_hub, name="hub", host=host, port=port, tls=tls)
         self._cdn = Server(self._serve_content, name="cdn", host=content_host, tls=tls)
 
     @property

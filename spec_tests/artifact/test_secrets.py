@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 import pytest
 
 from emulator.contracts import Json
 from emulator.hubs.wrong_answers import Redirect
+from spec_tests.bare_hub import BareHub, bare_hub
 from spec_tests.conditions import (
     assert_resolution,
     fails_to_resolve,
@@ -16,9 +18,8 @@ from spec_tests.conditions import (
     revoked,
     wait_for_resolution,
 )
-from spec_tests.hub_names import NEAR_MISSES, near_misses
+from spec_tests.hub_names import near_misses
 from spec_tests.judging import ADDITION
-from spec_tests.model_scope import ModelScopeWorld
 from spec_tests.private_artifacts import (
     WEIGHTS,
     forget_resolution,
@@ -26,7 +27,6 @@ from spec_tests.private_artifacts import (
 )
 from spec_tests.scenario import World
 from spec_tests.warming import PrefetchWorld
-from spec_tests.worlds import OTHER_HOST
 
 pytestmark = pytest.mark.worker
 
@@ -123,43 +123,43 @@ def test_a_terminating_artifact_is_still_revoked(world: World) -> None:
     revoked(world, artifact, "SecretNotFound", "in Terminating, after its Secret was deleted")
 
 
+def expect_no_token_after_redirects(
+    bare: BareHub, hops: Sequence[str], names: Sequence[str]
+) -> None:
+    """Redirect each kind of request to the other servers and to `names`, and check for leaks."""
+    world, hub = bare.world, bare.hub
+    world.set_setting(f"model-artifact-{bare.kind.lower()}-endpoint", hub.url)
+    for number, origin in enumerate((bare.other_port.origin, bare.disguised_host, *names)):
+        for hop in hops:
+            hub.faults.clear()
+            hub.faults.add(Redirect(f"{origin}/elsewhere", status=307), at=hop)
+            repository, spec = bare.private(f"{hop}-{number}")
+            wait_for_resolution(world, world.unresolved(f"{hop}-{number}", repository, spec=spec))
+            world.advance(0)  # The token may be checked after the status is written.
+            sent = bare.leaks(repository.token)
+            assert sent == [], f"requests with the token after {hub.url} redirected to {origin}"
+
+
 @pytest.mark.rule("AR-HF-03")
 @ADDITION
 def test_the_token_follows_no_redirect_to_another_host(world: World) -> None:
-    """The hub redirects a lookup, a listing or the check of a token to another port, and to hosts
-    with a similar name. A worker may follow, but none of them may get the token.
+    """The hub redirects a lookup, a listing or the check of a token to another port or host whose
+    URL begins like its endpoint, and to hosts with a similar name. A worker may follow, but none of
+    them may get the token.
 
     Go's HTTP client forwards it to another port and to a subdomain by default.
     """
-    with world.another_hub() as other_port:
-        for number, endpoint in enumerate((other_port.url, *near_misses(world.hub))):
-            for hop in ("info", "tree", "whoami"):
-                world.hub.faults.clear()
-                world.hub.faults.add(Redirect(f"{endpoint}/elsewhere", status=307), at=hop)
-                repository = world.repository(f"acme/{hop}-{number}", WEIGHTS, private=True)
-                wait_for_resolution(world, world.unresolved(f"{hop}-{number}", repository))
-                world.advance(0)  # The token may be checked after the status is written.
-                requests = other_port.requests.entries()
-                requests += [each for each in world.hub_requests() if each.host_name in NEAR_MISSES]
-                sent = [each.line() for each in requests if each.carries(repository.token)]
-                assert sent == [], f"requests with the token after a redirect to {endpoint}"
+    with bare_hub(world, "huggingFace") as bare:
+        expect_no_token_after_redirects(bare, ("info", "tree", "whoami"), near_misses(bare.hub))
 
 
 @pytest.mark.rule("AR-MS-01")
 @pytest.mark.feature("modelscope")
 @ADDITION
 def test_model_scopes_token_follows_no_redirect_to_another_host(world: World) -> None:
-    """ModelScope redirects the commits API, git or the listing to another host or port. A worker
-    may follow, but without the token, be it a bearer token, git's password or a cookie.
+    """ModelScope redirects the commits API, git or the listing to another port or host whose URL
+    begins like its endpoint, and to a subdomain. A worker may follow, but without the token, be it
+    a bearer token, git's password or a cookie.
     """
-    scope = ModelScopeWorld(world)
-    for number, host in enumerate((OTHER_HOST, world.address)):
-        with world.another_hub(host=host) as other:
-            for hop in ("info", "git", "tree"):
-                scope.hub.faults.clear()
-                scope.hub.faults.add(Redirect(f"{other.url}/{hop}"), at=hop)
-                repository = scope.repository(f"acme/{hop}-{number}", private=True)
-                wait_for_resolution(world, scope.unresolved(f"{hop}-{number}", repository))
-                requests = other.requests.entries()
-                sent = [e.line() for e in requests if e.authorized or e.carries(repository.token)]
-                assert sent == [], f"requests with the token after a redirect to {other.url}"
+    with bare_hub(world, "modelScope") as bare:
+        expect_no_token_after_redirects(bare, ("info", "git", "tree"), near_misses(bare.hub)[:1])

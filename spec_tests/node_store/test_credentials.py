@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 from typing import Final
 
 import pytest
@@ -11,10 +12,12 @@ from emulator.hubs.broken_bodies import Close, Flip, Stall
 from emulator.hubs.faults import Fault
 from emulator.hubs.wrong_answers import HubDelay, NextLink, Redirect, Status
 from spec_tests.authorities import trust
+from spec_tests.bare_hub import BareHub, bare_hub
 from spec_tests.conditions import failed, ready, stalled
 from spec_tests.contract import ExpectedFile, ExpectedTree, one_file
 from spec_tests.hops import expect_tokens_only_at_the_hub, private_model
 from spec_tests.hub_names import near_misses
+from spec_tests.hub_routes import MODEL_SCOPE
 from spec_tests.judging import ADDITION, judging, shortened
 from spec_tests.node_steps import ask, ended, unmount
 from spec_tests.pods import Artifact
@@ -284,17 +287,71 @@ def test_a_redirect_to_http_drops_the_credential(world: World) -> None:
     assert sent == [], "requests that took the token from https to http"
 
 
+def configure(bare: BareHub) -> None:
+    """Make a bare hub the node's endpoint for its kind."""
+    bare.world.reconfigure(lambda spec: spec["hub"].update({f"{bare.kind}Endpoint": bare.hub.url}))
+
+
+def expect_no_leak(bare: BareHub, name: str, fault: Fault, at: str) -> None:
+    """Request a private model whose download meets a fault, and check where its token went."""
+    repository, spec = bare.private(name)
+    artifact = bare.world.artifact(name, repository=repository, spec=spec)
+    rule = bare.hub.faults.add(fault, at=at, times=1)
+    ask(bare.world, artifact)
+    ended(bare.world, artifact)
+    if not rule.hits:
+        raise Unsupported(f"the plugin did not ask its new endpoint {bare.hub.url} for the model")
+    sent = bare.leaks(repository.token)
+    assert sent == [], f"requests with the token after {bare.hub.url} answered with {fault}"
+
+
+def expect_no_leak_by_redirects(bare: BareHub, origins: Sequence[str]) -> None:
+    """Redirect a listing and a file to each origin, and check that none gets the token."""
+    for number, origin in enumerate(origins):
+        for hop in ("tree", "resolve"):
+            expect_no_leak(bare, f"{hop}-{number}", Redirect(f"{origin}/elsewhere"), hop)
+
+
+def expect_no_leak_by_links(bare: BareHub, origins: Sequence[str]) -> None:
+    """Link a listing to a next page at each origin, and check that none gets the token."""
+    for number, origin in enumerate(origins):
+        link = NextLink(f"{origin}/api/models/acme/copy/tree/main?recursive=true")
+        expect_no_leak(bare, f"page-{number}", link, "tree")
+
+
+@pytest.mark.rule("NS-DL-23", "NS-DL-22")
+def test_a_url_that_only_begins_like_the_endpoint_gets_no_credential(world: World) -> None:
+    """The endpoint has no path. The hub redirects a listing or a file, or links a next page, to
+    another host whose URL has the endpoint as its user. That host never gets the token.
+    """
+    with bare_hub(world, "huggingFace") as bare:
+        configure(bare)
+        with judging("NS-DL-23"):
+            expect_no_leak_by_redirects(bare, [bare.disguised_host])
+        with judging("NS-DL-22"):
+            expect_no_leak_by_links(bare, [bare.disguised_host])
+
+
 @pytest.mark.rule("NS-DL-23")
+@pytest.mark.feature("modelscope")
+def test_a_host_that_resembles_model_scope_gets_no_credential(world: World) -> None:
+    """ModelScope redirects a listing or a file to another host whose URL begins like its
+    endpoint, and to a subdomain. Neither gets the token, be it a bearer token or a cookie.
+    """
+    with bare_hub(world, "modelScope") as bare:
+        configure(bare)
+        expect_no_leak_by_redirects(bare, [bare.disguised_host, *near_misses(bare.hub)[:1]])
+
+
+@pytest.mark.rule("NS-DL-23")
+@pytest.mark.parametrize("kind", ["huggingFace", MODEL_SCOPE])
 @ADDITION
-def test_a_redirect_to_another_port_drops_the_credential(world: World) -> None:
-    """A private file is redirected to another port of the hub's host, which gets no token."""
-    artifact = world.artifact(repository=world.repository("acme/private", private=True))
-    with world.another_hub() as other:
-        other.host_name = world.hub.host_name
-        other.add_repository("acme/copy", world.served(TINY)[0].contents())
-        target = f"{other.url}/acme/copy/resolve/main/config.json"
-        world.hub.faults.add(Redirect(target), path="config.json")
-        ask(world, artifact)
-        ended(world, artifact)
-    sent = [entry.path for entry in other.requests.entries() if entry.carries(artifact.token)]
-    assert sent == [], "requests that took the token to another port"
+def test_a_redirect_to_another_port_drops_the_credential(world: World, kind: str) -> None:
+    """A private listing or file is redirected, or a next page is linked, to another port of the
+    hub's host, which begins with the digits of the hub's. It gets no token.
+    """
+    with bare_hub(world, kind) as bare:
+        configure(bare)
+        expect_no_leak_by_redirects(bare, [bare.other_port.origin])
+        if kind == "huggingFace":  # ModelScope's listing has no links.
+            expect_no_leak_by_links(bare, [bare.other_port.origin])

@@ -13,7 +13,7 @@ from emulator.hubs.wrong_answers import Status
 from spec_tests.assertions import assert_between
 from spec_tests.conditions import stalled
 from spec_tests.hops import HOPS, Hop, private_model
-from spec_tests.judging import WITH_ADDITION, go_on_without
+from spec_tests.judging import WITH_ADDITION, go_on_without, judging
 from spec_tests.node_steps import (
     MEGABYTE,
     ask,
@@ -23,7 +23,9 @@ from spec_tests.node_steps import (
     ready_names,
     use_once,
 )
-from spec_tests.scenario import World
+from spec_tests.peers import FakePeer
+from spec_tests.scenario import World, Worlds
+from spec_tests.targets.loopback import free_port
 
 
 def fail_at(world: World, hop: Hop, fault: Fault, name: str) -> None:
@@ -176,3 +178,34 @@ def test_a_raised_bandwidth_limit_applies(world: World) -> None:
     began = world.now()
     expect_delivery(world, artifact, "6 MB at 500,000 bytes a second")
     assert_between(world.now() - began, 5, 60, "seconds that 6 MB took at 500,000 bytes a second")
+
+
+@pytest.mark.rule("NS-DL-12", "NS-DL-13")
+@pytest.mark.peers
+@pytest.mark.feature("peer-sync")
+def test_a_download_from_a_peer_shares_both_limits(worlds: Worlds) -> None:
+    """With two requests and 100,000 bytes a second, 1.7 MB come from a peer and 1.3 MB from the
+    hub. While both hold back their files, at most two requests run at once. Once they send, either
+    model would fit into 20 seconds, but they have not both arrived by then.
+    """
+    world = worlds(peer_port=free_port())
+    world.reconfigure(lambda spec: spec["download"].update(concurrency=2, bytesPerSecond=100_000))
+    shared = model(world, "shared", 1001, 2001, 1_700_000)
+    other = model(world, "other", 3001, 1_300_000)
+    world.hub.faults.add(Stall(offset=5))
+    with FakePeer(world, "slow", shared.tree, held=True) as peer:
+        ask(world, shared)
+        world.until(lambda: peer.gate.waiting, "the peer is asked for a file", within_seconds=5)
+        ask(world, other)
+        world.advance(1)
+        with judging("NS-DL-12"):
+            running = peer.gate.waiting + world.hub.faults.waiting
+            assert running <= 2, "requests at once to a peer and the hub under concurrency=2"
+        peer.gate.open()
+        world.hub.faults.clear()
+        world.advance(20)
+        with judging("NS-DL-13"):
+            assert len(ready_names(world, shared, other)) < 2, (
+                "models that arrived within 20 s at 100,000 bytes a second, of a peer's 1.7 MB and "
+                "the hub's 1.3 MB"
+            )

@@ -18,7 +18,7 @@ from emulator.hubs.proxy import Proxy
 from spec_tests import contract
 from spec_tests.authorities import trust
 from spec_tests.contract import ExpectedFile, ExpectedTree, one_file
-from spec_tests.judging import WITH_ADDITION
+from spec_tests.judging import WITH_ADDITION, go_on_without, shortened
 from spec_tests.node_steps import (
     DISK,
     MEGABYTE,
@@ -135,7 +135,7 @@ def test_only_the_current_ca_bundle_is_trusted(world: World) -> None:
 
 
 @pytest.mark.rule("NS-DL-11")
-def test_a_ca_bundle_adds_to_the_systems_authorities(world: World) -> None:
+def test_a_ca_bundle_adds_to_the_systems_authorities(world: World, target: Any) -> None:
     """The endpoint changes to a hub whose CA is in SSL_CERT_FILE, where the suite sets that
     variable, and then an unrelated CA bundle is configured. The bundle does not change whether that
     hub is trusted, and the earlier endpoint gets no more requests.
@@ -150,6 +150,11 @@ def test_a_ca_bundle_adds_to_the_systems_authorities(world: World) -> None:
             artifact = model_on(world, hub, name)
             ask(world, artifact)
             states.append(ended(world, artifact)["state"])
+    if states[0] != "Ready":  # Two failures would prove nothing.
+        if target.kind == "cluster":
+            go_on_without("a hub that the system's authorities vouch for")
+        else:
+            shortened("the plugin does not trust the authority in SSL_CERT_FILE")
     assert states[1] == states[0], "a download's state with an unrelated bundle, against without"
     assert requests_since(world, before) == [], "requests to the earlier endpoint"
 

@@ -614,7 +614,7 @@
   text: >-
     A credential is never sent on a redirect to another host or from https to http.
   adds: >-
-    It is not sent to another port of the same host either.
+    It is not sent to another port of the same host either, by a redirect or for a next page.
 
 - id: NS-DL-24
   doc: node-store#download-and-verification

@@ -8,10 +8,13 @@ from __future__ import annotations
 import logging
 import math
 import shutil
+import tempfile
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any
+
+import pytest
 
 from emulator.clock import ManualClock
 from emulator.cluster import Cluster
@@ -24,7 +27,7 @@ from spec_tests.targets import Implementation, Installation, ProgramExited, Runn
 from spec_tests.targets.loopback import HOST
 from spec_tests.targets.rights import Rights
 from spec_tests.targets.settings import point_at_hub, withdraw
-from spec_tests.worlds import HEARTBEAT_SECONDS, Log, WorldOptions
+from spec_tests.worlds import HEARTBEAT_SECONDS, Log, WorldOptions, system_authority
 
 
 class _InProcessBackend:
@@ -105,6 +108,7 @@ class InProcess:
         clock = ManualClock()
         with (
             _capture_log() as log,
+            _trust_system_authority(),
             resolving.in_this_process(hub_names.addresses(HOST)),
             Cluster(
                 kubernetes=options.kubernetes,
@@ -143,6 +147,16 @@ def _environment(seeds: Mapping[str, str]) -> list[dict[str, str]]:
     """Return the worker's environment as a Deployment states it."""
     named = {"GPUSTACK_MODEL_ARTIFACT_DELIVERY_MODE": "Node", **seeds}
     return [{"name": name, "value": value} for name, value in named.items()]
+
+
+@contextmanager
+def _trust_system_authority() -> Iterator[None]:
+    """Put the suite's authority in place of the system's, as the target `processes` does."""
+    with tempfile.NamedTemporaryFile("w") as bundle, pytest.MonkeyPatch.context() as patch:
+        bundle.write(system_authority().certificate_pem)
+        bundle.flush()
+        patch.setenv("SSL_CERT_FILE", bundle.name)
+        yield
 
 
 @contextmanager

@@ -350,27 +350,42 @@ def add_downloading_nodes(
     world.advance(0)
 
 
+def take_plugins_away(world: World, unready: int, pending: int, gone: int) -> None:
+    """Leave the nodes at three ports with an unready Pod, one without an address, and none."""
+    space = contract.OPERATOR_NAMESPACE
+    pod = world.api.get("v1", "Pod", f"at-{unready}", namespace=space)
+    pod["status"]["conditions"] = [{"type": "Ready", "status": "False"}]
+    world.api.update_status(pod)
+    pod = world.api.get("v1", "Pod", f"at-{pending}", namespace=space)
+    world.api.update_status({**pod, "status": {"phase": "Pending"}})
+    world.remove_pod(space, f"at-{gone}")
+    world.advance(0)
+
+
 @pytest.mark.rule("VW-PRG-02")
 def test_many_nodes_neither_widen_nor_delay_the_answer(worlds: Worlds, target: Any) -> None:
-    """Of 65 downloading nodes, 8 never answer and the others hang up. At most 64 may be asked, and
-    the answer must come within 13 seconds with the stored bytes of all.
+    """Of 68 downloading nodes, 8 never answer and 57 hang up. The plugin's Pod of the others is not
+    ready, has no address or is gone. At most 64 may be asked, and the answer must come within 13
+    seconds with the stored bytes of all.
     """
     if target.kind == "cluster":
         raise EmulatorOnly("the worker has to reach the test's servers on loopback")
     world = served(worlds(worker=True), ROOT)
     artifact = world.artifact()
-    with ports(65, silent=8) as (numbers, called):
+    with ports(68, silent=8) as (numbers, called):
         add_downloading_nodes(world, artifact, 1_000, HOST, numbers)
+        take_plugins_away(world, *numbers[-3:])
         began = time.monotonic()
         try:
             answer = progress(world, artifact)
         except OSError:
             pytest.fail("progress must answer within 13 s beside 8 silent plugins, but timed out")
         assert time.monotonic() - began <= 13, "seconds until the answer, with 8 silent plugins"
-    assert_between(len(called), 1, 64, "the number of the 65 plugins that were asked")
-    expected = {"downloading": 65, "downloadingBytes": 65_000, "live": 0}
+    assert_between(len(called), 1, 64, "the number of the plugins that were asked")
+    expected = {"downloading": 68, "downloadingBytes": 68_000, "live": 0}
     assert {key: answer.get(key, 0) for key in expected} == expected, (
-        "the progress of 65 nodes that stored 1,000 bytes each and do not answer"
+        "the progress of 68 nodes that stored 1,000 bytes each and do not answer, of which 3 have "
+        "no ready Pod"
     )
 
 

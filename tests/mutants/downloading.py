@@ -9,6 +9,7 @@ from urllib.parse import quote
 from gpustack_delivery.decisions.node import reporting
 from gpustack_delivery.download.limits import Bandwidth
 from gpustack_delivery.download.plan import FilePlan
+from gpustack_delivery.download.reading import Reading
 from gpustack_delivery.download.scheduler import Scheduler
 from gpustack_delivery.download.transfer import Transfer
 from gpustack_delivery.errors import AttemptFault, FailureReason, NotReady
@@ -25,6 +26,7 @@ from gpustack_delivery.store import markers, trees
 from gpustack_delivery.store.checks import judging, tree_check
 from gpustack_delivery.store.ingest import Ingest
 from gpustack_delivery.vocabulary.manifest import Manifest
+from gpustack_delivery.vocabulary.node_store import ByteSource
 from tests.mutants.seams import (
     Overridden,
     Patch,
@@ -193,6 +195,15 @@ def limits_each_download_by_itself(original: Any, self: Any, *given: Any) -> Any
 @breaks("NS-DL-13")
 def ignores_bandwidth_changes(patch: Patch) -> None:
     patch.setattr(Bandwidth, "change", do_nothing)
+
+
+@breaks("NS-DL-13")
+@wrapping(Reading, "run")
+def exempts_peers_from_the_bandwidth(original: Any, self: Any) -> None:
+    """Deliberate bug: read from a peer at full speed, whatever bytesPerSecond says."""
+    if self.request.stats.source.kind is ByteSource.PEER:
+        self.bandwidth = Overridden(self.bandwidth, bytes_per_second=0)
+    original(self)
 
 
 @breaks("NS-DL-14")
