@@ -1,4 +1,4 @@
-"""Decides how long a mount call waits for its download before it returns the progress.
+"""Decides whether a mount call waits for its artifact and its download, and for how long.
 
 kubelet allows a call two minutes. After each failed call it pauses, and this backoff doubles from
 half a second to about two minutes. If the download ends during a pause, the Pod waits for nothing
@@ -13,6 +13,7 @@ seconds only if the download would otherwise end during the next pause.
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
+from math import inf
 from typing import Final
 
 DEFAULT_WAIT_SECONDS: Final = 30.0
@@ -26,6 +27,10 @@ CALL_SECONDS: Final = 120.0
 """kubelet's timeout for a call."""
 RESPONSE_SECONDS: Final = 5.0
 """The part of the timeout reserved for mounting and responding."""
+_SHORTEST_DEADLINE_SECONDS: Final = CALL_SECONDS / 2
+"""A call with less time than this does not wait at all."""
+_EARLY_PAUSE_SECONDS: Final = 4.0
+"""kubelet's backoff after only a few refusals."""
 _LONGEST_PAUSE_SECONDS: Final = 122.0
 _AIM_SECONDS: Final = 20.0
 """How far into a call the download should end: late, as a call can be extended but not advanced."""
@@ -35,9 +40,43 @@ _SHORT_PAUSE_SECONDS: Final = 6.0
 """Up to this backoff no call is shortened, because ending during such a pause costs little."""
 
 
+def plan_call(
+    deadline_seconds: float,
+    *,
+    pending_at: float | None,
+    failed_at: float | None,
+    pod_is_older_than_plugin: bool,
+    now: float,
+) -> WaitingCall:
+    """Decide what a mount call waits for, from how the volume's previous call was answered.
+
+    A first call returns the progress at once, so that the Pod gets an event. Later calls wait, so
+    that the Pod starts as soon as the download ends. They also wait for the ModelArtifact, because
+    a volume with `artifactName` may be created before it.
+
+    Args:
+        pending_at: when the volume was last told to retry, if it is waiting for a download.
+        failed_at: when a call for the volume was last refused or failed, if ever.
+    """
+    if deadline_seconds < _SHORTEST_DEADLINE_SECONDS:
+        return WaitingCall(deadline_seconds)
+    if pending_at is not None:
+        # kubelet must unpublish this volume before it can delete the Pod, and a wait for the
+        # artifact would delay that. So a missing artifact is refused once without waiting.
+        return WaitingCall(deadline_seconds, now - pending_at, for_download=True)
+    if failed_at is not None:
+        pause = now - failed_at
+        # While the backoff is short, the first progress is returned at once, as by a first call.
+        is_long = pause > _EARLY_PAUSE_SECONDS
+        return WaitingCall(deadline_seconds, pause, for_artifact=True, for_download=is_long)
+    if pod_is_older_than_plugin:  # kubelet's backoff has grown while no plugin was running
+        return WaitingCall(deadline_seconds, inf, for_artifact=True, for_download=True)
+    return WaitingCall(deadline_seconds)
+
+
 @dataclass(frozen=True, slots=True)
 class WaitingCall:
-    """The timing of one mount call.
+    """What one mount call may wait for, and its timing.
 
     Args:
         deadline_seconds: the caller's timeout.
@@ -45,16 +84,14 @@ class WaitingCall:
     """
 
     deadline_seconds: float
-    last_pause_seconds: float
+    last_pause_seconds: float = 0.0
+    for_artifact: bool = False
+    for_download: bool = False
 
-    @property
-    def waits(self) -> bool:
-        """Whether the caller's timeout is long enough to wait at all."""
-        return self.deadline_seconds >= CALL_SECONDS / 2
-
-    def after(self, seconds: float) -> WaitingCall:
-        """Return this mount call with its timeout reduced by `seconds` that have already passed."""
-        return replace(self, deadline_seconds=min(self.deadline_seconds, CALL_SECONDS) - seconds)
+    def after_artifact(self, seconds: float) -> WaitingCall:
+        """Return the rest of a call that has waited `seconds` for its artifact."""
+        left = min(self.deadline_seconds, CALL_SECONDS) - seconds
+        return replace(self, deadline_seconds=left, for_download=left >= _SHORTEST_DEADLINE_SECONDS)
 
     def seconds_left(self, waited: float, needed: float | None) -> float:
         """Return how much longer the call waits; 0 or less to respond now.

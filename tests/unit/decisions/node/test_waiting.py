@@ -1,4 +1,4 @@
-"""How long mount calls wait, simulated with kubelet's backoff."""
+"""What mount calls wait for, and for how long, simulated with kubelet's backoff."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from math import inf
 
 import pytest
 
-from gpustack_delivery.decisions.node.waiting import CALL_SECONDS, WaitingCall
+from gpustack_delivery.decisions.node.waiting import CALL_SECONDS, WaitingCall, plan_call
 
 FIRST_PAUSE = 0.5
 LONGEST_PAUSE = 122.0
@@ -76,13 +76,53 @@ def test_a_call_ends_before_its_deadline() -> None:
     assert WaitingCall(CALL_SECONDS, 122).seconds_left(115, 1000) <= 0
 
 
-def test_a_caller_with_a_short_timeout_does_not_wait() -> None:
-    assert [WaitingCall(seconds, 1).waits for seconds in (0, 30, 120, inf)] == [
-        False,
-        False,
-        True,
-        True,
-    ]
+def planned(
+    *,
+    deadline: float = CALL_SECONDS,
+    pending_at: float | None = None,
+    failed_at: float | None = None,
+    old_pod: bool = False,
+) -> WaitingCall:
+    """Plan a call that arrives at second 100."""
+    return plan_call(
+        deadline,
+        pending_at=pending_at,
+        failed_at=failed_at,
+        pod_is_older_than_plugin=old_pod,
+        now=100,
+    )
+
+
+@pytest.mark.parametrize(
+    ("call", "pause", "for_artifact", "for_download"),
+    [
+        pytest.param(planned(), 0, False, False, id="a first call"),
+        pytest.param(planned(pending_at=99), 1, False, True, id="after progress"),
+        pytest.param(planned(pending_at=99, failed_at=9), 1, False, True, id="after both"),
+        pytest.param(planned(pending_at=-inf), inf, False, True, id="after a restart"),
+        pytest.param(planned(failed_at=96), 4, True, False, id="after few refusals"),
+        pytest.param(planned(failed_at=92), 8, True, True, id="after many refusals"),
+        pytest.param(planned(old_pod=True), inf, True, True, id="an old Pod"),
+        pytest.param(planned(old_pod=True, failed_at=99), 1, True, False, id="an old Pod, refused"),
+    ],
+)
+def test_the_previous_answer_decides_what_a_call_waits_for(
+    call: WaitingCall, pause: float, *, for_artifact: bool, for_download: bool
+) -> None:
+    assert call == WaitingCall(CALL_SECONDS, pause, for_artifact, for_download)
+
+
+@pytest.mark.parametrize(("deadline", "waits"), [(0, False), (59, False), (60, True), (inf, True)])
+def test_a_caller_with_a_short_timeout_does_not_wait(deadline: float, *, waits: bool) -> None:
+    call = planned(deadline=deadline, old_pod=True)
+    assert (call.for_artifact, call.for_download) == (waits, waits)
+
+
+def test_after_its_artifact_a_call_waits_for_the_download_if_a_minute_is_left() -> None:
+    call = planned(deadline=inf, failed_at=99)
+    assert call.after_artifact(55).deadline_seconds == 65
+    assert call.after_artifact(55).for_download
+    assert not call.after_artifact(61).for_download
 
 
 @pytest.mark.parametrize("pause", [0.5, 1, 2, 4])

@@ -10,7 +10,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from gpustack_delivery.errors import AttemptFault, FailureReason
+from gpustack_delivery.errors import AttemptFault, FailureReason, Pending
 from gpustack_delivery.node.attempt_state import Attempt
 from gpustack_delivery.node.csi.mounting import Mounter
 from gpustack_delivery.node.csi.socket_server import WORKERS
@@ -158,11 +158,12 @@ def test_an_unpublish_just_before_a_call_begins_to_wait_prevents_the_mount(
 
     def then_unpublish(*arguments, **keywords):
         monkeypatch.undo()
-        pending = publish(*arguments, **keywords)
+        with pytest.raises(Pending) as pending:
+            publish(*arguments, **keywords)
         assert node.unpublish("early") == ("OK", "")
         node.hub.gate.set()
         node.wait_for_attempts()
-        return pending
+        raise pending.value
 
     monkeypatch.setattr(Mounter, "_publish", then_unpublish)
     node.call_seconds = 120
