@@ -17,7 +17,7 @@ CALLERS: Final = {
     "Sealed": {"ingest"},
     "write_listing": {"ingest"},
     "write_marker": {"ingest", "trees"},  # the latter only updates a sealed tree's marker
-    "IncomingFile": {"incoming.pipeline"},
+    "IncomingFile": {"ingest"},
     "AppendOnlyFile": {"incoming.file"},
     "write_checkpoint": {"incoming.file"},
     "StateFolder": {"ingest"},
