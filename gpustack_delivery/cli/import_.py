@@ -44,9 +44,9 @@ def run(args: argparse.Namespace) -> int:
     published_digests(path)  # raises unless it is a cache of this layout
     owner = OwnerClient(path)
     importer = Importer(owner.root, Workers(disk, SystemClock()), owner.ask)
-    problems: list[str] = []
+    problems: list[str | None] = []
 
-    def report(digest: str, problem: str) -> None:
+    def report(digest: str, problem: str | None) -> None:
         problems.append(problem)
         if problem:
             say(f"{digest}: not imported, {problem}")

@@ -84,15 +84,15 @@ def suits_new_tree(info: os.stat_result) -> bool:
     return stat.S_IMODE(info.st_mode) == FILE_MODE
 
 
-def unrecorded_source(record: Mapping[str, object]) -> str:
+def unrecorded_source(record: Mapping[str, object]) -> str | None:
     """Infer which source a failed download used, for an old failure record that names none.
 
-    The result is "peers" if the message shows that only peers were tried. Otherwise it is "", which
-    makes the failure apply to every source.
+    The result is "peers" if the message shows that only peers were tried. Otherwise it is None, and
+    the failure applies to every source.
     """
     if _OLD_NO_PEER_MESSAGE in str(record.get("message", "")):
         return "peers"
-    return ""
+    return None
 
 
 def unrecorded_audience(marker: Json) -> Audience:

@@ -57,15 +57,6 @@ FIELDS: Final = {
 }
 """These return the value of a field that a wire format or a stored format leaves empty."""
 
-WAITING: Final = {
-    "node.csi.registrar.refusal",
-    "node.csi.socket_server._bind_again",
-    "store.checks.foreign.kind",
-    "store.markers.unknown_kind",
-    "store.upgrades.unrecorded_source",
-}
-"""These should return None instead."""
-
 
 def may_be_empty(result: ast.expr | None) -> bool:
     """Return whether an expression has `""` as one of its values, or as a default."""
@@ -104,7 +95,7 @@ def test_only_the_listed_functions_return_an_empty_text() -> None:
         for node in source.nodes
         if isinstance(node, ast.FunctionDef) and any(map(may_be_empty, results(node)))
     }
-    assert found == PIECES_OF_TEXT | FIELDS | WAITING
+    assert found == PIECES_OF_TEXT | FIELDS
 
 
 @pytest.mark.parametrize(

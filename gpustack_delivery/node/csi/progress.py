@@ -112,7 +112,7 @@ class ProgressEvents(BackgroundThread):
             watched.due = now + _FIRST_SECONDS
             return
         watched.due = now + _INTERVAL_SECONDS
-        outlook = ""
+        outlook = None
         if progress.downloaded_bytes == before:
             outlook = "waiting for data"
         elif needed is not None:
@@ -121,7 +121,7 @@ class ProgressEvents(BackgroundThread):
         self._events.record(request, NORMAL, "ModelDownloading", message, series=target)
 
 
-def _describe(progress: AttemptProgress, outlook: str, delay: str | None) -> str:
+def _describe(progress: AttemptProgress, outlook: str | None, delay: str | None) -> str:
     if progress.size_bytes is None:
         return delay or "listing the files"
     figures = f"{format_size(progress.downloaded_bytes)} of {format_size(progress.size_bytes)}"

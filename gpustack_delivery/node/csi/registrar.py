@@ -89,11 +89,6 @@ class Registrar:
         """Say whether kubelet's last notification was a refusal, with or without a reason."""
         return self._service is not None and self._service.refused
 
-    @property
-    def refusal(self) -> str:
-        """Return the reason that kubelet gave for its refusal, or ""."""
-        return self._service.refusal if self._service else ""
-
 
 class _Registration:
     """The Registration service, which kubelet calls when it finds a new socket."""
@@ -102,7 +97,6 @@ class _Registration:
         self._name = name
         self._endpoint = endpoint
         self.refused = False
-        self.refusal = ""
 
     def GetInfo(self, request: Any, context: Any) -> Any:  # noqa: N802 - the RPC name
         """Return the driver's type, name and endpoint."""
@@ -116,9 +110,8 @@ class _Registration:
     def NotifyRegistrationStatus(self, request: Any, context: Any) -> Any:  # noqa: N802 - the RPC name
         """Record whether kubelet accepted the registration."""
         self.refused = not request.plugin_registered
-        self.refusal = request.error if self.refused else ""
         if self.refused:
-            _log.error("kubelet refused the driver: name=%s error=%r", self._name, self.refusal)
+            _log.error("kubelet refused the driver: name=%s error=%r", self._name, request.error)
         else:
             _log.info("driver registered: name=%s", self._name)
         return pluginregistration_pb2.RegistrationStatusResponse()

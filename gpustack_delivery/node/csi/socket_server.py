@@ -53,8 +53,8 @@ class SocketServer:
         self._file: tuple[int, int] | None = None
         self._stopping = threading.Event()
         self._keeper: threading.Thread | None = None
-        self.problem = ""
-        """Why a lost socket cannot be replaced, or ""."""
+        self.problem: str | None = None
+        """Why a lost socket cannot be replaced, or None."""
 
     def start(self) -> None:
         """Bind the socket and serve.
@@ -78,7 +78,7 @@ class SocketServer:
 
     def needs_restart(self) -> bool:
         """Say whether the socket was lost and cannot be rebound, and nothing else listens there."""
-        return bool(self.problem) and not _is_listening(self._path)
+        return self.problem is not None and not _is_listening(self._path)
 
     def extra_thread(self) -> AbstractContextManager[None]:
         """Return a context in which the gRPC pool has an extra thread, so that a call can wait."""
@@ -121,7 +121,7 @@ class SocketServer:
 
     def _keep_bound(self) -> None:
         while not self._stopping.wait(POLL_SECONDS):
-            problem = ""
+            problem = None
             if not self._is_bound():
                 problem = self._bind_again()
             if problem and problem != self.problem:
@@ -134,8 +134,8 @@ class SocketServer:
             return False
         return self._file == _file_identity(self._path)
 
-    def _bind_again(self) -> str:
-        """Replace a lost socket; return why that failed, or ""."""
+    def _bind_again(self) -> str | None:
+        """Replace a lost socket; return why that failed, or None."""
         try:
             # This check comes first, because closing would remove the socket of another process.
             _prepare_path(self._path)
@@ -144,7 +144,7 @@ class SocketServer:
         except (ConfigurationFault, RuntimeError) as fault:  # closing needs a new thread
             return f"kubelet cannot reach this process: {fault}"
         _log.warning("the socket %s was deleted or replaced, and is bound again", self._path)
-        return ""
+        return None
 
 
 def check_socket_path(path: Path) -> None:

@@ -134,8 +134,8 @@ class CachePlace:
         self._file = file
         self._required = required
         self._tell = tell
-        self.moved = ""
-        """A message that says how the cache has moved and what to do, or "" if it has not moved."""
+        self.moved: str | None = None
+        """A message that says how the cache has moved and what to do; None if it has not moved."""
 
     def update(self, table: Iterable[Mount], markers: Iterable[Marker]) -> None:
         """Compare the cache's location and trees with the saved ones, and report a move.
@@ -155,7 +155,7 @@ class CachePlace:
         moved = elsewhere and last.left_behind(trees)
         change = f"the cache {self._root} was {home}, and is now {here}"
         before = self.moved
-        self.moved = ""
+        self.moved = None
         if away is not None and not moved:
             self._tell(
                 f"the cache is back on its disk; delete what is left in {away}, "

@@ -150,7 +150,7 @@ class Handler:
         reason = "it is not running"
         return Verdict(digest, PARTIAL, reason, size_bytes, removed=True, freed_bytes=size_bytes)
 
-    def _empty_trash(self, *, for_space: bool = False, unwanted: str = "") -> None:
+    def _empty_trash(self, *, for_space: bool = False, unwanted: str | None = None) -> None:
         self.cache.trees.empty_trash(
             self.mounts, for_space=for_space, unwanted=unwanted, spared=self._possibly_mounted()
         )

@@ -34,10 +34,10 @@ class RequestServer:
     """Serves the Unix socket on which `import`, `verify` and `gc` ask the plugin for changes.
 
     Args:
-        problem: returns why the cache cannot be used, or "".
+        problem: returns why the cache cannot be used, or None.
     """
 
-    def __init__(self, handler: Handler, problem: Callable[[], str]) -> None:
+    def __init__(self, handler: Handler, problem: Callable[[], str | None]) -> None:
         self._handler = handler
         self._root = handler.cache.root
         self._problem = problem

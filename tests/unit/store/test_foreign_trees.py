@@ -198,9 +198,9 @@ def test_a_damaged_source_in_our_own_marker_heals(node, source):
 @pytest.mark.parametrize(
     ("record", "kind"),
     [
-        ({}, ""),
-        ({"source": "", "kind": ""}, ""),
-        ({"source": "Hub", "kind": "Model"}, ""),
+        ({}, None),
+        ({"source": "", "kind": ""}, None),
+        ({"source": "Hub", "kind": "Model"}, None),
         ({"source": "Forge", "writer": 3}, "source: Forge"),
         ({"source": "Hub", "kind": "Adapter"}, "kind: Adapter"),
         ({"source": "Hue"}, "source: Hue"),

@@ -210,7 +210,7 @@ def test_an_empty_request_is_answered(node: NodeHarness) -> None:
 
 
 def test_the_registrar_accepts_any_error_text(node: NodeHarness, digest: str) -> None:
-    """The registrar keeps kubelet's registration error until kubelet accepts the driver."""
+    """The registrar counts as refused, whatever the reason, until kubelet accepts the driver."""
     registry = node.kubelet / "plugins_registry"
     registry.mkdir()
     registrar = Registrar(node.socket, registry)
@@ -220,10 +220,8 @@ def test_the_registrar_accepts_any_error_text(node: NodeHarness, digest: str) ->
         for text in (*TEXTS, ""):
             notify(plugins_pb2.RegistrationStatus(error=text), timeout=20)
             assert registrar.refused
-            assert registrar.refusal == text
         notify(plugins_pb2.RegistrationStatus(plugin_registered=True, error=ODD), timeout=20)
         assert not registrar.refused
-        assert registrar.refusal == ""
         info = method(channel, f"{REGISTRATION}GetInfo")(plugins_pb2.Empty(), timeout=20)
         assert info.type == "CSIPlugin"
         assert info.name == "model.csi.gpustack.ai"
