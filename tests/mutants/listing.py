@@ -90,7 +90,7 @@ def follows_next_links_to_any_host(patch: Patch) -> None:
 def checks_next_links_by_prefix(original: Any, endpoint: str, response: Any) -> Any:
     """Deliberate bug: take any link whose text begins with the endpoint for one of the hub's."""
     link = next_page._next_link(response.headers.get("Link", ""))
-    return link if link.startswith(endpoint) else original(endpoint, response)
+    return link if link and link.startswith(endpoint) else original(endpoint, response)
 
 
 @breaks("AR-DIG-01")
