@@ -395,6 +395,8 @@
   seen: [csi]
   text: >-
     status.resolved.manifestDigest must equal the manifestDigest attribute.
+  adds: >-
+    An empty attribute does not equal a digest that the status lacks.
 
 - id: NS-AUT-09
   doc: node-store#mount-authorization
