@@ -13,7 +13,7 @@ from emulator.hubs.wrong_answers import Status
 from spec_tests.assertions import assert_between
 from spec_tests.conditions import stalled
 from spec_tests.hops import HOPS, Hop, private_model
-from spec_tests.judging import WITH_ADDITION, go_on_without, judging
+from spec_tests.judging import ADDITION, WITH_ADDITION, go_on_without, judging
 from spec_tests.node_steps import (
     MEGABYTE,
     ask,
@@ -183,6 +183,7 @@ def test_a_raised_bandwidth_limit_applies(world: World) -> None:
 @pytest.mark.rule("NS-DL-12", "NS-DL-13")
 @pytest.mark.peers
 @pytest.mark.feature("peer-sync")
+@ADDITION
 def test_a_download_from_a_peer_shares_both_limits(worlds: Worlds) -> None:
     """With two requests and 100,000 bytes a second, 1.7 MB come from a peer and 1.3 MB from the
     hub. While both hold back their files, at most two requests run at once. Once they send, either

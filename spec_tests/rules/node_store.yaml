@@ -529,6 +529,8 @@
   seen: [hub]
   text: >-
     At most download.concurrency requests run on the node at once, across every download.
+  adds: >-
+    Requests to peers count too.
 
 - id: NS-DL-13
   doc: node-store#download-and-verification
@@ -538,7 +540,7 @@
     One bytesPerSecond limit holds across every download of the node; 0 is unlimited; a change applies without a
     restart.
   adds: >-
-    A change applies to requests that are under way too.
+    A change applies to requests that are under way too, and bytes from peers count.
 
 - id: NS-DL-14
   doc: node-store#download-and-verification
