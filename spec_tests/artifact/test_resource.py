@@ -10,7 +10,7 @@ import pytest
 from emulator.contracts import Json
 from spec_tests import contract
 from spec_tests.access import expect_refusal, may_be_refused
-from spec_tests.judging import judging
+from spec_tests.judging import ADDITION, judging
 from spec_tests.scenario import World
 from spec_tests.strict_dict import only
 from spec_tests.targets import Inapplicable
@@ -286,6 +286,24 @@ def test_patterns_are_checked_at_admission(world: World) -> None:
         refused(world, {"source": CLAIM, field: ["*"]}, f"{field} on a claim")
         refused(world, {"source": IMAGE, field: ["*"]}, f"{field} on an image")
         create(world, {"source": HUB, field: ["a" * 256] * 32}, field.lower())
+
+
+@pytest.mark.rule("AR-RES-04", "AR-RES-05")
+@ADDITION
+def test_a_length_is_counted_in_characters(world: World) -> None:
+    """A revision and patterns of the greatest length have characters of two to four bytes in UTF-8.
+    They must be admitted.
+    """
+    text = "é模🦜" * 86
+    with judging("AR-RES-04"):
+        with may_be_refused() as admission:
+            create(world, hub_spec(revision=text[:255]), "revision")
+        assert not admission.refused, "a revision of 255 characters and 765 bytes was refused"
+    with judging("AR-RES-05"):
+        for field in ("allowPatterns", "ignorePatterns"):
+            with may_be_refused() as admission:
+                create(world, {"source": HUB, field: [text[:256]]}, field.lower())
+            assert not admission.refused, f"256 characters of 767 bytes in {field} were refused"
 
 
 @pytest.mark.rule("AR-RES-06", "AR-RES-02")

@@ -11,8 +11,10 @@ from emulator.hubs.broken_bodies import Stall
 from spec_tests import contract
 from spec_tests.conditions import stalled
 from spec_tests.contract import ExpectedFile, ExpectedTree
-from spec_tests.judging import judging
-from spec_tests.node_steps import ask, expect_answer
+from spec_tests.judging import WITH_ADDITION, judging
+from spec_tests.node_steps import ask, expect_answer, expect_files, model, use_once
+from spec_tests.nodes import with_context
+from spec_tests.observe import PublishCall
 from spec_tests.peers import sent_by_hub
 from spec_tests.scenario import World, Worlds
 from spec_tests.strict_dict import only
@@ -65,6 +67,37 @@ def test_end_to_end_from_artifact_to_mounted_file(worlds: Worlds) -> None:
         world.expect(
             "state and referenced on both nodes", reported, [("Ready", True)] * 2, within_seconds=5
         )
+
+
+@pytest.mark.rule("NS-AUT-04", "NS-AUT-05", "NS-AUT-08")
+@WITH_ADDITION
+def test_a_mounted_target_does_not_answer_for_other_weights(
+    world: World, *, addition: bool
+) -> None:
+    """A target shows one tree, and calls ask for another cached tree there, with a wrong artifact,
+    UID or digest. None succeeds, and the target keeps its files. Beyond the contract, an authorized
+    call succeeds only if the target then shows its tree.
+    """
+    node = world.node
+    other = model(world, "other")
+    use_once(world, other)
+    mounted = node.mount(world.artifact())
+    authorized = with_context(mounted, other.attributes)
+
+    def expect_no_success(call: PublishCall, what: str) -> None:
+        assert not node.publish(call).ok, f"a mount on a target with other weights, {what}"
+        expect_files(node, mounted, TINY, f" after a call {what}")
+
+    with judging("NS-AUT-04"):
+        expect_no_success(with_context(authorized, {"artifact": "nobody"}), "of no artifact")
+    with judging("NS-AUT-05"):
+        expect_no_success(with_context(authorized, {"artifactUID": "x"}), "with a wrong UID")
+    with judging("NS-AUT-08"):
+        for digest in (other.digest, contract.almost(TINY.digest)):
+            call = with_context(mounted, {"manifestDigest": digest})
+            expect_no_success(call, "with a digest that is not its artifact's")
+        if addition and node.publish(authorized).ok:
+            expect_files(node, authorized, other.tree, " on a target that showed other weights")
 
 
 @pytest.mark.rule("NS-REF-04")

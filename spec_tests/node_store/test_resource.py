@@ -209,13 +209,14 @@ def listed(world: World, artifact: Artifact) -> Json:
 
 @pytest.mark.rule("NS-RES-05", "NS-RES-09", "NS-MET-02", "NS-MET-07")
 def test_a_partial_counts_as_stored_and_downloaded(world: World) -> None:
-    """An attempt ends after one of two files, and is resumed. That file counts once in
-    storedBytes, in stored_bytes and in the resume's downloadedBytes, and does not count as received
-    again.
+    """An attempt ends after one of two files and a part of the other, and is resumed. The finished
+    file counts once in storedBytes and stored_bytes, and does not count as received again. The
+    resume's downloadedBytes includes every byte that the hub does not have to send again.
     """
     artifact = model(world, "two", 300_000, 170_000)
     empty = capacity(world)["storedBytes"]
-    stall = AllButOneStall(artifact, offset=1000)
+    part = 30_000  # More than the five percent that a progress write may lag behind.
+    stall = AllButOneStall(artifact, offset=part)
     world.hub.faults.add(stall)
     ask(world, artifact)
     stalled(world)
@@ -231,13 +232,23 @@ def test_a_partial_counts_as_stored_and_downloaded(world: World) -> None:
         gauge = world.node.metrics().value("gpustack_model_manager_stored_bytes")
         assert gauge >= finished, "stored_bytes, against the bytes of a partial download"
     world.advance(61)
+    before = len(world.hub_requests())
     expect_answer(ask(world, artifact), "ABORTED", "the mount that resumes the download")
     with judging("NS-RES-09"):
         held = listed(world, artifact).get("downloadedBytes", 0)
-        what = f"downloadedBytes of a resume that holds {finished + 1000:,} bytes"
-        assert_between(held, finished, finished + 1000, what)
+        what = f"downloadedBytes of a resume that holds {finished + part:,} bytes"
+        assert_between(held, finished, finished + part, what)
+    for _ in range(2):
+        world.advance(20)
+    later = world.node.entry(artifact.digest)
     world.hub.faults.clear()
     ready(world, artifact)
+    world.advance(0)  # The hub counts the bytes of a response only after it has sent them.
+    with judging("NS-RES-09"):
+        again = sum(one.sent_bytes for one in world.hub_requests()[before:] if one.host == "cdn")
+        kept = artifact.tree.size_bytes - again
+        what = f"downloadedBytes 40 s into a resume that did not fetch {kept:,} bytes again"
+        assert_between(later.get("downloadedBytes", 0), kept, finished + part, what)
     expect_stored(
         world, empty + artifact.tree.size_bytes, "after the resumed download was published"
     )

@@ -30,6 +30,8 @@
     digits, _, - and ., without -- or .. and without - or . at either end; a revision has at most 255 characters and
     no whitespace or control character. The Secret and the claim are not read there. A claim's path is relative and
     has no .. element.
+  adds: >-
+    A character of several bytes counts as one towards the length of a revision.
 
 - id: AR-RES-05
   doc: artifact#the-resource
@@ -39,6 +41,8 @@
     means everything below, an empty allow list keeps every file, ignore wins; admission takes at most 32 of 1 to
     256 characters without control characters, for hub sources only; a filter that keeps nothing is
     Resolved=False EmptyManifest.
+  adds: >-
+    A character of several bytes counts as one towards the length of a pattern.
 
 - id: AR-RES-06
   doc: artifact#the-resource

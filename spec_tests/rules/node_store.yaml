@@ -396,7 +396,8 @@
   text: >-
     status.resolved.manifestDigest must equal the manifestDigest attribute.
   adds: >-
-    An empty attribute does not equal a digest that the status lacks.
+    An empty attribute does not equal a digest that the status lacks. A mount on a target that shows other weights
+    succeeds only if it replaces them.
 
 - id: NS-AUT-09
   doc: node-store#mount-authorization
@@ -566,6 +567,8 @@
   text: >-
     Every file is verified: sha256 for an LFS file, git blob SHA-1 for any other; its size must match; a
     mismatch discards the file and fails the attempt as IntegrityMismatch.
+  adds: >-
+    The size in a Content-Range must match too. A kept file whose length has changed on disk is not trusted.
 
 - id: NS-DL-17
   doc: node-store#download-and-verification
