@@ -19,7 +19,6 @@ Times are seconds since the epoch, UTC, and travel as RFC 3339.
 from __future__ import annotations
 
 import json
-import threading
 from collections.abc import Callable, Mapping
 from dataclasses import MISSING, dataclass, fields
 from datetime import UTC, datetime
@@ -36,7 +35,6 @@ _Value = TypeVar("_Value")
 _Result = TypeVar("_Result")
 _MAX_VALUES: Final = 600_000
 """The signature of a model with the most files has about 400,000 values."""
-_FIRST_USE: Final = threading.Lock()
 
 
 def parse_untrusted(content: bytes) -> Any:
@@ -188,10 +186,6 @@ class _Schema:
 
 @cache
 def _schema_of(cls: Any) -> _Schema:
-    # Older versions of msgspec share their analysis of a class before it is complete, and crash
-    # if two threads meet a class at once.
-    with _FIRST_USE:
-        msgspec.json.Decoder(cls)
     hints = get_type_hints(cls, include_extras=True)
     known = {}
     for field in fields(cls):
