@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from gpustack_delivery.causes import Cause
-from gpustack_delivery.decisions.node.streams import Window
+from gpustack_delivery.decisions.node.streams import Period, Window
 from gpustack_delivery.download import scheduler
 from gpustack_delivery.download.cancellation import Cancellation
 from gpustack_delivery.download.limits import Budget, NodeMemory
@@ -130,22 +130,31 @@ def test_a_fast_peer_does_not_keep_streams_from_the_hub(engine):
     running.outcome()
 
 
-@pytest.mark.parametrize(("link", "streams"), [(2 * SPEED, 4), (float("inf"), 8)])
-def test_a_peer_gets_more_than_four_streams_only_if_they_help(engine, link, streams):
+def test_a_peer_gets_four_streams_at_first_and_more_if_they_help(engine):
     peer = ModestHub(engine, ONE_FILE)
-    peer.kind, peer.streams, peer.link, peer.answer_seconds = ByteSource.PEER, 8, link, 0.0
+    peer.kind, peer.streams = ByteSource.PEER, 8
 
     def steer(transfer):
         transfer.use([peer], origin=False)
         transfer.wait()
 
     running = engine.start(entry("f", ONE_FILE["f"]), steer=steer)
+    engine.clock.advance(0.4)  # less than a period, so nothing has been measured yet
+    assert peer.most_open == 4
     engine.clock.advance(10)
-    peer.most_open = 0
-    engine.clock.advance(5)
-    assert peer.most_open == streams
+    assert peer.most_open == 8
     running.cancellation.cancel()
     running.outcome()
+
+
+def test_a_peer_whose_link_is_full_returns_to_four_streams():
+    window = Window(4)
+    seen = []
+    for _ in range(10):
+        window = window.after(Period(0.5, MIB, 0.5 * window.streams), 64, first=4)
+        seen.append(window.streams)
+    assert max(seen) == 8
+    assert seen[-4:] == [4, 4, 4, 4]
 
 
 def test_a_slow_link_gets_few_streams(engine):
