@@ -79,13 +79,14 @@ def test_a_mounted_target_does_not_answer_for_other_weights(
     call succeeds only if the target then shows its tree.
     """
     node = world.node
+    publish = node.csi.publish  # a real kubelet never changes the call for a mounted target
     other = model(world, "other")
     use_once(world, other)
     mounted = node.mount(world.artifact())
     authorized = with_context(mounted, other.attributes)
 
     def expect_no_success(call: PublishCall, what: str) -> None:
-        assert not node.publish(call).ok, f"a mount on a target with other weights, {what}"
+        assert not publish(call).ok, f"a mount on a target with other weights, {what}"
         expect_files(node, mounted, TINY, f" after a call {what}")
 
     with judging("NS-AUT-04"):
@@ -96,7 +97,7 @@ def test_a_mounted_target_does_not_answer_for_other_weights(
         for digest in (other.digest, contract.almost(TINY.digest)):
             call = with_context(mounted, {"manifestDigest": digest})
             expect_no_success(call, "with a digest that is not its artifact's")
-        if addition and node.publish(authorized).ok:
+        if addition and publish(authorized).ok:
             expect_files(node, authorized, other.tree, " on a target that showed other weights")
 
 
